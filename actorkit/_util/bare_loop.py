@@ -1,4 +1,4 @@
-"""BareLoop: the part of an asyncio loop that reaches for the world, and refuses. For loops that run without it."""
+"""A base class for event loops without I/O, such as the simulator's. It rejects threads, sockets and processes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["BareLoop", "InlineExecutor", "Reach"]
 
 
 class Reach(Enum):
-    """Things that code can reach for outside of its loop."""
+    """The kinds of outside resource that code can request from an event loop."""
 
     THREADS = "threads"
     SOCKETS = "sockets"
@@ -38,7 +38,7 @@ class BareLoop(asyncio.AbstractEventLoop):
     """A loop without threads, sockets and processes."""
 
     def refusal(self, what: str, reach: Reach) -> Exception:
-        """The error for whoever asks for something that there is not."""
+        """Return the error to raise when code requests a resource that this loop does not provide."""
         raise NotImplementedError
 
     def _run_inline(self, *args: Any, **kwargs: Any) -> Any:

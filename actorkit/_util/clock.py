@@ -59,7 +59,7 @@ class SystemRandomness:
         self._block = b""
         self._used = 0
         if hasattr(os, "register_at_fork"):
-            # Or both processes would go on with the same numbers.
+            # Otherwise a forked child would draw the same numbers as its parent.
             os.register_at_fork(after_in_child=self._forget)
 
     def token(self, size_bytes: int) -> bytes:

@@ -1,15 +1,14 @@
-"""Deadlines of many short waits, swept coarsely.
+"""Cheap deadlines for many short waits, which a periodic sweep expires.
 
-A timer per call costs more than the call. Here a deadline is a place in a bucket: time is cut into ticks of 50 ms, each
-tick that anybody waits for has a bucket, and a sweep every tick expires what is left in the buckets that are due.
-Ending in time costs one ``dict.pop``. What expires does so within 100 ms after its deadline, as far as the
-loop runs, and within a bucket in the order in which it was added: a set would expire in the order of addresses in
-memory, which is another one in every process.
+A timer for each call would cost more than the call. So time is cut into ticks of 50 ms, each tick that has waits gets a
+bucket, and a sweep at every tick expires the items that are left in the due buckets. An item that ends in time costs
+one ``dict.pop``. An item expires within 100 ms after its deadline, if the loop is not blocked. Buckets are dicts, so
+that items expire in the order of addition; a set's order depends on memory addresses, which differ between processes.
 
-Most waits are of the same few lengths. All waits of one length that begin within one tick share a bucket, so the hot
-path is a look into ``recent``, without reading the clock.
+Most waits have one of a few lengths. All waits of one length that begin within one tick share a bucket, so the hot path
+is a lookup in ``recent``, without reading the clock.
 
-Memory is bounded by what is in flight: empty buckets are dropped when they outnumber the others.
+Memory is bounded by the waits in progress: empty buckets are dropped when they outnumber the others.
 """
 
 from __future__ import annotations
@@ -57,9 +56,9 @@ class Deadlines:
         counts."""
 
     def within(self, delay_s: float) -> Bucket:
-        """The bucket that is expired ``delay_s`` seconds from now, for callers that add to it themselves, at once.
+        """Return the bucket that expires in ``delay_s`` seconds. The caller must add its item at once.
 
-        They take it out themselves, too, and keep the bucket only while their item is in it.
+        The caller also removes the item, and must keep the bucket only while the item is in it.
         """
         now = int(self._loop.time() * TICKS_PER_S)
         if self._sweeper is None:
@@ -77,7 +76,7 @@ class Deadlines:
         return sum(map(len, self._buckets.values()))
 
     def pending(self) -> list[Expirable]:
-        """Lists all that has neither ended nor expired."""
+        """List the items that have neither ended nor expired."""
         return [item for bucket in self._buckets.values() for item in bucket]
 
     def close(self) -> None:
@@ -89,7 +88,7 @@ class Deadlines:
         self.recent.clear()
 
     def _arm(self) -> None:
-        # Not in the context of whoever happens to wait: what expires belongs to others.
+        # Not in the current caller's context, because the sweep expires the items of other callers too.
         self._sweeper = self._loop.call_at((self._swept + 1) / TICKS_PER_S, self._sweep, context=self._context)
 
     def _sweep(self) -> None:

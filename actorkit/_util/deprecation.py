@@ -17,7 +17,6 @@ import pkgutil
 import sys
 import warnings
 from collections.abc import Callable, Mapping
-from copy import copy
 from functools import wraps
 from typing import Any, Final, NamedTuple, NoReturn, ParamSpec, TypeVar
 
@@ -114,15 +113,14 @@ class RemovedAttribute:
     One instance may stand for several members: ``claim = renew = RemovedAttribute(...)``.
     """
 
-    def __init__(self, *, since: str, advice: str) -> None:
+    def __init__(self, *, since: str, advice: str, what: str = "This attribute") -> None:
         self._since = since
         self._advice = advice
-        self._what = "This attribute"
+        self._what = what
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
-        named = copy(self)
-        named._what = f"{owner.__name__}.{name}"
-        setattr(owner, name, named)
+        what = f"{owner.__name__}.{name}"
+        setattr(owner, name, RemovedAttribute(since=self._since, advice=self._advice, what=what))
 
     def __get__(self, instance: object, owner: type[Any]) -> NoReturn:
         raise AttributeError(removal_message(self._what, since=self._since, advice=self._advice))

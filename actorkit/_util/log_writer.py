@@ -1,7 +1,7 @@
-"""LogWriter: lines of a log on their way to a file, a terminal or a pipe that may stand still, be full or be gone.
+"""Writes log lines to a file, terminal or pipe that may be stalled, full or closed.
 
-Nothing that a node decides may wait for whoever reads its log. So lines are handed to a thread, which writes them in
-order. What finds no room there, or cannot be written, is lost, and the next line that can be written says how much.
+A node must never wait for the reader of its log, so a thread writes the lines, in order. A line is dropped if the queue
+is full or the write fails. The next successful write reports how many were dropped.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Checks that an object is used only on the event loop that it belongs to, not on another or from another thread.
+"""Checks that an object is used only on its own event loop, and not from another loop or thread.
 
-Elsewhere it would half work: the thing is done, its answer never arrives, and whoever tries again does it twice.
+Such a call would half work: it would be executed, its reply would never arrive, and a retry would execute it twice.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_runn
 
 
 def elsewhere(what: str) -> RuntimeError:
-    """Returns the error for what was tried on another loop, or on none."""
+    """Return the error for the use of ``what`` outside its event loop."""
     return RuntimeError(
         f"Nothing was done, because {what} belongs to another event loop. Hand the call over, as in "
         "asyncio.run_coroutine_threadsafe(pool.reserve(3), system.loop) or "

@@ -1,4 +1,4 @@
-"""Actor, and what it has around it: all that authors of actors need to know."""
+"""``Actor`` and ``ActorContext``, the API for authors of plain actors."""
 
 from __future__ import annotations
 
@@ -104,6 +104,8 @@ class Actor(Generic[M]):
         def restarting(self, error: Exception) -> Awaitable[None] | None:
             """Deprecated: override ``stopped``. An actor that overrides this hook gets it instead, before a restart."""
             return None
+
+        restarting.__deprecated__ = "override stopped()"  # keeps the hook out of the API reference
 
         def __init_subclass__(cls, **kwargs: Any) -> None:
             super().__init_subclass__(**kwargs)

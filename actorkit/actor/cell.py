@@ -1,7 +1,8 @@
-"""Cell (a shell): takes one actor through its life, in one task.
+"""Runs one plain actor in one task, through all of its restarts.
 
-``_live`` is that life: an instance starts, handles what comes, one thing at a time, and ends; after a failure the next
-one follows. The parent decides about a failure at once (``judge``), because it may be waiting for that very child.
+``_live`` is the main loop: an instance starts, handles one message at a time, and ends. After a failure the next
+instance follows. The child's task calls the parent's ``judge`` directly to decide about a failure, because the parent's
+own task may be waiting for that very child.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ N = TypeVar("N")
 
 
 class Surroundings(NamedTuple):
-    """Things that all actors of one runtime share."""
+    """The objects that all actors of one runtime share."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
@@ -43,13 +44,13 @@ class Surroundings(NamedTuple):
     deadlines: Deadlines
     dead_letters: DeadLetters
     variables: Context
-    """The context that every actor's own one starts from."""
+    """The context variables that each new actor gets a copy of."""
     runtime: object
     """The ``ActorRuntime``, for the deprecated ``ActorContext.system``."""
 
 
 class Cell(ActorContext):
-    """One actor, over all of its instances."""
+    """The runtime state of one actor, which outlives its instances. It is also the actor's ``self.context``."""
 
     def __init__(
         self,
@@ -80,7 +81,7 @@ class Cell(ActorContext):
         self._factory = factory
         self._actor: Actor[Any] | None = None
         self._strategy = SupervisionStrategy()
-        """The treatment of failures of the children, as the newest instance says."""
+        """The strategy for failures of the children, taken from the newest instance."""
         self._history = RestartHistory()
         self._backoff_s = 0.0
         self._failure: Exception | None = None
@@ -88,13 +89,13 @@ class Cell(ActorContext):
         self._restart_cause: Exception | None = None
         """The failure that ends the current instance, for the deprecated hook ``Actor.restarting``."""
         self._current: Any = NOTHING
-        """The message or ask that is being handled, until it is put aside."""
+        """The message or ask that is being handled; ``NOTHING`` if there is none or it has been stashed."""
         self._notices: deque[Terminated | Exception] = deque()
-        """Signals, and failures of children that escalate: they go before all messages."""
+        """Signals and escalated failures of children. They are handled before any message."""
         self._watching: dict[ActorRef[Any], Callable[[asyncio.Future[Exception | None]], None]] = {}
         variables = surroundings.variables.copy()
         variables.run(logs.current.set, {"actor": path})
-        # Not by the loop's own method, which may begin it at once: whoever spawns goes on first.
+        # Not loop.create_task, whose factory may start the task eagerly: the caller of spawn must continue first.
         self.task = asyncio.Task(self._live(), loop=loop, name=path, context=variables)
         self.task.add_done_callback(self._ended)
 
@@ -106,7 +107,7 @@ class Cell(ActorContext):
                 if await self._start():
                     await self._serve()
             except asyncio.CancelledError:
-                # Somebody ends what runs on the loop: it stops in order. Cancelled again, it ends at once.
+                # The loop is shutting down, so stop in an orderly way. A second cancellation ends the task at once.
                 self.task.uncancel()
                 self._give_up()
                 self.mailbox.close()
@@ -114,7 +115,7 @@ class Cell(ActorContext):
             await self._back_off()
 
     async def _start(self) -> bool:
-        """Make an instance and start it. False: it failed."""
+        """Create an instance and call its ``started`` hook. Return false if either failed."""
         try:
             actor = self._factory()
             actor.context = self
@@ -127,7 +128,7 @@ class Cell(ActorContext):
         return True
 
     async def _serve(self) -> None:
-        """Handle what comes in, one thing at a time, until the instance is over."""
+        """Handle signals and messages one at a time, until the actor stops or must restart."""
         actor, mailbox, settings = self._actor, self.mailbox, self.surroundings.settings
         assert actor is not None
         receive, take = actor.receive, mailbox.take
@@ -160,7 +161,7 @@ class Cell(ActorContext):
                 await asyncio.sleep(0)
 
     async def _awaited(self, coroutine: Any, limit_s: float | None) -> Any:
-        """Give what an async handler ends with."""
+        """Await an async handler within its time limit, and return its result."""
         if type(self._current) is Ask:
             self._current.running = True
         limit = asyncio.timeout(limit_s)
@@ -174,7 +175,7 @@ class Cell(ActorContext):
                 ) from error
             raise
         if self.task.cancelling():
-            # The handler went on although it was cancelled; but it was the last one.
+            # The handler swallowed a cancellation, so stop after this message.
             self.mailbox.close()
         return result
 
@@ -185,7 +186,7 @@ class Cell(ActorContext):
             await _finished(actor.signal(notice))
 
     async def _end(self) -> None:
-        """End the instance: its timers, its children, then itself."""
+        """End the instance: cancel its timers, stop its children, and call its ``stopped`` hook."""
         self.timers.cancel_all()
         self.mailbox.unstash_all()
         for ref in tuple(self._watching):
@@ -216,7 +217,7 @@ class Cell(ActorContext):
             return
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Let go of everybody, once the task has ended, in order or not."""
+        """Detach the actor from its parent, children and watches after its task has ended, normally or not."""
         self.timers.close()
         self.mailbox.close()
         for child in self.living.values():
@@ -228,7 +229,7 @@ class Cell(ActorContext):
         self.mailbox.ended.set_result(self._failure)
 
     def cancel(self) -> None:
-        """Have it stop now, whatever it is doing; one that only waits for its children ends with them."""
+        """Cancel the actor's task. An actor that is only waiting for its children is left to end with them."""
         self._give_up()
         if not self._awaits_children:
             self.task.cancel()
@@ -240,7 +241,7 @@ class Cell(ActorContext):
     # ------------------------------------------------------------------------------------------------------- failures
 
     def _goes_on_after(self, error: BaseException) -> bool:
-        """Answer for what a handler has raised. False: this instance is over."""
+        """Handle an exception from a handler, and return whether this instance continues."""
         failure = self._as_failure(error)
         item, self._current = self._current, NOTHING
         if isinstance(error, StashFull | Rejected) and item is not NOTHING:
@@ -254,13 +255,13 @@ class Cell(ActorContext):
         return isinstance(error, KeyboardInterrupt | SystemExit) or self._fail(failure)
 
     def _as_failure(self, error: BaseException) -> Exception:
-        """Give the error as supervision takes it. What is meant for the task, and no failure, is raised again."""
+        """Convert an exception to one that supervision accepts. Raise it again if it is meant to end the task."""
         if isinstance(error, Exception):
             return error
         if isinstance(error, GeneratorExit) or self.task.cancelling():
             raise error
         if isinstance(error, KeyboardInterrupt | SystemExit):
-            # It leaves the loop as from any callback; whoever ends the rest then finds an actor that can be stopped.
+            # Raise it from a callback, so that it leaves the loop while this task survives to be stopped.
             self.mailbox.loop.call_soon(_leave, error)
         return self._handler_failed(error)
 
@@ -270,7 +271,7 @@ class Cell(ActorContext):
         return failure
 
     def _fail(self, error: Exception, *, may_resume: bool = True) -> bool:
-        """Do what the parent says about a failure. False: this instance is over."""
+        """Apply the parent's directive for a failure, and return whether this instance continues."""
         if self.above is None:
             self._log("failure escalated to the top: the actor that escalated stays stopped", error)
             return True
@@ -296,7 +297,7 @@ class Cell(ActorContext):
             return Ruling(Directive.ESCALATE, 0.0, history)
 
     def notify(self, notice: Terminated | Exception) -> None:
-        """Have it heed something before all messages."""
+        """Queue a signal or an escalated failure, ahead of all messages."""
         self._notices.append(notice)
         self.mailbox.wake()
 
@@ -310,7 +311,7 @@ class Cell(ActorContext):
         return tuple(child.self_ref for child in self.living.values())
 
     def below(self) -> Iterator[Cell]:
-        """All actors below this one, each after its children."""
+        """Yield all descendants of this actor, each after its children."""
         for child in self.living.values():
             yield from child.below()
             yield child
@@ -370,7 +371,7 @@ class Cell(ActorContext):
 
 
 async def _finished(result: Any) -> None:
-    """Wait for what a hook has returned, if it is ``async``."""
+    """Await the result of a hook if the hook is ``async``."""
     if inspect.isawaitable(result):
         await result
 

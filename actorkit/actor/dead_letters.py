@@ -1,4 +1,4 @@
-"""Dead letters: messages that reached nobody, counted, and the newest of them kept for looking at."""
+"""Counts undelivered messages of plain actors (dead letters), and keeps the newest for inspection."""
 
 from __future__ import annotations
 

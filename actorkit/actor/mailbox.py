@@ -1,7 +1,7 @@
-"""Mailbox (a shell): what waits for one actor, in order and within bounds.
+"""The bounded, ordered queue of one plain actor.
 
-An item is a plain message (from ``tell`` and ``send``), an ``Ask``, or a ``Timer`` that has fired. Whoever makes room
-lets in the first of those who wait for it, so that nobody who comes later can take the place.
+An item is a plain message (from ``tell`` and ``send``), an ``Ask``, or a ``Timer`` that has fired. When a place becomes
+free, it goes at once to the sender that has waited longest, so that a later sender cannot take it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from actorkit.ids import ActorPath
 __all__ = ["NOTHING", "Ask", "Mailbox", "StashFull"]
 
 NOTHING: Final = object()
-"""No item: ``None`` is a message as any other."""
+"""Stands for the absence of an item, because ``None`` is a valid message."""
 
 
 class StashFull(Overloaded):
@@ -37,7 +37,7 @@ class StashFull(Overloaded):
 
 
 class Ask(msgspec.Struct, eq=False):
-    """A message whose sender waits for the answer. It is the sender's entry in ``Deadlines``, too."""
+    """A message whose sender waits for a reply. It also serves as the sender's entry in ``Deadlines``."""
 
     message: Any
     future: asyncio.Future[Any]
@@ -45,7 +45,7 @@ class Ask(msgspec.Struct, eq=False):
     bucket: Bucket
     """The bucket in which it waits for its deadline."""
     running: bool = False
-    """An async handler has been started with it: from here on nobody can say that it was not executed."""
+    """True once an async handler has started on the message, so its outcome at the deadline is unknown."""
 
     def expire(self) -> None:
         path = self.mailbox.path
@@ -56,14 +56,14 @@ class Ask(msgspec.Struct, eq=False):
             self.fail(Unavailable(path, "the message was still waiting in the mailbox at the deadline"))
 
     def fail(self, error: BaseException) -> None:
-        """End it with an exception, unless it has ended."""
+        """Fail the ask with an exception, unless it has already completed."""
         if not self.future.done():
             self.future.set_exception(error)
         self.bucket.pop(self, None)
 
 
 class Mailbox:
-    """All that others know of an actor. It belongs to one loop, and stays the same over restarts."""
+    """The queue through which senders reach an actor. It belongs to one loop, and survives restarts."""
 
     __slots__ = (
         *("_dead_letters", "_line", "_settings", "_stash"),
@@ -78,13 +78,13 @@ class Mailbox:
         self.thread = get_ident()
         self.deadlines = deadlines
         self.ended: asyncio.Future[Exception | None] = self.loop.create_future()
-        """Done when the actor has stopped: with the failure because of which it was, if there was one."""
+        """Completes when the actor has stopped, with the failure that stopped it or ``None``."""
         self.has_expired = False
         """True if the mailbox may hold asks that are past their deadline and only take up room."""
         self.capacity = capacity
-        """0 once it is closed: the one comparison of the hot path then covers that, too."""
+        """Set to 0 when the mailbox closes, so that the hot path needs only one comparison."""
         self.closed = False
-        """The actor has stopped, or is to stop after what it is doing."""
+        """True if the actor has stopped, or will stop after its current message."""
         self.items: deque[Any] = deque()
         self._stash: deque[Any] = deque()
         self._line: dict[asyncio.Future[bool], Any] = {}
@@ -97,7 +97,7 @@ class Mailbox:
     # ------------------------------------------------------------------------------------------------ for its senders
 
     def refusal(self) -> CallError | None:
-        """Say why nothing can be taken in now; ``None`` if there is room."""
+        """Return the error for a new message if the mailbox is full or closed, or ``None`` if there is room."""
         if len(self.items) < self.capacity:
             return None
         if self.closed:
@@ -114,13 +114,13 @@ class Mailbox:
         return Overloaded(f"the mailbox of {self.path}", limit=self.capacity, setting=setting)
 
     def put(self, item: object) -> None:
-        """Take an item in, whether or not there is room: timers go beyond the bound, at most one for each."""
+        """Add an item without checking the capacity. Each timer may exceed it by one item."""
         self.items.append(item)
         if self.waiter is not None:
             self.wake()
 
     async def put_in_line(self, message: object, deadline_s: float) -> None:
-        """Take a message in as soon as there is room, as ``ActorRef.send`` promises."""
+        """Add a message as soon as there is room, as ``ActorRef.send`` promises."""
         check_loop(self.loop, self.path)
         if not self._line and self.refusal() is None:
             self.put(message)
@@ -153,7 +153,7 @@ class Mailbox:
             logs.logger(actor=self.path).error("a subscriber to dead letters failed", exc_info=error)
 
     def close(self) -> None:
-        """Have the actor stop after what it is doing. What waits ends now: asks as not executed, or as dead letters."""
+        """Stop the actor after its current message. Waiting asks fail, and other messages become dead letters."""
         self.closed = True
         self.capacity = 0
         waiting = [*self._stash, *self.items]
@@ -172,7 +172,7 @@ class Mailbox:
     # -------------------------------------------------------------------------------------------------- for its actor
 
     def take(self) -> Any:
-        """Take out the next message or ask that is still to be handled; ``NOTHING`` if there is none."""
+        """Remove and return the next message or ask that is still to be handled, or ``NOTHING``."""
         items = self.items
         while items:
             item = items.popleft()
@@ -182,28 +182,28 @@ class Mailbox:
                 return item.taken()
             if type(item) is not Ask or not item.future.done():
                 return item
-            # Expired while it waited, and so promised as not executed; or nobody waits for it any more.
+            # The ask was cancelled, or it expired and was reported as not executed.
             item.bucket.pop(item, None)
         return NOTHING
 
     def withdraw(self, item: object) -> None:
-        """Takes an item out before it is handled."""
+        """Remove an item before it is handled."""
         # Messages are not compared: an author's __eq__ may do anything.
         self.items = deque(other for other in self.items if other is not item)
 
     def arrival(self) -> asyncio.Future[None]:
-        """Begin to wait: for the next ``wake``."""
+        """Return a future that completes at the next call of ``wake``."""
         self.waiter = self.loop.create_future()
         return self.waiter
 
     def wake(self) -> None:
-        """End the actor's waiting: something has come in, or happened."""
+        """Resume the actor if it is waiting for a message or a signal."""
         waiter, self.waiter = self.waiter, None
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
 
     def stash(self, item: Any) -> None:
-        """Put an item aside that was taken. Raises ``StashFull``."""
+        """Keep an item that was taken, until ``unstash_all``. Raises ``StashFull``."""
         if len(self._stash) >= self._settings.stash_max:
             raise StashFull(
                 f"the stash of {self.path}", limit=self._settings.stash_max, setting="ActorSettings.stash_max"
@@ -216,7 +216,7 @@ class Mailbox:
             self._stash.append(item)
 
     def unstash_all(self) -> None:
-        """Put what was put aside to the front, in its order."""
+        """Move the stashed items to the front of the queue, in their order."""
         self.items.extendleft(reversed(self._stash))
         self._stash.clear()
         self.wake()

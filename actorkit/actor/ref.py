@@ -1,4 +1,4 @@
-"""ActorRef (a shell): how others reach an actor."""
+"""``ActorRef``, through which other code sends messages to a plain actor."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class ActorRef(Generic[M]):
             return
         mailbox = self.mailbox
         if get_ident() != mailbox.thread:
-            # Which loop runs takes a system call to find out, and on this thread no other one does.
+            # Comparing threads is enough, and cheaper than asking for the running loop, which takes a system call.
             raise elsewhere(self.path)
         refusal = mailbox.refusal()
         if refusal is None:

@@ -1,4 +1,4 @@
-"""ActorRuntime (a shell): all plain actors of one process, in a tree under one guardian."""
+"""The runtime of plain actors, which keeps them in a tree under one root actor, the guardian."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ class ActorRuntime:
         self.name = name
         self.deadlines = Deadlines(loop)
         self.dead_letters = DeadLetters(settings.dead_letters_kept)
-        # The context of whoever makes the runtime, not of whoever spawns.
+        # Actors get the context variables of the runtime's creator, not those of the caller of spawn.
         self._surroundings = Surroundings(
             loop, clock, randomness, settings, self.deadlines, self.dead_letters, copy_context(), self
         )
         self._guardian: Cell | None = None
-        """Made with the first actor: a system without any has no task for them."""
+        """The root actor. It is created with the first actor, so a system without actors has no task for it."""
         self._closing = False
 
     def __len__(self) -> int:

@@ -1,7 +1,7 @@
-"""Timers of one actor (a shell): messages to itself, keyed by name.
+"""The named timers with which a plain actor sends messages to itself.
 
-A timer that was cancelled or replaced delivers nothing any more, also if it had fired and its message was waiting in
-the mailbox. None survives a restart or a stop of its actor.
+A cancelled or replaced timer delivers nothing, even if it had fired and its message was waiting in the mailbox. No
+timer survives a restart or a stop of its actor.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["Timer", "Timers"]
 
 @final
 class Timer:
-    """One named timer. Once fired, it is what stands in the mailbox, at most once."""
+    """One named timer. When it fires, the timer itself is put in the mailbox, where it stands at most once."""
 
     __slots__ = ("active", "due", "handle", "interval_s", "message", "name", "waiting")
 
@@ -33,7 +33,7 @@ class Timer:
         self.handle: asyncio.TimerHandle | None = None
 
     def taken(self) -> Any:
-        """Gives the message when it is next in the mailbox. A single timer is over with that."""
+        """Return the message when the timer leaves the mailbox. This ends a timer that does not repeat."""
         self.waiting = False
         if self.interval_s is None:
             del self.active[self.name]
@@ -51,7 +51,7 @@ class Timers:
         put: Callable[[Timer], None],
         withdraw: Callable[[Timer], None],
     ) -> None:
-        """``put`` brings a timer that has fired into the mailbox, ``withdraw`` takes it out again."""
+        """``put`` adds a fired timer to the mailbox, and ``withdraw`` removes it again."""
         self._loop = loop
         self._limit = limit
         self._owner = owner
@@ -122,7 +122,7 @@ class Timers:
         if name not in self._active and len(self._active) >= self._limit:
             raise Overloaded(f"the timer table of {self._owner}", limit=self._limit, setting="ActorSettings.timers_max")
         if self._closed:
-            # Something that the actor has left behind still tries.
+            # The actor has stopped, but a task that it left behind is starting a timer.
             return
         self.cancel(name)
         timer = Timer(self._active, name, self._loop.time() + delay_s, interval_s, message)
@@ -131,7 +131,7 @@ class Timers:
 
     def _fire(self, timer: Timer) -> None:
         if timer.interval_s is not None:
-            # The next beat of the rhythm that lies ahead: those that a busy loop missed are not made up for.
+            # Schedule the next tick in the future, and skip those that a busy loop has missed.
             missed = max(0.0, self._loop.time() - timer.due) // timer.interval_s
             timer.due += (missed + 1) * timer.interval_s
             timer.handle = self._loop.call_at(timer.due, self._fire, timer)

@@ -1,6 +1,7 @@
-"""Access to the operations port: a token derived from the journal's secret, and no pages of other sites.
+"""Access checks for the operations port: a token derived from the journal's secret, and a test for cross-site requests.
 
-Whoever can read the journal can do anything with it, so that is who operates its nodes: there is nothing to hand out.
+Anyone who can read the journal can already do anything with it. Such a person is therefore an operator, and no separate
+credential has to be distributed.
 """
 
 from __future__ import annotations
@@ -14,12 +15,12 @@ __all__ = ["is_foreign_page", "is_local", "is_token", "operator_token"]
 
 
 def operator_token(secret: bytes) -> str:
-    """The bearer token of all nodes of a journal; empty where there is no secret, since only one process has it."""
+    """Return the bearer token of a journal's nodes. It is empty for a single-process journal, which has no secret."""
     return hmac.digest(secret, b"actorkit operations", "sha256").hex() if secret else ""
 
 
 def is_token(authorization: str, token: str) -> bool:
-    """True if a request's ``Authorization`` shows the token."""
+    """Return whether the value of an ``Authorization`` header carries the token."""
     scheme, _, shown = authorization.partition(" ")
     return (
         bool(token)

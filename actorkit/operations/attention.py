@@ -1,7 +1,7 @@
-"""Counts what waits in the journal for an operator: held and stuck runs, and dead-lettered messages.
+"""Counts the items in the journal that need an operator: held and stuck runs, and dead-lettered messages.
 
-These outlive the process that caused them, so no counter can show them. A scrape reports the previous look and starts
-the next one. A node that nobody scrapes reads nothing.
+These outlive the process that caused them, so no counter can show them. Each scrape reports the result of the previous
+read of the journal, and starts the next one. A node that is never scraped reads nothing.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ _NEWLY_STUCK_US: Final = 3600 * 1_000_000
 """A stuck run stays stuck after an operator has repaired its effects, so only recent ones are counted."""
 _MESSAGES_MAX: Final = 100
 _MESSAGES_AT_ONCE: Final = 10
-"""A message may be large."""
+"""The page size for dead-lettered messages. It is small, because a message may be large."""
 _PAUSE_MIN_S: Final = 10.0
 _PAUSE_PER_SECOND_READ_S: Final = 100.0
-"""A store without a browser of its own reads all runs. Looks take about 1 % of the time at most."""
+"""Limits the reads to about 1 % of the time, because a store without a browser must scan all runs."""
 _PAUSE_MAX_S: Final = 600.0
 _LOOK_MAX_S: Final = 30.0
 
 
 class Waiting(NamedTuple):
-    """The result of one look."""
+    """The counts from one read of the journal."""
 
     held_runs: int
     newly_stuck_runs: int
@@ -47,7 +47,7 @@ class Waiting(NamedTuple):
 
 
 class Attention:
-    """The latest look at the journal of one node."""
+    """Reads the counts from the journal in the background, and keeps the latest result."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, region: Region, store: Store, clock: Clock) -> None:
         self.region = region
@@ -55,13 +55,13 @@ class Attention:
         self._store = store
         self._clock = clock
         self.waiting: Waiting | None = None
-        """The result of the last look that succeeded."""
+        """The result of the last successful read."""
         self.has_failed = False
-        """True if the last look failed."""
+        """True if the last read failed."""
         self._next_s = float("-inf")
 
     def refresh(self) -> None:
-        """Starts a look if one is due. Any thread may call it."""
+        """Start a read of the journal if one is due. Any thread may call this."""
         call_soon = self._loop.call_soon if running_loop() is self._loop else self._loop.call_soon_threadsafe
         with suppress(RuntimeError):  # the loop is closed
             call_soon(self._begin, context=Context())

@@ -10,7 +10,10 @@ __all__ = ["collected", "exposition", "rendered"]
 
 
 def collected(*own: Collector) -> list[Metric]:
-    """The default registry may hold the metrics of this node, or of another in the process. The node's own win."""
+    """Collect the node's metrics, and those in the default registry whose names the node does not use.
+
+    The default registry may hold the metrics of this node, or of another node in the process.
+    """
     families = [family for collector in own for family in collector.collect()]
     names = {family.name for family in families}
     return families + [family for family in REGISTRY.collect() if family.name not in names]

@@ -52,7 +52,7 @@ _BEARER: Final = Session("bearer token", 0, "bearer")
 
 
 class Visitor(NamedTuple):
-    """What the guard has found out about a request."""
+    """The access rights of one request."""
 
     session: Session | None
     """Set if the client has shown the token, in this request or at sign-in."""
@@ -64,7 +64,7 @@ VISITOR: Final = web.RequestKey("visitor", Visitor)
 
 
 def checked_access(given: str) -> Access:
-    """Raises ``ConfigurationError``, so that a mistyped value never leaves the port more open than intended."""
+    """Return the access mode. Raise ``ConfigurationError`` for a typo, which must not leave the port too open."""
     if given not in ("local", "token"):
         raise ConfigurationError(
             f"operations_access= or ACTORKIT_OPERATIONS_ACCESS is {given!r}. Use 'local' or 'token'."
@@ -102,7 +102,7 @@ class Guard:
         )
 
     def _admit(self, request: web.Request) -> web.Response | None:
-        """Returns ``None`` to let a request pass, or the way to the sign-in page. Raises ``Problem`` to refuse it."""
+        """Return ``None`` to let a request pass, or a redirect to the sign-in page. Raises ``Problem`` to reject it."""
         path, headers = request.path, request.headers
         is_page = self._has_console and (path == "/" or f"{path}/".startswith(f"{CONSOLE}/"))
         session = _BEARER if is_token(headers.get("Authorization", ""), self._token) else None
@@ -127,7 +127,7 @@ class Guard:
 
 
 def bracketed(host: str) -> str:
-    """A host as it is written before a port."""
+    """Return a host as it is written before a port, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host
 
 

@@ -1,4 +1,4 @@
-"""Members and shards, as those who operate a cluster get to see them."""
+"""The members and shards of a cluster, in the JSON form that operators see."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class MemberView(msgspec.Struct, frozen=True):
 
     name: str
     incarnation: str
-    """Another one after each restart."""
+    """The id of this run of the node. It changes with each restart."""
     http: str
     """The address for its clients, if it has given one in the label ``http``."""
     remoting: str
@@ -50,7 +50,7 @@ class Members(msgspec.Struct, frozen=True):
 
 
 class ShardView(msgspec.Struct, frozen=True):
-    """A shard: who owns it (nobody: empty), under which epoch, and the position of its newest record."""
+    """A shard, with its owner (empty if it has none), its epoch, and the position of its newest record."""
 
     shard: int
     owner: str
@@ -86,7 +86,7 @@ def _standing(member: Member) -> Standing:
 
 
 def _reached(member: Member, label: str) -> str:
-    """An address that a member has announced. All of a machine's stand for the one by which the others know it.
+    """Return a member's address, with a wildcard host replaced by the host at which other nodes reach the member.
 
     A label is free text, so anything but ``host:port`` is returned as it is.
     """
@@ -103,9 +103,9 @@ async def shards_of(store: Store) -> Shards:
 
 
 async def living_members(store: Store) -> list[Member]:
-    """The members of a journal, for somebody who is none. Who has announced nothing for 3 s is not there any more.
+    """Return the members that send a heartbeat within 3 s, for a process that is not a member itself.
 
-    Takes a second as a rule: until each has been heard.
+    This usually takes a second, because it waits for a heartbeat from each member.
     """
     loop = asyncio.get_running_loop()
     until_s = loop.time() + _SILENT_S

@@ -1,4 +1,4 @@
-"""The metrics of a node. Except for those of ``attention``, they are kept anyway and read at each scrape."""
+"""The Prometheus metrics of a node. A scrape reads counters that the node keeps anyway, except for ``attention``."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ class NodeMetrics(Collector):
 
 
 def _gauge(name: str, help: str, value: float | Mapping[str, float], label: str = "") -> Metric:
-    """``value`` is by the values of the label, where there is one."""
+    """Make a gauge. If it has a label, ``value`` maps each value of the label to a number."""
     if not isinstance(value, Mapping):
         return GaugeMetricFamily(f"actorkit_{name}", help, value=value)
     metric = GaugeMetricFamily(f"actorkit_{name}", help, labels=(label,))
@@ -154,7 +154,7 @@ def _gauge(name: str, help: str, value: float | Mapping[str, float], label: str 
 
 
 def _counter(name: str, help: str, value: float | Mapping[str, float], label: str = "") -> Metric:
-    """Makes a counter, as ``_gauge`` makes a gauge. The name gets its ``_total`` by itself."""
+    """Make a counter, as ``_gauge`` makes a gauge. Prometheus adds ``_total`` to the name."""
     if not isinstance(value, Mapping):
         return CounterMetricFamily(f"actorkit_{name}", help, value=value)
     metric = CounterMetricFamily(f"actorkit_{name}", help, labels=(label,))

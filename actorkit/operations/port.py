@@ -1,7 +1,7 @@
-"""OperationsPort (a shell): HTTP for whoever operates a node, beside whatever the program itself answers.
+"""The HTTP server for operators of a node, separate from any server of the program itself.
 
-An ordinary aiohttp application behind ``guard``. Each route also exists below ``/nodes/NODE``, where only that node
-answers.
+It is an aiohttp application behind ``guard``. Each route also exists below ``/nodes/NODE``, where only the node with
+that name answers.
 """
 
 from __future__ import annotations
@@ -98,9 +98,9 @@ class OperationsPort:
         self._runner = web.AppRunner(app, access_log=None, keepalive_timeout=_IDLE_MAX_S, shutdown_timeout=_SHUTDOWN_S)
 
     async def open(self, address: str) -> str:
-        """Listens, on a free port where the one of ``address`` is taken, as by a sister process; returns where.
+        """Listen on ``address``, or on a free port if another worker has taken it, and return the address in use.
 
-        Raises ``ConfigurationError`` for what is no address, ``OSError`` where it cannot be had.
+        Raises ``ConfigurationError`` if the address is invalid, and ``OSError`` if it cannot be bound.
         """
         bound = await listen_on(self._runner, address)
         _log.info("operations.listening", address=bound)
@@ -157,7 +157,7 @@ class OperationsPort:
         return _json({"status": "ready"})
 
     async def _metrics(self, _: web.Request) -> web.Response:
-        """The node's, and those of the program: what is in Prometheus' own registry."""
+        """Respond with the node's metrics, and the program's own from Prometheus' default registry."""
         families = collected(self._node_metrics)
         text = await asyncio.get_running_loop().run_in_executor(self._encoders, rendered, families)
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE_LATEST})

@@ -22,17 +22,17 @@ TARGET = 0.3
 async def _measure(directory: Path) -> dict[str, Any]:
     async with ActorSystem(journal=f"sqlite:///{directory / 'messages.db'}") as system:
         counters = [system.get(Counter, f"counter-{number}") for number in range(ENTITIES)]
-        courier = system.courier
+        relay = system.relay
 
         async def sending() -> float:
             async def caller(number: int) -> None:
                 for turn in range(COMMANDS_EACH):
                     await counters[number].pass_on(1, f"counter-{(number + turn + 1) % ENTITIES}")
 
-            delivered = courier.delivered + ENTITIES * COMMANDS_EACH
+            delivered = relay.delivered + ENTITIES * COMMANDS_EACH
             begin_s = time.perf_counter()
             await asyncio.gather(*map(caller, range(ENTITIES)))
-            while courier.delivered < delivered:
+            while relay.delivered < delivered:
                 await asyncio.sleep(0.001)
             return ENTITIES * COMMANDS_EACH / (time.perf_counter() - begin_s)
 

@@ -61,7 +61,7 @@ async def _due_at_once(directory: Path) -> dict[str, Any]:
         await _set(system, DUE_AT_ONCE, after_s)
         due_s = time.perf_counter() + after_s
         assert time.perf_counter() - began_s < after_s, "they are due while they are still being set"
-        while system.courier.delivered < DUE_AT_ONCE:
+        while system.relay.delivered < DUE_AT_ONCE:
             await asyncio.sleep(0.01)
         late_s = time.perf_counter() - due_s
     question = f"{DUE_AT_ONCE:,} reminders due within as long as setting them takes: how late the last one is"

@@ -9,7 +9,7 @@ from pathlib import Path
 PROJECT = Path(__file__).parents[2]
 JOURNALS = Path(__file__).parent / "journals"
 COMMITS = {"0.1.0": "5eb834a", "0.1.1": "7f5fd7a", "0.2.0": "e6edec2"}
-"""The commit of each release. The recorded journals, surfaces and wire messages are named after these commits."""
+"""The commit of each release."""
 CLUSTER_RELEASES = ("0.1.1", "0.2.0")
 """The releases whose nodes can share a cluster with the working tree."""
 
@@ -36,6 +36,6 @@ def unpack_release(release, directory):
 
 def unpack_data(release, directory):
     """Writes the data that a release stored into ``directory``, and returns it."""
-    for packed in (JOURNALS / COMMITS[release]).glob("*.gz"):
+    for packed in (JOURNALS / release).glob("*.gz"):
         (directory / packed.stem).write_bytes(gzip.decompress(packed.read_bytes()))
     return directory

@@ -22,9 +22,9 @@ _STORES = "(MemoryJournal|SqliteJournal|Store|SnapshotStore|Journal)"
 _RENAMED = {r"name actorkit\.journal\.sqlite:SqliteJournal\.add_rows: the parameter rows_ has moved": "rows"}
 
 RETIRED = {
-    "7f5fd7a": _RENAMED,
-    "e6edec2": _RENAMED,
-    "5eb834a": {
+    "0.1.1": _RENAMED,
+    "0.2.0": _RENAMED,
+    "0.1.0": {
         # The HTTP gateway.
         r"name actorkit\.gateway[\w.]*:\w+: is gone": "aiohttp or FastAPI, actorkit.problems, and the operations port",
         # Calls between entities that wait for a reply.

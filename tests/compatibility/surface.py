@@ -1,7 +1,7 @@
 """Fails when a public name, parameter, flag, route, metric or setting of a release has disappeared.
 
     python -m tests.compatibility.surface                    # check the working tree against all releases
-    python -m tests.compatibility.surface --record COMMIT    # add a release to surfaces/
+    python -m tests.compatibility.surface --record VERSION   # add a release to surfaces/
 
 ``inventory`` lists a surface, and ``retired`` lists the parts of a release that could not be kept.
 """
@@ -120,19 +120,19 @@ def check(recorded, current):
     return status
 
 
-def record(commit):
+def record(version):
     with tempfile.TemporaryDirectory() as directory:
-        release = unpack_release(commit, Path(directory))
+        release = unpack_release(version, Path(directory))
         command = [sys.executable, "-P", inventory.__file__]
         text = subprocess.check_output(command, cwd=release, env={**os.environ, "PYTHONPATH": str(release)}, text=True)
-    (SURFACES / f"{commit}.json").write_text(text)
+    (SURFACES / f"{version}.json").write_text(text)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--record", metavar="COMMIT")
-    if commit := parser.parse_args().record:
-        return record(commit)
+    parser.add_argument("--record", metavar="VERSION")
+    if version := parser.parse_args().record:
+        return record(version)
     recorded = releases()
     return check(recorded, working_tree(recorded))
 

@@ -7,23 +7,21 @@ import sys
 
 import pytest
 
-from tests.compatibility.history import CLUSTER_RELEASES, COMMITS, JOURNALS, PROJECT, unpack_data
+from tests.compatibility.history import CLUSTER_RELEASES, JOURNALS, PROJECT, unpack_data
 
 
 def run(release, *arguments, **environment):
     """Runs a program of the release's folder. Its own process keeps its entity types away from other tests."""
     environment = {**os.environ, "PYTHONPATH": str(PROJECT), **environment}
     command = [sys.executable, *arguments]
-    done = subprocess.run(
-        command, cwd=JOURNALS / COMMITS[release], env=environment, capture_output=True, text=True, check=False
-    )
+    done = subprocess.run(command, cwd=JOURNALS / release, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
 
 def test_a_journal_of_0_1_0_has_its_states_history_and_idempotency_keys(tmp_path):
     journal = unpack_data("0.1.0", tmp_path) / "journal.db"
-    expected = json.loads((JOURNALS / COMMITS["0.1.0"] / "expected.json").read_text())
+    expected = json.loads((JOURNALS / "0.1.0" / "expected.json").read_text())
     assert json.loads(run("0.1.0", "app.py", journal)) == expected
     assert json.loads(run("0.1.0", "app.py", journal)) == expected, "after the migration"
 

@@ -45,7 +45,7 @@ def test_a_removed_name_and_a_removed_method_are_noticed(monkeypatch):
 
 def test_a_property_that_returns_a_callable_is_compared_like_a_method():
     signal = dict(inventory.names([("actorkit", "RunReference")]))["name actorkit:RunReference.signal"]
-    method = surface.releases()["7f5fd7a"]["name actorkit:RunReference.signal"]
+    method = surface.releases()["0.1.1"]["name actorkit:RunReference.signal"]
     assert list(surface.entry_breaks(method, signal)) == []
     method["parameters"].append(["urgent", "keyword_only", "optional"])
     assert list(surface.entry_breaks(method, signal)) == ["the parameter urgent is gone"]
@@ -68,11 +68,12 @@ def test_a_removed_flag_and_a_new_required_option_are_noticed():
         "object context.new_id",
     ],
 )
-def test_the_check_fails_when_a_recorded_entry_disappears(path, capsys):
-    released = surface.releases()["7f5fd7a"]
-    assert surface.check({"7f5fd7a": released}, released) == 0
-    assert surface.check({"7f5fd7a": released}, {key: value for key, value in released.items() if key != path}) == 1
-    assert f"7f5fd7a: {path}: is gone" in capsys.readouterr().out
+def test_the_check_fails_when_a_recorded_entry_disappears(path, capsys, monkeypatch):
+    monkeypatch.setattr(surface, "RETIRED", {})
+    released = surface.releases()["0.1.1"]
+    assert surface.check({"0.1.1": released}, released) == 0
+    assert surface.check({"0.1.1": released}, {key: value for key, value in released.items() if key != path}) == 1
+    assert f"0.1.1: {path}: is gone" in capsys.readouterr().out
 
 
 def test_a_retired_entry_is_excused_only_while_it_is_gone():

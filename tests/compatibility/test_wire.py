@@ -18,7 +18,7 @@ from tests.compatibility.history import released_file
 
 RECORDED = Path(__file__).parent / "wire"
 OLDEST, NEWEST = PROTOCOL_VERSIONS
-RELEASED = {"e6edec2": (1, 2)}
+RELEASED = {"0.2.0": (1, 2)}
 """The protocol versions that a release speaks."""
 
 
@@ -66,11 +66,11 @@ async def test_nodes_of_every_supported_version_understand_the_messages():
             assert all(added.endswith("= default") for added in now[name][len(fields) :]), name
 
 
-@pytest.mark.parametrize("commit", RELEASED)
-def test_the_record_of_a_released_protocol_version_never_changes(commit):
-    assert max(RELEASED[commit]) >= OLDEST
-    for version in RELEASED[commit]:
-        released = released_file(commit, f"tests/compatibility/wire/protocol-{version}.json")
+@pytest.mark.parametrize("release", RELEASED)
+def test_the_record_of_a_released_protocol_version_never_changes(release):
+    assert max(RELEASED[release]) >= OLDEST
+    for version in RELEASED[release]:
+        released = released_file(release, f"tests/compatibility/wire/protocol-{version}.json")
         assert recorded(version) == json.loads(released), __doc__
 
 

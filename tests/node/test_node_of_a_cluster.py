@@ -149,7 +149,7 @@ async def test_a_system_that_owns_nothing_asks_the_others(tmp_path: Path) -> Non
 
 async def test_where_all_systems_own_nothing_a_call_says_so(tmp_path: Path) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/a.db", owns=False) as job:
-        with pytest.raises(Unavailable, match="owns=False"):
+        with pytest.raises(Unavailable, match=r"no node.* owns"):
             await job.get(Purse, "p").put.options(deadline_s=1.0)(1)
 
 

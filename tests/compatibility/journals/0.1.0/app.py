@@ -1,4 +1,4 @@
-"""The application whose journal 5eb834a wrote, and the calls that must give the same answers in every later release.
+"""The application whose journal 0.1.0 wrote, and the calls that must give the same answers in every later release.
 
 ``python app.py FILE`` prints the answers as JSON. On a new file it first fills the journal.
 """
