@@ -54,6 +54,8 @@ def run_call(
     return Call(target, pid, handler, args if is_complete else handler.signature.bind(args, kwargs))
 
 
-def run_message(run: str, method: HandlerDeclaration[RunEntity, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
+def run_message(
+    run: str, method: HandlerDeclaration[RunEntity, P, None], /, *args: P.args, **kwargs: P.kwargs
+) -> Call[None]:
     """Create a call to the run with the stream ``run``, for an entity to pass to ``self.send``."""
     return run_call(NOWHERE, PersistenceId.parse(run), method, *args, **kwargs)

@@ -43,11 +43,12 @@ class RunFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="r
 
 
 class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-ended"):
-    """Notifies a waiting node that a run has ended. Either ``result`` or ``rejection`` is empty."""
+    """Notifies a waiting node that a run has ended. Either ``result`` or ``refusal`` is empty."""
 
     stream: str
     result: bytes
-    rejection: bytes
+    refusal: bytes
+    """The encoded rejection. The wire protocol records the field under this name."""
 
 
 class RunSuperseded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-superseded"):
@@ -61,7 +62,8 @@ class SupersededRunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False,
 
     stream: str
     result: bytes
-    rejection: bytes
+    refusal: bytes
+    """The encoded rejection. The wire protocol records the field under this name."""
 
 
 class _Waiter:
@@ -95,11 +97,11 @@ class EndWatcher(Follower):
         self._followed: dict[str, dict[str, int]] = {}
         """The addresses of nodes with waiting callers, each with its protocol version, by stream."""
         remoting.register(RunFollowed, self._on_followed)
-        remoting.register(RunEnded, lambda _, message: self._deliver(message.stream, message.result, message.rejection))
+        remoting.register(RunEnded, lambda _, message: self._deliver(message.stream, message.result, message.refusal))
         remoting.register(RunSuperseded, lambda _, message: self._mark(message.stream))
         remoting.register(
             SupersededRunEnded,
-            lambda _, message: self._deliver(message.stream, message.result, message.rejection, is_replaced=True),
+            lambda _, message: self._deliver(message.stream, message.result, message.refusal, is_replaced=True),
         )
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:

@@ -45,7 +45,8 @@ class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     number: int
     stream: str
     offset: int
-    revision: str
+    life: str
+    """The revision that the reader has read. The wire protocol records the field under this name."""
     channel: str = ""
     confirmed: int = -1
     """The offset from which the reader's parts may have been replaced in a later revision, or -1 if unknown."""
@@ -57,7 +58,8 @@ class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
     number: int
     first: int
     parts: tuple[bytes, ...]
-    revision: str
+    life: str
+    """The channel's current revision. The wire protocol records the field under this name."""
     ended: bool = False
     channel: str = ""
     stored: int = -1
@@ -100,12 +102,12 @@ class PartStreamer:
         while True:
             requested = cursor.offset
             reply, first, parts = await self._next(stream, channel, cursor, revision)
-            if reply.revision == _NO_RUN and revision not in ("", _NO_RUN):
+            if reply.life == _NO_RUN and revision not in ("", _NO_RUN):
                 raise Rejected(f"The rest of the parts of run {pid} cannot be read, because the run has been removed.")
-            if not revision and (reply.ended or reply.revision == _NO_RUN):
+            if not revision and (reply.ended or reply.life == _NO_RUN):
                 # A bare offset beyond the end does not prove that the reader has any parts.
                 delivered = 0
-            revision = reply.revision
+            revision = reply.life
             for offset, data in enumerate(parts, first):
                 delivered = offset + 1
                 part = _part(offset, decode_part(data), Position(delivered, min(cursor.confirmed, delivered), revision))
@@ -131,7 +133,7 @@ class PartStreamer:
         while True:
             reply, first, parts = await self._next(str(pid), channel, cursor, revision)
             # Retention may have removed parts.
-            revision, skipped = reply.revision, min(max(skipped, first - delivered), first)
+            revision, skipped = reply.life, min(max(skipped, first - delivered), first)
             delivered = first - skipped + len(parts)
             yield first - skipped, parts
             if reply.ended:
@@ -227,12 +229,12 @@ class PartStreamer:
         tail = None if has_ended else self._tail(stream, channel)
         era = _era(self.journal, summary.removals)
         revision, offset = _revision(cuts, tail, era) if summary.began_at else _NO_RUN, request.offset
-        if summary.began_at and _is_of_another_era(request.revision, era):
+        if summary.began_at and _is_of_another_era(request.life, era):
             offset = 0
-        if request.revision != revision or tail is None:
+        if request.life != revision or tail is None:
             # Parts that were not stored may have been replaced by another attempt or another execution.
             offset = min(offset, published, offset if request.confirmed < 0 else request.confirmed)
-            offset = min([offset, *(cut.offset for cut in _cuts_since(request.revision, cuts))])
+            offset = min([offset, *(cut.offset for cut in _cuts_since(request.life, cuts))])
         parts: list[bytes] = []
         if offset < published:
             offset, parts = await stored_page(self.journal, stream, channel, offset, summary.version, cuts)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypedDict, Unpack
+from typing import Final, TypedDict, Unpack, cast
 
 import structlog
 
@@ -158,7 +158,7 @@ class ProgressSaver:
         if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
             hint = "Use run.again(...) to start a new history."
             _log.warning("workflow.long_history", run=str(self._pid), outcomes=_MANY_OUTCOMES, hint=hint)
-        more: _Fields = {**last}
+        more = cast("_Fields", last)
         if execution is not None:
             more.update(self._progress_of(execution, is_end=phase == Phase.DONE))
         if self._consumed:

@@ -104,7 +104,7 @@ def test_the_error_shows_what_to_write_and_not_the_command(line, hints):
 @pytest.mark.parametrize("prefix", ["CRON_TZ=Asia/Tokyo ", "TZ=Asia/Tokyo ", 'CRON_TZ="Asia/Tokyo"\n'])
 def test_a_line_may_name_its_zone(prefix):
     assert Cron(f"{prefix}0 9 * * *") == Cron(f"{prefix}0 9 * * *", "Asia/Tokyo") == Cron("0 9 * * *", "Asia/Tokyo")
-    with pytest.raises(ConfigurationError, match="Asia/Tokyo.*zone=.*UTC"):
+    with pytest.raises(ConfigurationError, match=r"Asia/Tokyo.*zone=.*UTC"):
         Cron(f"{prefix}0 9 * * *", "UTC")
 
 

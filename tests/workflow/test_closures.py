@@ -62,7 +62,7 @@ async def failing(run: Run) -> None:
 
 
 async def test_a_closure_is_retried_as_a_step_is(actor_system):
-    with pytest.raises(StepFailed, match="^time .*2 times"):
+    with pytest.raises(StepFailed, match=r"^time .*2 times"):
         await (await actor_system()).get(failing, "r")()
     assert effects == ["tried"] * 2
 

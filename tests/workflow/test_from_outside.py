@@ -66,7 +66,7 @@ async def test_a_run_is_awaited_from_every_node_and_is_the_same_run(tmp_path: Pa
             assert results == ["one two three"] * 2
         with pytest.raises(Rejected, match="other arguments"):
             await systems[0].get(answer, "a0")("four")
-        with pytest.raises(Rejected, match="answer/a99.*never started"):
+        with pytest.raises(Rejected, match=r"answer/a99.*never started"):
             await systems[1].get(answer, "a99").result()
 
 

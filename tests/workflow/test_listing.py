@@ -108,7 +108,7 @@ async def test_a_wrong_filter_or_cursor_is_named(actor_system):
         (system.runs(listed_too), cursor),
         (system.runs(listed, phase="done"), cursor),
     ]:
-        with pytest.raises(ValueError, match="after=.*cursor"):
+        with pytest.raises(ValueError, match=r"after=.*cursor"):
             await listing.page(after=after)
 
 

@@ -62,7 +62,7 @@ async def held_agent(system, commits=False):
     run = system.get(agent, "r")
     await run.start(commits)
     await reaches(run, "waiting")
-    with pytest.raises(Rejected, match="waiting.*held"):
+    with pytest.raises(Rejected, match=r"waiting.*held"):
         await run.rewind("ask_model")
     await run.signal(Approval("eve"))
     await reaches(run, "held")

@@ -184,7 +184,7 @@ async def test_a_rewound_run_gets_the_end_of_an_awaited_run_that_was_removed(act
 
 async def test_a_rewind_that_would_relay_a_removed_run_is_rejected(actor_system):
     run = await held_after_removal(actor_system, relays=True)
-    with pytest.raises(Rejected, match="rewound-rates/monday.*removed"):
+    with pytest.raises(Rejected, match=r"rewound-rates/monday.*removed"):
         await run.rewind("fetch")
 
 

@@ -93,7 +93,7 @@ async def test_the_opening_outlasts_a_cancelled_run(actor_system):
 
 async def test_an_overdue_opening_is_named_and_goes_on_only_for_a_step_that_waits(actor_system):
     system = await actor_system(settings=settings(open_timeout_s=20))
-    with pytest.raises(StepFailed, match="model.*20 s.*open_timeout_s"):
+    with pytest.raises(StepFailed, match=r"model.*20 s.*open_timeout_s"):
         await system.get(labelling, "impatient")("injected")
     await asyncio.sleep(1)
     assert await system.get(labelling, "patient")("unlimited") == "model"
