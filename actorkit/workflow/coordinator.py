@@ -52,7 +52,7 @@ from actorkit.workflow.identity import scopes_of
 from actorkit.workflow.messages import TOO_LONG, Activity, CancelledBefore, HistorySummary, StaleExecution
 from actorkit.workflow.outcomes import CANCELLED, GIVEN_MAX_BYTES, OVERTAKING, StepOutcome, encode_checked_rejection
 from actorkit.workflow.parts import Channels
-from actorkit.workflow.progress_saver import LastSave, ProgressSaver
+from actorkit.workflow.progress_saver import ProgressFields, ProgressSaver
 from actorkit.workflow.replay import HistoryReader, prepare, replay
 from actorkit.workflow.rewound import AfterRewind
 from actorkit.workflow.services import RunServices
@@ -553,7 +553,9 @@ class RunCoordinator:
 
     # ----------------------------------------------------------------------------------------------------------- saving
 
-    def _save(self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Unpack[LastSave]) -> None:
+    def _save(
+        self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Unpack[ProgressFields]
+    ) -> None:
         """Send the run's progress to its entity. Any phase but ``RUNNING`` makes this the coordinator's last save."""
         execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
         activity = activity or self.activity()
@@ -598,7 +600,7 @@ class RunCoordinator:
         if not self._steps.stop_all():
             self._set_timer(None)
             return
-        more: LastSave = {"not_compensated": tuple(execution.compensations.not_compensated)}
+        more: ProgressFields = {"not_compensated": tuple(execution.compensations.not_compensated)}
         activity = Activity()
         try:
             if isinstance(ending, FunctionRejected):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypedDict, Unpack, cast
+from typing import Final, TypedDict, Unpack
 
 import structlog
 
@@ -21,7 +21,7 @@ from actorkit.workflow.outcomes import StepOutcome, encode_outcomes
 from actorkit.workflow.parts import ChannelParts, Channels
 from actorkit.workflow.state import Phase, chained
 
-__all__ = ["UNSAVED_MAX", "LastSave", "ProgressSaver"]
+__all__ = ["UNSAVED_MAX", "ProgressFields", "ProgressSaver"]
 
 _log = structlog.get_logger("actorkit.workflow")
 
@@ -31,10 +31,11 @@ _UNSAVED_MAX_BYTES: Final = 1 << 16
 _IN_FLIGHT_MAX: Final = 4
 """The most saves of one run in flight. Further progress waits for one of them, and is then sent as one save."""
 _MANY_OUTCOMES: Final = 10_000
+_ADVANCE: Final = RunEntity.advance
 
 
-class LastSave(TypedDict, total=False):
-    """The fields of ``RunProgress`` that only the last save of a coordinator sets."""
+class ProgressFields(TypedDict, total=False):
+    """The optional fields of ``RunProgress``. A coordinator's last save sets the first six, and the saver the rest."""
 
     wake_us: int
     children: tuple[str, ...]
@@ -42,9 +43,6 @@ class LastSave(TypedDict, total=False):
     rejection: bytes
     not_compensated: tuple[tuple[str, str], ...]
     again: Beginning
-
-
-class _Fields(LastSave, total=False):
     consumed: tuple[int, ...]
     checksums: tuple[int, ...]
     committed_after: int
@@ -148,7 +146,7 @@ class ProgressSaver:
         activity: Activity,
         saved: Callable[[asyncio.Future[bool]], None],
         phase: str = Phase.RUNNING,
-        **last: Unpack[LastSave],
+        **more: Unpack[ProgressFields],
     ) -> None:
         """Send all buffered progress to the entity, and call ``saved`` with the future of its reply.
 
@@ -158,7 +156,6 @@ class ProgressSaver:
         if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):
             hint = "Use run.again(...) to start a new history."
             _log.warning("workflow.long_history", run=str(self._pid), outcomes=_MANY_OUTCOMES, hint=hint)
-        more = cast("_Fields", last)
         if execution is not None:
             more.update(self._progress_of(execution, is_end=phase == Phase.DONE))
         if self._consumed:
@@ -174,14 +171,14 @@ class ProgressSaver:
         self._outcomes, self._outcomes_bytes, self._consumed, self._attempts, self._after_stored = [], 0, [], {}, []
         self.is_wanted = False
         self.in_flight += 1
-        call = run_call(self._region, self._pid, RunEntity.advance, advance)
+        call = run_call(self._region, self._pid, _ADVANCE, advance)
         call.trace = self.trace
         # The entity rejects the call if another node owns the run by the time it arrives.
         call.fence = self._fence
         self._region.begin(call).add_done_callback(confirmed)
 
-    def _progress_of(self, execution: FunctionExecution, *, is_end: bool) -> _Fields:
-        progress: _Fields = {"channels": self._channels.store()} if self._channels.tails else {}
+    def _progress_of(self, execution: FunctionExecution, *, is_end: bool) -> ProgressFields:
+        progress: ProgressFields = {"channels": self._channels.store()} if self._channels.tails else {}
         if execution.committed and not self._commit_is_sent:
             progress["committed_after"], self._commit_is_sent = execution.committed_after, True
         if execution.waits_changes != self._waits_changes:
