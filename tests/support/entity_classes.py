@@ -67,12 +67,12 @@ def _collect_leftovers() -> None:
         # No leftover class is frozen with the rest, and the next collection takes milliseconds again.
         gc.freeze()
     _known.clear()
-    _known.update((id(cls), _module_of(cls)) for cls in _living())
+    _known.update((id(cls), module_of(cls)) for cls in _living())
     if has_twin:
         _known[0] = ""  # matches no class, so that the next test collects again
 
 
-def _module_of(cls: type[Any]) -> str:
+def module_of(cls: type[Any]) -> str:
     """Return the module that defines an entity class, or the workflow function whose runs the class stores."""
     return getattr(vars(cls).get("workflow"), "function", cls).__module__
 

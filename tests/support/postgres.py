@@ -1,7 +1,7 @@
-"""A PostgreSQL server for tests: nothing has to be installed for it but the development packages, nor to be running.
+"""A PostgreSQL server for tests, from the programs that ``tests.support.programs`` installs.
 
-It syncs what it commits, as in production, and is reached by a Unix socket, so that it needs no free port. When
-whoever has started it ends, by whatever signal, the server ends, too, and its files go.
+The server syncs its commits, as in production, and listens on a Unix socket, so it needs no free port. When the process
+that started it exits, even by a signal, the server stops and its files are removed.
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ _WATCH = """
     } 2>/dev/null & )
     exec 3<&- "$@" </dev/null
 """
-"""Becomes the server, and leaves somebody behind who ends it by a word from the pipe; or by its end, since nobody is
-there any more, and then removes its files, too. Without a last checkpoint: that takes long, and the log has it all."""
+"""Runs the server beside a watcher, which stops it when a line arrives on the pipe. If the pipe closes instead, the
+parent has died, and the watcher also removes the files. The stop skips the last checkpoint, which would take long."""
 
 
 class PostgresServer:
     """One server with one database. Each test takes a schema of its own."""
 
     def __init__(self, directory: Path, *, copy_of: PostgresServer | None = None) -> None:
-        """Makes the data in the empty ``directory``: new ones, or a standby with those of a server that is stopped."""
+        """Create a database cluster in the empty ``directory``, or a standby of the stopped server ``copy_of``."""
         self.directory = directory
         self.options = {"listen_addresses": ""}
-        """What the next start says beside what is the same for all tests."""
+        """Settings for the next start, in addition to those that all tests share."""
         self.entered: tuple[str, ...] = ()
-        """What runs it elsewhere, before its own command, as root."""
+        """A prefix for the server's command, run as root, that enters another namespace."""
         self._schemas = count()
         self._process: subprocess.Popen[bytes] | None = None
         # The server refuses to run as root.
@@ -84,7 +84,7 @@ class PostgresServer:
         return f"test_{next(self._schemas)}"
 
     def make_database(self, name: str) -> None:
-        """One more, for what has no schema of its own."""
+        """Create another database, for tables that cannot be kept apart by schema."""
         psql = [self.programs / "psql", "-q", "-h", self.directory, "-U", "postgres", "-c", f'CREATE DATABASE "{name}"']
         subprocess.run(psql, check=True)
 
@@ -174,7 +174,7 @@ def programs_for(directory: Path, user: str | None) -> Path:
 
 @contextmanager
 def running_server() -> Iterator[PostgresServer]:
-    """A server that is running, and its files until then."""
+    """Start a new server, and remove it and its files afterwards."""
     # Not where pytest keeps its files: as root, nobody else may look there.
     with tempfile.TemporaryDirectory(prefix="actorkit-postgres-", ignore_cleanup_errors=True) as directory:
         server = PostgresServer(Path(directory))

@@ -1,4 +1,4 @@
-"""Virtual time for models in pure Python: what is to happen stands in a heap by when, and time jumps to the next of it.
+"""Virtual time for models in pure Python: scheduled actions wait in a heap, and time jumps to the next one.
 
 There is no loop, no task and no real time in it, so that a thousand nodes are affordable.
 """
@@ -12,7 +12,7 @@ __all__ = ["VirtualTime"]
 
 
 class VirtualTime:
-    """The time of one model; what is due at the same moment happens in the order in which it was asked for."""
+    """The time of one model; actions that are due at the same time run in the order of scheduling."""
 
     def __init__(self) -> None:
         self.now_s = 0.0
