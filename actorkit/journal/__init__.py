@@ -33,3 +33,14 @@ The work behind the ``actorkit journal`` commands:
 
 - ``copying`` (copy), ``comparing`` (lag, diff), ``survey`` (verify) and ``usage`` (stats).
 """
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        """Import a store's module on demand, so that ``actorkit.journal.sqlite`` works after ``import actorkit``."""
+        if name not in ("archive", "memory", "sqlite", "urls"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}", name=name)
+        return import_module(f"{__name__}.{name}")

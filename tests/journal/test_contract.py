@@ -10,6 +10,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.journal import JournalSpec, MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
+from actorkit.testing.forwarding import ForwardingStore
 
 # Users run the contract too, and their pytest does not know this marker.
 pytest.mark.verifies("P1")(JournalSpec.test_a_newer_epoch_fences_the_older_one)
@@ -30,3 +31,10 @@ class TestSqliteJournal(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self, tmp_path: Path) -> MakeStore:
         return lambda: SqliteJournal(tmp_path / "journal.db")
+
+
+@pytest.mark.slow
+class TestSqliteJournalBehindAWrapper(JournalSpec, RemovalSpec):
+    @pytest.fixture
+    def make(self, tmp_path: Path) -> MakeStore:
+        return lambda: ForwardingStore(SqliteJournal(tmp_path / "journal.db"))
