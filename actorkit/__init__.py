@@ -87,6 +87,9 @@ else:
     )
 
     def __getattr__(name: str) -> object:
+        if name in ("client", "erasure", "operations", "problems"):
+            # Programs may use these modules after a bare `import actorkit`, which loaded them in 0.2.0.
+            return _import_module(f"actorkit.{name}")
         if name not in _LAZY:
             return _deprecated_name(name)
         return getattr(_import_module(f"actorkit.{_LAZY[name]}"), name)

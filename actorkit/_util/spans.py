@@ -6,8 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
-from actorkit.ids import Trace
-
 __all__ = ["CommandSpan", "Tracer", "tracing"]
 
 
@@ -38,11 +36,11 @@ class Tracer(Protocol):
         """Starts the span of a ``Decision``; ``None`` if it is not sampled."""
         ...
 
-    def enter_workflow(self, trace: Trace, is_replaying: Callable[[], bool]) -> None:
+    def enter_workflow(self, trace: Any, is_replaying: Callable[[], bool]) -> None:
         """Sets the parent of the spans that a workflow function makes itself. Called with its context variables."""
         ...
 
-    def step(self, run: str, name: str, attempt: int, trace: Trace, now_us: int) -> AbstractContextManager[None]:
+    def step(self, run: str, name: str, attempt: int, trace: Any, now_us: int) -> AbstractContextManager[None]:
         """Returns the span of one attempt of a step function. The attempt has a task of its own."""
         ...
 

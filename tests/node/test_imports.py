@@ -88,6 +88,14 @@ def test_no_slow_library_is_imported_while_a_node_runs(tmp_path):
     assert modules_printed_by(RUN_A_NODE, tmp_path) & (SLOW | RUNTIME) == set()
 
 
+@pytest.mark.slow
+def test_public_modules_are_attributes_after_a_bare_import(tmp_path):
+    names = "problems.Problem journal.memory.MemoryJournal journal.sqlite.SqliteJournal journal.urls.journal_from_url"
+    names += " journal.archive erasure.Vault operations.NodeMetrics client.Client"
+    program = "; ".join(["import actorkit", *(f"actorkit.{name}" for name in names.split())])
+    assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=False).returncode == 0
+
+
 def test_the_table_of_commands_agrees_with_the_commands():
     found = {command.name: command.get_short_help_str(200) for command in main.commands.values()}
     assert found == {name: summary for name, (_, summary) in COMMANDS.items()}
