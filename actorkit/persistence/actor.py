@@ -382,6 +382,10 @@ class PersistentActor(Generic[S, E]):
             decision.error, decision.is_too_large = decision.failure(error), True
             raise error
 
+    def __entity__(self) -> Decider:
+        """Return the entity that this instance is attached to. Built-in entities use ``entity.entity_of``."""
+        return self._entity
+
     def __itself__(self) -> EntityReference:
         """Return a reference to this entity. Through it, ``self.release(...)`` in a handler creates a call."""
         return EntityReference(NOWHERE, self.__deciding().entity.pid, self._entity.entity_type.handlers)

@@ -41,15 +41,11 @@ class _Internal:
     def __set_name__(self, owner: type[Any], name: str) -> None:
         self._name, self._target = name, self._target or name
 
-    def __get__(self, context: Any, owner: type[Any]) -> Any:
-        if context is None:
-            return self
-        warn_deprecated(f"context.{self._name}", since="0.3.0", advice=_INTERNAL)
-        return getattr(context._decision, self._target)  # noqa: SLF001
+    def __get__(self, context: DeprecatedContext | None, owner: type[Any]) -> Any:
+        return self if context is None else getattr(context.__decision_for__(self._name), self._target)
 
-    def __set__(self, context: Any, value: Any) -> None:
-        warn_deprecated(f"context.{self._name}", since="0.3.0", advice=_INTERNAL)
-        setattr(context._decision, self._target, value)  # noqa: SLF001
+    def __set__(self, context: DeprecatedContext, value: Any) -> None:
+        setattr(context.__decision_for__(self._name), self._target, value)
 
 
 class DeprecatedContext:
@@ -58,6 +54,11 @@ class DeprecatedContext:
     __slots__ = ()
 
     _decision: Decision
+
+    def __decision_for__(self, member: str) -> Decision:
+        """Warn that a deprecated member is used, and return the decision that has its value."""
+        warn_deprecated(f"context.{member}", since="0.3.0", advice=_INTERNAL)
+        return self._decision
 
     def __dir__(self) -> list[str]:
         return [name for name in super().__dir__() if name.startswith("_") or name not in vars(DeprecatedContext)]

@@ -368,4 +368,4 @@ class Entity:
 
 def entity_of(actor: PersistentActor[Any, Any]) -> Entity:
     """Return the activation that runs an actor. Built-in entities reach the node's services through it."""
-    return cast("Entity", actor._entity)  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    return cast("Entity", actor.__entity__())

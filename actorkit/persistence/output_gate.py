@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgspec
@@ -81,7 +82,8 @@ class GateOwner(Protocol):
         ...
 
 
-class OutputGate(msgspec.Struct, eq=False):
+@dataclass(slots=True, eq=False, repr=False)
+class OutputGate:
     """The queue of one activation's answers. It submits their appends, and sends each answer when it is durable."""
 
     owner: GateOwner | None

@@ -57,7 +57,8 @@ class Counters(msgspec.Struct, gc=False):
     """The time from the start of a call to the end of its commit, for each command that stores something."""
 
 
-class MemoryUse(msgspec.Struct, gc=False):
+@dataclass(slots=True)
+class MemoryUse:
     """The approximate memory that all active entities of a node use together."""
 
     states_bytes: int = 0

@@ -96,7 +96,7 @@ class Incoming:
             self.return_call(sender, message.number, acted=False)
             return
         call: Call[Any] = Call(region, pid, handler, args, message.key, message.remaining_s, message.trace)
-        call.command_id, call.attempt, call.fence = message.command_id, message.attempt, message.fence
+        call.command_id, call.attempt, call.fence = message.command_id, message.attempt, message.driver
         call.remote = _Sending(self, sender, message.number, message.attempt)
         self._taken[sender][message.number] = call
         region.begin(call)

@@ -78,8 +78,8 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     """The time since the caller began the call. No earlier attempt is older."""
     digest: bytes = b""
     """The digest of the arguments. A release that drops unknown ones uses it to check that they had their defaults."""
-    fence: tuple[_Count, _Count] | None = None
-    """The shard and the tenure of a caller that acts as the owner of a shard. See ``persistence/fencing.py``."""
+    driver: tuple[_Count, _Count] | None = None
+    """The call's fence (see ``persistence/fencing.py``), under the name that the released protocol gives it."""
     stamp: _Count = 0
     """The sender's hybrid logical clock."""
 

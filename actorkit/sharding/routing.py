@@ -93,7 +93,11 @@ class Routing:
 
     def owner(self, shard: Shard) -> str | None:
         """Return the address of the other node that owns the shard, if calls can be sent to it now."""
-        return shard.owner if not shard.epoch and shard.owner in self._connected and not shard.refuses else None
+        return (
+            shard.owner
+            if not shard.epoch and shard.owner in self._connected and not shard.owner_returns_calls
+            else None
+        )
 
     def poll(self) -> list[Dispatch | Shed]:
         """Return and clear the pending effects. The caller must carry them out in order."""
@@ -163,7 +167,7 @@ class Routing:
         """Requeue the calls that ``node`` has returned. Those whose numbers are in ``acted`` may have run there."""
         for sent in self._requeue(node, numbers, acted):
             shard = sent.shard
-            shard.refuses |= (shard.owner, shard.owner_tenure) == (node, sent.tenure)
+            shard.owner_returns_calls |= (shard.owner, shard.owner_tenure) == (node, sent.tenure)
             self.resume(shard)
 
     def _requeue(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> list[Dispatch]:
@@ -188,7 +192,7 @@ class Routing:
                 # The answer may never come, and the shard's other calls would keep waiting for it.
                 self._remove_in_flight(node, number)
         for shard in self._shards:
-            shard.refuses = False
+            shard.owner_returns_calls = False
             for call in self.take_waiting(shard):
                 if not self._has_owners and call.deadline <= now + TICK_S:
                     # Fail the call just before its deadline, because a plain timeout would not name the cause.
@@ -204,7 +208,7 @@ class Routing:
         for shard in (self._shards[number] for number in tenures if number < len(self._shards)):
             tenure = tenures[shard.number]
             if tenure > shard.owner_tenure or (tenure == shard.owner_tenure and shard.owner is None):
-                shard.owner, shard.owner_tenure, shard.refuses = node, tenure, False
+                shard.owner, shard.owner_tenure, shard.owner_returns_calls = node, tenure, False
                 self.resume(shard)
 
     def connected(self, node: str) -> None:

@@ -45,7 +45,7 @@ class Shard:
         """
         self.owner_tenure = 0
         """The newest known tenure of the shard, on any node."""
-        self.refuses = False
+        self.owner_returns_calls = False
         """True if the owner has returned a call for its own tenure, as a stopping node does. Calls are retried later.
         """
         self.waiting: list[Call[Any]] = []

@@ -112,7 +112,7 @@ class RunEntity(
 
     workflow: ClassVar[Any] = None
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
-    _removals: int | None = 0
+    removals: int | None = 0
     """For a run that has not begun: how often retention has removed its id. ``None`` if the journal keeps no count."""
 
     def __needs_preload__(self, state: RunState) -> bool:
@@ -126,7 +126,7 @@ class RunEntity(
         streams = [entity_of(actor).stream for actor in actors]
         counts = await services.provided(RunEnvironment).removals(services.store, streams)
         for actor, count in zip(actors, counts, strict=True):
-            actor._removals = count  # noqa: SLF001
+            actor.removals = count
 
     # -------------------------------------------------------------------- called by users, operators and other entities
 
@@ -315,7 +315,7 @@ class RunEntity(
         if not self._has_ended_by(ended_us) or not set(self.state.parents).issubset(ended_parents):
             return Expiry()
         self.delete()
-        self._removals = removals
+        self.removals = removals
         return Expiry(deleted_at=self.version)
 
     @query
@@ -468,7 +468,7 @@ class RunEntity(
         if version > 1:
             version = self._environment.run_version(self.workflow.name, self.workflow.version, version)
         sent_digest = digest if version < beginning.version else b""
-        removals = self._removals if is_first else state.removals
+        removals = self.removals if is_first else state.removals
         if not is_first:
             self._void_tickets()
             seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
