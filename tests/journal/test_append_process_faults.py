@@ -42,7 +42,7 @@ async def journal(file: Path) -> AsyncIterator[SqliteJournal]:
 async def ended(journal: SqliteJournal) -> None:
     process = journal._helper._process
     assert process is not None
-    await process._silenced.wait()
+    await process._output_closed.wait()
     await process._exited.wait()
 
 

@@ -61,8 +61,10 @@ _PURGE_IDLE_S: Final = 0.25
 """While no node appends, each delete transaction grows from ``_PURGE_ROWS`` rows until it takes this long."""
 _SHARDS_AT_ONCE: Final = 4
 _REST_ROW_S: Final = 120e-6
-"""While nodes append, the archiver rests this long for each row that it writes, about six times what the row costs.
-The duration of a write is no measure, because most of it is spent waiting behind the nodes."""
+"""The archiver's pause for each row that it writes while nodes append. It is about six times the cost of a row.
+
+The pause does not depend on the duration of the write, because a write mostly waits behind those of the nodes.
+"""
 _BUSY_CHECK_S: Final = 0.25
 _CONFLICTS_MAX: Final = 10
 _SEGMENTS_AT_ONCE: Final = 1_000
@@ -81,7 +83,7 @@ class ArchiveResult(msgspec.Struct):
 
 
 class Cutoff:
-    """Decides where the old part of a shard's log ends."""
+    """Decides which records at the beginning of a shard's log are old enough to archive."""
 
     def __init__(self, older_than: timedelta, now: datetime | None = None) -> None:
         now = now or datetime.now(UTC)

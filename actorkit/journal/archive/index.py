@@ -38,7 +38,7 @@ class StreamEntry(NamedTuple):
     last_sequence: int
     """The sequence of the stream's last event in the segment, or 0 if none of its records there is an event."""
     keyed_us: int | None
-    """The time of the newest record with an idempotency key."""
+    """The time of the newest of these records that has an idempotency key, or ``None``."""
     keys: bytes
     """The concatenated fingerprints of the records' idempotency keys. With them, looking up a new key reads no segment.
     """

@@ -28,7 +28,7 @@ LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
 """The environment variable that makes one process read the archive from another location."""
 
 _OBJECT_BYTES: Final = 350
-"""The memory of a decoded record beyond its encoded size."""
+"""The approximate memory that a decoded record takes in addition to its encoded size."""
 _SUBSTITUTE: Final = -1
 """The block offset in the cache key of a ``Substitute``. No real block has this offset."""
 _position: Final = attrgetter("position")

@@ -28,7 +28,7 @@ _EPOCH_STEP = 1 << 16
 """The least amount by which a restore raises the epochs, in case the clock has been set back."""
 _DAMAGE_MAX = 10
 _BESIDE = ("", "-wal", "-shm")
-"""The suffixes of all files of a journal."""
+"""The suffixes of a journal's files: the database, its write-ahead log, and SQLite's shared memory."""
 
 
 def back_up(journal: Path, backup: Path, progress: Callable[[str, int, int], None]) -> None:

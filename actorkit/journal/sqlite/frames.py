@@ -43,7 +43,7 @@ class Setup(msgspec.Struct, frozen=True):
     """
 
     file: bytes
-    """The path as the file system has it, which need not be UTF-8."""
+    """The database's path in the file system's encoding, which need not be UTF-8."""
     settings: SqliteSettings
     format: str
 

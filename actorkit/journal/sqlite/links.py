@@ -27,7 +27,7 @@ LINKS: Final = (
         DELETE FROM link WHERE link = substr(OLD.metadata, -{LINK_BYTES}) AND time_us = OLD.time_us AND log = OLD.log;
         END""",  # noqa: S608 - our own constants
 )
-"""The revision that creates the index."""
+"""The revision that creates the lineage index, and the trigger that cleans it when a record is deleted."""
 
 _INDEX: Final = f"""INSERT OR IGNORE INTO link SELECT substr(metadata, -{LINK_BYTES}), time_us, log FROM record
     WHERE row > (SELECT max(row) FROM record) - ? AND {_HAS_LINK.format(row="record")}"""  # noqa: S608
