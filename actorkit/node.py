@@ -47,6 +47,7 @@ from actorkit.remoting.transport import Transport
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override, overrides_by_dependency
+from actorkit.workflow.listing import RunListing
 
 if TYPE_CHECKING:
     from actorkit.assembly import NodeParts
@@ -63,7 +64,6 @@ if TYPE_CHECKING:
     from actorkit.sharding.following import Following
     from actorkit.sharding.region import Region
     from actorkit.workflow.host import RunHost
-    from actorkit.workflow.listing import RunListing
     from actorkit.workflow.retention import Retention
 
 __all__ = ["ActorSystem"]
@@ -514,7 +514,6 @@ class ActorSystem:
             TypeError: `workflow` is not a workflow.
             ValueError: A phase is unknown.
         """
-        from actorkit.workflow.listing import RunListing
 
         self._check_here()
         if not isinstance(workflow, Workflow):
@@ -683,6 +682,10 @@ class ActorSystem:
         @deprecated("ActorSystem.courier", since="0.3.0", advice="use ActorSystem.relay")
         def courier(self) -> Relay:
             return self.relay
+
+        def __dir__(self) -> list[str]:
+            # Tools such as `create_autospec` read every listed attribute, and would trigger the warning.
+            return [name for name in super().__dir__() if name != "courier"]
 
         @deprecated("ActorSystem.own_all_shards()", since="0.2.0", advice="use ActorSystem.served()")
         def own_all_shards(self) -> Awaitable[None]:

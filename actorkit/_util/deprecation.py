@@ -7,7 +7,7 @@
 
 Deprecated members stand under ``if not TYPE_CHECKING:``, so that type checkers report their use and editors do not
 offer them. ``advice`` completes the sentence "X is deprecated: ...": it starts in lower case and has no full stop.
-``docs/how-to/upgrade-actorkit.md`` lists the deprecations for users.
+``docs/reference/compatibility.md`` lists the deprecations for users.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ from actorkit.serialization.encoding import Encoding, check_size
 from actorkit.workflow.beginnings import Beginning
 from actorkit.workflow.calls import run_call, run_entity, run_handler
 from actorkit.workflow.execution import Follower, FunctionExecution
+from actorkit.workflow.messages import RunStatus
 from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.parts import Part, Position, checked_channel, position_after
 from actorkit.workflow.run_context import digest_of
@@ -20,7 +21,6 @@ from actorkit.workflow.texts import storable
 
 if TYPE_CHECKING:
     from actorkit.workflow.entity import RunEntity
-    from actorkit.workflow.messages import RunStatus
 
 __all__ = ["RunReference"]
 

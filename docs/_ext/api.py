@@ -45,7 +45,11 @@ def _entry(module: ModuleType, name: str, documented: dict[int, str]) -> str:
         return f".. autofunction:: {name}\n"
     if issubclass(value, BaseException):
         return f".. autoexception:: {name}\n   :members:\n   :show-inheritance:\n"
-    return f".. autoclass:: {name}\n   :members:\n   :undoc-members:\n"
+    entry = f".. autoclass:: {name}\n   :members:\n   :undoc-members:\n"
+    # The store's protocols inherit their methods from the parts, which have no page.
+    if any(base.__module__ == "actorkit.journal.parts" for base in value.__bases__):
+        entry += "   :inherited-members: Protocol\n"
+    return entry
 
 
 def _returned_types(cls: type) -> Iterator[type]:
@@ -64,7 +68,7 @@ def _returned_page(documented: dict[int, str]) -> str:
     classes = {Method, *(found for cls in exported for found in _returned_types(cls) if id(found) not in documented)}
     head = (
         "Returned objects\n================\n\nYou get these objects from the API and never import them. For example, "
-        "``self.context`` in a handler is a ``Decision``, and ``pool.reserve`` is a ``Method``.\n"
+        "``self.context`` in a handler is an ``EntityContext``, and ``pool.reserve`` is a ``Method``.\n"
     )
     ordered = sorted(classes, key=lambda cls: cls.__name__)
     entries = (

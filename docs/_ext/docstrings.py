@@ -9,6 +9,8 @@ from docutils import nodes
 from sphinx.addnodes import pending_xref
 from sphinx.application import Sphinx
 
+from actorkit._util.deprecation import DeprecatedConstant, RemovedAttribute
+
 _COLON = "\ue000"
 _SETTINGS = re.compile(r"(?<==)(\s*\w+Settings)\(")
 
@@ -42,8 +44,8 @@ def _shorten_defaults(
 
 def _skip(app: Sphinx, what: str, name: str, obj: object, skip: bool, options: object) -> bool | None:
     """Leaves out deprecated members, and the tests of the store contract."""
-    function = obj.fget if isinstance(obj, property) else obj
-    deprecated = str(getattr(function, "__module__", "")).startswith("actorkit._compat")
+    function = obj.fget if isinstance(obj, property) else getattr(obj, "__func__", obj)
+    deprecated = hasattr(function, "__deprecated__") or isinstance(obj, DeprecatedConstant | RemovedAttribute)
     return True if deprecated or name.startswith("test_") else None
 
 

@@ -18,12 +18,7 @@ def _metric(names):
 
 _STORES = "(MemoryJournal|SqliteJournal|Store|SnapshotStore|Journal)"
 
-# Not a break, which the check cannot see: ``rows`` has taken the position of ``rows_``, and both work as keywords.
-_RENAMED = {r"name actorkit\.journal\.sqlite:SqliteJournal\.add_rows: the parameter rows_ has moved": "rows"}
-
 RETIRED = {
-    "0.1.1": _RENAMED,
-    "0.2.0": _RENAMED,
     "0.1.0": {
         # The HTTP gateway.
         r"name actorkit\.gateway[\w.]*:\w+: is gone": "aiohttp or FastAPI, actorkit.problems, and the operations port",

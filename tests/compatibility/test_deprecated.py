@@ -4,6 +4,7 @@ import asyncio
 import importlib
 import inspect
 import re
+import typing
 
 import msgspec
 import pytest
@@ -290,6 +291,17 @@ async def test_courier_is_the_relay(actor_system):
     system = await actor_system()
     with pytest.warns(DeprecationWarning, match=r"ActorSystem\.relay.* 0\.3\.0"):
         assert system.courier is system.relay
+
+
+@pytest.mark.filterwarnings("error::DeprecationWarning")
+async def test_inspecting_a_system_does_not_warn(actor_system):
+    system = await actor_system()
+    assert dict(inspect.getmembers(system))["relay"] is system.relay
+
+
+def test_the_annotations_of_public_methods_can_be_resolved():
+    assert typing.get_type_hints(actorkit.ActorSystem.runs)["return"].__name__ == "RunListing"
+    assert "RunStatus" in str(typing.get_type_hints(actorkit.RunReference.status)["return"])
 
 
 async def test_a_context_leads_to_its_runtime(actor_system):

@@ -104,7 +104,7 @@ def test_releases_are_named_by_version_and_installed_from_a_clone():
 def test_every_public_module_has_a_page(tmp_path):
     api.write_pages(tmp_path)
     assert sorted(page.stem for page in tmp_path.iterdir()) == sorted([*PUBLIC_MODULES, "returned"])
-    assert ".Decision()\n" in (tmp_path / "returned.rst").read_text()
+    assert ".EntityContext()\n" in (tmp_path / "returned.rst").read_text()
     assert ".. autoclass:: ActorSystem\n" in (tmp_path / "actorkit.rst").read_text()
 
 

@@ -633,10 +633,9 @@ async def test_snapshots_saved_at_once_are_all_stored(journal: SqliteJournal) ->
         assert await journal.load_snapshots(snapshot.stream) == [snapshot]
 
 
-async def test_add_rows_takes_the_keyword_of_the_protocol_and_the_deprecated_one(journal: SqliteJournal) -> None:
+async def test_add_rows_takes_the_keyword_of_the_protocol_and_the_released_one(journal: SqliteJournal) -> None:
     await journal.add_rows("release", rows=[(1, b"a")])
-    with pytest.warns(DeprecationWarning, match="rows_"):
-        await journal.add_rows("release", rows_=[(2, b"b")])
+    await journal.add_rows("release", rows_=[(2, b"b")])
     assert await journal.read_rows("release", after=(0,), limit=9) == [(1, b"a"), (2, b"b")]
 
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_deprecated, warn_if_passed
+from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
@@ -203,11 +203,9 @@ class SqliteJournal(ComposedStore):
     async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
         return await SqliteRows(self._database).read_rows(table, after=after, limit=limit)
 
-    async def add_rows(self, table: str, rows: Sequence[Row] = (), *, rows_: Sequence[Row] = NOT_PASSED) -> None:
-        if rows_ is not NOT_PASSED:
-            warn_deprecated("SqliteJournal.add_rows(rows_=...)", since="0.3.0", advice="use rows=")
-            rows = rows_
-        await SqliteRows(self._database).add_rows(table, rows)
+    async def add_rows(self, table: str, rows_: Sequence[Row] = (), *, rows: Sequence[Row] = ()) -> None:
+        """Add rows to a table. The protocol calls the parameter ``rows``, and ``rows_`` is its released name."""
+        await SqliteRows(self._database).add_rows(table, rows or rows_)
 
     async def clear_rows(self) -> None:
         await SqliteRows(self._database).clear_rows()
