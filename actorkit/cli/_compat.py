@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -16,7 +15,7 @@ import msgspec
 from click.core import ParameterSource
 
 from actorkit._util.deprecation import deprecation_message
-from actorkit.cli.opened import print_table, table_of
+from actorkit.cli.opened import print_shards, print_table, table_of
 from actorkit.operations.members import Shards
 
 __all__ = ["also_by_address", "drain_at", "members_at", "shards_at"]
@@ -110,16 +109,8 @@ async def shards_at(node: _Node, *, as_json: bool, every: bool) -> None:
     answer, body = await node.ask("GET", "/cluster/shards", Shards)
     if as_json:
         click.echo(body)
-        return
-    if every:
-        table = table_of("shard", "owner", "epoch", "head")
-        for shard in answer.shards:
-            table.add_row(str(shard.shard), shard.owner, str(shard.epoch), str(shard.head))
     else:
-        table = table_of("owner", "shards")
-        for owner, count in sorted(Counter(shard.owner for shard in answer.shards).items()):
-            table.add_row(owner or "(no owner)", str(count))
-    print_table(table)
+        print_shards(answer, every=every)
 
 
 async def drain_at(node: _Node, *, wait: bool, within_s: int) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from typing import NamedTuple
 
 import aiohttp
@@ -16,7 +16,15 @@ from rich.table import Table
 
 from actorkit._util.terminal import printable_json
 from actorkit.cli._compat import also_by_address, drain_at, members_at, shards_at
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, tables_console, with_journal
+from actorkit.cli.opened import (
+    as_json,
+    journal_option,
+    print_shards,
+    print_table,
+    table_of,
+    tables_console,
+    with_journal,
+)
 from actorkit.journal.protocols import Store
 from actorkit.operations.members import MemberView, living_members, members_of, shards_of
 from actorkit.queries.cluster import drain_node
@@ -67,16 +75,8 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
         found = await shards_of(store)
         if as_json:
             click.echo(printable_json(found))
-            return
-        if every:
-            table = table_of("shard", "owner", "epoch", "head")
-            for shard in found.shards:
-                table.add_row(*map(str, msgspec.structs.astuple(shard)))
         else:
-            table = table_of("owner", "shards")
-            for owner, count in sorted(Counter(shard.owner for shard in found.shards).items()):
-                table.add_row(owner or "(no owner)", str(count))
-        print_table(table)
+            print_shards(found, every=every)
 
     with_journal(journal, show)
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
-from datetime import UTC, datetime
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 from rich.console import Console, RenderableType
@@ -20,13 +20,16 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
 
+if TYPE_CHECKING:
+    from actorkit.operations.members import Shards
+
 __all__ = [
     "as_json",
     "journal_option",
     "migrate_sqlite",
+    "print_shards",
     "print_table",
     "progress_shown",
-    "shown_time",
     "store_of",
     "table_of",
     "tables_console",
@@ -69,9 +72,17 @@ def print_table(table: Table) -> None:
     tables_console().print(table)
 
 
-def shown_time(time_us: int) -> str:
-    """Format microseconds since 1970 UTC as a date and time, and 0 as an empty string."""
-    return f"{datetime.fromtimestamp(time_us / 1e6, UTC):%Y-%m-%d %H:%M:%S}Z" if time_us else ""
+def print_shards(found: Shards, *, every: bool) -> None:
+    """Print each shard if ``every`` is set, and otherwise the number of shards of each owner."""
+    if every:
+        table = table_of("shard", "owner", "epoch", "head")
+        for shard in found.shards:
+            table.add_row(str(shard.shard), shard.owner, str(shard.epoch), str(shard.head))
+    else:
+        table = table_of("owner", "shards")
+        for owner, count in sorted(Counter(shard.owner for shard in found.shards).items()):
+            table.add_row(owner or "(no owner)", str(count))
+    print_table(table)
 
 
 def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:

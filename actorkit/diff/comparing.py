@@ -27,7 +27,7 @@ from actorkit.queries.changes import changes
 from actorkit.serialization.sealed import with_sealed_hidden
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.messages import HistorySummary, summary_of
-from actorkit.workflow.state import Phase
+from actorkit.workflow.state import OPEN_PHASES
 
 __all__ = ["Comparison", "EntityDifference", "HeldRun", "Report"]
 
@@ -39,7 +39,6 @@ _PROBES_BYTES: Final = 4 << 20
 _PROBES_MIN, _PROBES_MAX = 8, 10_000
 _VALUE_MAX_CHARS: Final = 200
 _ABSENT: Final = "(absent)"
-_OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
 
 
 class EntityDifference(msgspec.Struct, frozen=True):
@@ -109,7 +108,7 @@ class Comparison:
         old, new, report = self._before.code, self._after.code, self._report
         streams, open_runs = await self._browser.count_streams(), dict[str, int]()
         for (workflow, phase), count in (await self._store.count_runs()).items():
-            open_runs[workflow] = open_runs.get(workflow, 0) + (count if phase in _OPEN else 0)
+            open_runs[workflow] = open_runs.get(workflow, 0) + (count if phase in OPEN_PHASES else 0)
         gone = {form.type for form in (await self._store.read_forms()).forms} - streams.keys()
         if unknown := self._types - streams.keys() - gone:
             raise ConfigurationError(f"The journal has no type {min(unknown)!r}. It has: {', '.join(sorted(streams))}.")
@@ -213,7 +212,7 @@ class Comparison:
         return EntityDifference(stream, version, event, *next(_differences(one, other)))
 
     async def _compare_runs(self, workflow: str, total: int) -> None:
-        report, search, done, held_already = self._report, RunSearch(workflow, _OPEN), 0, 0
+        report, search, done, held_already = self._report, RunSearch(workflow, OPEN_PHASES), 0, 0
         while entries := await self._browser.newest_runs(search, limit=_BATCH_STREAMS):
             search = search._replace(before=(entries[-1].begun_us, entries[-1].stream))
             runs: dict[str, HistorySummary] = {}

@@ -688,12 +688,11 @@ class StoreParts:
     a hot path reads the property once, after the store has been opened.
     """
 
-    __slots__ = ("_store", "appender", "leases", "log", "members", "outbox", "runs", "schemas", "snapshots")
+    __slots__ = ("_store", "leases", "log", "members", "outbox", "runs", "schemas", "snapshots")
 
     def __init__(self, store: Any) -> None:
         renamed: Any = _StandardNames(store)
         self._store = store
-        self.appender: Appender = store
         self.log: Log = store
         self.runs: Runs = store
         self.snapshots: Snapshots = store

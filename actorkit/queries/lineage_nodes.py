@@ -9,14 +9,12 @@ from typing import Any, Final, Literal
 import msgspec
 
 from actorkit.errors import EventError
-from actorkit.journal.protocols import Recorded, RefusedCall
-from actorkit.journal.records import PendingRow
-from actorkit.persistence.declaration import entity_type_of
+from actorkit.journal.records import PendingRow, Recorded, RefusedCall
 from actorkit.persistence.records import Metadata, StoredCall, decode_metadata, decode_outcome, decode_stored_call
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.queries.values import decoded, time_of
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.entity import RUN_CODEC, RunEntity
 from actorkit.workflow.events import (
     Began,
     Ended,
@@ -33,7 +31,6 @@ from actorkit.workflow.outcomes import decode_outcomes, decode_rejection
 __all__ = ["TraceEvent", "TraceNode", "stored_node", "unhandled_nodes"]
 
 _FIELDS_MAX_BYTES: Final = 4_096
-_run_codec: Final = entity_type_of(RunEntity).codec
 
 Via = Literal["call", "message", "reminder", "step", "run"]
 
@@ -150,7 +147,7 @@ def _of_run(records: Iterable[Recorded]) -> Iterator[tuple[Recorded, Any]]:
     pieces = b""
     for record in records:
         try:
-            event = _run_codec.decode(record.type, record.version, record.payload) if record.type else None
+            event = RUN_CODEC.decode(record.type, record.version, record.payload) if record.type else None
             if isinstance(event, Progressed):
                 # Large outcomes span several events.
                 pieces += event.outcomes

@@ -18,13 +18,12 @@ from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.host import RunHost
 from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
-from actorkit.workflow.state import Phase
+from actorkit.workflow.state import OPEN_PHASES, Phase
 from actorkit.workflow.texts import storable
 
 __all__ = ["Action", "Outcome", "act_on", "cancel", "encode_signal", "retry", "rewind", "signal", "terminate"]
 
 _CALLS_AT_ONCE: Final = 100
-_OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
 _BUILT_IN: Final[dict[str, type]] = {cls.__name__: cls for cls in (str, int, float, bool, list, dict)}
 
 Action: TypeAlias = Callable[[RunHost, PersistenceId], Awaitable[Sequence[str]]]
@@ -131,6 +130,6 @@ async def _phase(runner: RunHost, pid: PersistenceId) -> str:
 
 
 async def _open_phase(runner: RunHost, pid: PersistenceId) -> str:
-    if (phase := await _phase(runner, pid)) not in _OPEN:
+    if (phase := await _phase(runner, pid)) not in OPEN_PHASES:
         raise Rejected(f"The run has already finished (phase: {phase}).")
     return phase

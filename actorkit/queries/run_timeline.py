@@ -25,7 +25,7 @@ from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, decode_rejection
 from actorkit.workflow.state import RunState
 
-__all__ = ["RunEntry", "RunTimeline", "read_run"]
+__all__ = ["RunTimeline", "TimelineEntry", "read_run"]
 
 _PAGE_EVENTS: Final = 1_000
 _TURN_BYTES: Final = 4 << 20
@@ -39,7 +39,7 @@ Kind = Literal["run", "step", "compensation", "child", "signal", "timer", "attem
 Tone = Literal["", "ok", "warning", "error"]
 
 
-class RunEntry(msgspec.Struct):
+class TimelineEntry(msgspec.Struct):
     """One thing that happened in a run."""
 
     kind: Kind
@@ -76,7 +76,7 @@ class RunTimeline(msgspec.Struct):
 
     state: RunState
     """The state at the end of this history."""
-    entries: list[RunEntry]
+    entries: list[TimelineEntry]
     version: int
     """The last event of this history."""
     has_old_steps: bool = False
@@ -120,18 +120,18 @@ class _Builder:
     def __init__(self, workflows: Container[str], types: Container[str]) -> None:
         self._workflows = workflows
         self._types = types
-        self.entries: list[RunEntry] = []
+        self.entries: list[TimelineEntry] = []
         self.has_old_steps = False
-        self._outcomes: list[tuple[RunEntry, str]] = []
+        self._outcomes: list[tuple[TimelineEntry, str]] = []
         """The entries of the outcomes that no rewind has dropped, each with the step that it compensates."""
-        self._steps: dict[str, RunEntry] = {}
+        self._steps: dict[str, TimelineEntry] = {}
         """The finished steps since the last rewind, by key."""
         self._pieces = b""
         self._failed: dict[str, tuple[int, int]] = {}
         self._newest_compensations: tuple[str, dict[str, str]] = ("", {})
         """A command's id, and the compensations that it stored."""
-        self._wait: RunEntry | None = None
-        self._outputs: dict[str, list[tuple[int, int, RunEntry]]] = {}
+        self._wait: TimelineEntry | None = None
+        self._outputs: dict[str, list[tuple[int, int, TimelineEntry]]] = {}
         """For each channel, the entries that a rewind can still cut, with their first offset and the one after them."""
 
     def add(self, record: Recorded, event: object) -> None:
@@ -213,11 +213,11 @@ class _Builder:
             which = f"attempt {attempts.failed}"
             if attempts.failed > failed + 1:
                 which = f"attempts {failed + 1} to {attempts.failed}"
-            entry = RunEntry("attempt", attempts.step, time, f"{which} failed", "warning", error=attempts.error)
+            entry = TimelineEntry("attempt", attempts.step, time, f"{which} failed", "warning", error=attempts.error)
             self.entries.append(entry)
         elif attempts.interrupted > interrupted:
             note = "The run was resumed while an attempt may have been running."
-            self.entries.append(RunEntry("attempt", attempts.step, time, "interrupted", "warning", note=note))
+            self.entries.append(TimelineEntry("attempt", attempts.step, time, "interrupted", "warning", note=note))
 
     def _end_wait(self, time: datetime) -> None:
         wait, self._wait = self._wait, None
@@ -230,18 +230,18 @@ class _Builder:
         for step, name in called.items():
             if step not in marked:
                 note = f"Compensates {step}. The history does not say which steps, if any, belong to it."
-                self.entries.append(RunEntry("compensation", name, time, "called", note=note))
+                self.entries.append(TimelineEntry("compensation", name, time, "called", note=note))
 
 
-def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Container[str]) -> RunEntry:
+def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Container[str]) -> TimelineEntry:
     time, name = time_of(outcome.at_us), outcome.name
     if outcome.is_time:
-        return RunEntry("timer", "Timer", time, "fired")
+        return TimelineEntry("timer", "Timer", time, "fired")
     if outcome.is_cancel:
-        return RunEntry("run", "Cancellation", time, "received", "warning")
+        return TimelineEntry("run", "Cancellation", time, "received", "warning")
     if outcome.is_rewind:
-        return RunEntry("run", "Permits", time, "returned")
-    entry = RunEntry("step", name, time, "completed", "ok", key=outcome.key)
+        return TimelineEntry("run", "Permits", time, "returned")
+    entry = TimelineEntry("step", name, time, "completed", "ok", key=outcome.key)
     reply, refusal = outcome.reply, outcome.rejection
     type, slash, id = name.partition("/")
     is_of_run = bool(slash) and type in workflows
@@ -273,39 +273,39 @@ def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Conta
     return entry
 
 
-def _entry_of(event: object, time: datetime, metadata: Metadata) -> RunEntry | None:
+def _entry_of(event: object, time: datetime, metadata: Metadata) -> TimelineEntry | None:
     match event:
         case run_events.Began():
             note = f"Workflow version {event.version}."
-            return RunEntry("run", "Started", time, stored=event.arguments, note=note, metadata=metadata)
+            return TimelineEntry("run", "Started", time, stored=event.arguments, note=note, metadata=metadata)
         case run_events.Signalled() if not event.name:
-            return RunEntry("run", "Cancellation", time, "requested", "warning", metadata=metadata)
+            return TimelineEntry("run", "Cancellation", time, "requested", "warning", metadata=metadata)
         case run_events.Signalled():
-            return RunEntry("signal", event.name, time, "sent", stored=event.value, metadata=metadata)
+            return TimelineEntry("signal", event.name, time, "sent", stored=event.value, metadata=metadata)
         case run_events.Waits() if event.is_waiting:
-            return RunEntry("wait", f"Waits for {', '.join(event.waiting_for) or 'a signal or a timer'}", time)
+            return TimelineEntry("wait", f"Waits for {', '.join(event.waiting_for) or 'a signal or a timer'}", time)
         case run_events.Committed():
-            return RunEntry("run", "Committed", time, note="The run cannot be cancelled from here on.")
+            return TimelineEntry("run", "Committed", time, note="The run cannot be cancelled from here on.")
         case run_events.Superseded():
-            return RunEntry("run", "Replacement", time, "requested", stored=event.arguments, metadata=metadata)
+            return TimelineEntry("run", "Replacement", time, "requested", stored=event.arguments, metadata=metadata)
         case run_events.PartsPublished():
             parts = [msgspec.Raw(part) for part in event.parts or event.channel_parts]
             channel = f" in channel {event.channel}" if event.channel else ""
             status = f"{len(parts):,} part{'s' * (len(parts) != 1)}{channel}"
-            return RunEntry("output", "Streamed output", time, status, stored=msgspec.msgpack.encode(parts))
+            return TimelineEntry("output", "Streamed output", time, status, stored=msgspec.msgpack.encode(parts))
         case run_events.RunHeld():
             error = event.why if event.error in event.why else f"{event.why}\n{event.error}"
-            return RunEntry("run", "Held", time, event.step, "error", error=error)
+            return TimelineEntry("run", "Held", time, event.step, "error", error=error)
         case run_events.Rewound():
-            return RunEntry("run", "Rewound", time, tone="warning", metadata=metadata)
+            return TimelineEntry("run", "Rewound", time, tone="warning", metadata=metadata)
         case run_events.NotCompensated():
-            return RunEntry("compensation", event.step, time, "not compensated", "error", error=event.why)
+            return TimelineEntry("compensation", event.step, time, "not compensated", "error", error=event.why)
         case run_events.Ended() if event.refusal:
             title, caller = ("Terminated", metadata) if event.terminated else ("Rejected", None)
-            return RunEntry(
+            return TimelineEntry(
                 "run", title, time, tone="error", error=str(decode_rejection(event.refusal)), metadata=caller
             )
         case run_events.Ended():
-            return RunEntry("run", "Completed", time, tone="ok", stored=event.result)
+            return TimelineEntry("run", "Completed", time, tone="ok", stored=event.result)
         case _:
             return None

@@ -24,7 +24,6 @@ import msgspec
 from actorkit.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import Encoding
 from actorkit.testing.determinism import determinism_checked, line_in_workflow, line_where_it_waits
 from actorkit.testing.lives import Lives, Part, Story
@@ -32,7 +31,7 @@ from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.dependencies import Override
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import Began, Progressed
 from actorkit.workflow.execution import FunctionExecution, NonDeterminismError, Returned
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
@@ -44,7 +43,6 @@ __all__ = ["replay_as_asked", "replayed_everywhere"]
 _HASH_SEEDS: Final = (1, 2, 3)
 """The other processes' hash seeds. Two strings in a set most often have another order in one of them."""
 _PROCESS_MAX_S: Final = 120.0
-_codec: Final = entity_type_of(RunEntity).codec
 
 
 class _Asked(msgspec.Struct, frozen=True):
@@ -201,7 +199,7 @@ def _histories(events: Sequence[tuple[str, int, bytes]]) -> Iterator[tuple[Began
     began: Began | None = None
     outcomes: list[StepOutcome] = []
     data = b""
-    for event in (_codec.decode(*event) for event in events):
+    for event in (RUN_CODEC.decode(*event) for event in events):
         if isinstance(event, Progressed):
             data += event.outcomes
             if event.count:

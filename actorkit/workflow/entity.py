@@ -75,7 +75,7 @@ from actorkit.workflow.texts import storable
 if TYPE_CHECKING:
     from actorkit.persistence.features import JournalFeatures
 
-__all__ = ["HANDLERS", "RunEntity"]
+__all__ = ["HANDLERS", "RUN_CODEC", "RunEntity"]
 
 P = ParamSpec("P")
 
@@ -582,6 +582,8 @@ class RunEntity(
 
 HANDLERS: Final = entity_type_of(RunEntity).by_stored_name
 """The commands and queries of every run, by the names under which their calls are stored and sent."""
+RUN_CODEC: Final = entity_type_of(RunEntity).codec
+"""The codec for the events of every run."""
 
 
 def _earlier_arguments(name: str, bound: tuple[Beginning, ...]) -> Iterator[tuple[Beginning]]:

@@ -19,14 +19,14 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, Appended, NewEvent
-from actorkit.persistence.declaration import EntityType, entity_type_of
+from actorkit.persistence.declaration import EntityType
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.coordinator import AGAIN_S, RunCoordinator
 from actorkit.workflow.dependencies import Dependencies, Dependency
 from actorkit.workflow.end_watcher import EndWatcher
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.environment import RunEnvironment
 from actorkit.workflow.events import Began, Ended, Rewound, Superseded
 from actorkit.workflow.grace import Grace
@@ -48,7 +48,6 @@ _POLL_S: Final = 1.0
 """The interval at which runs save progress that no step waits for, so that observers see how far they are."""
 _THREADS_END_S: Final = 2.0
 """How long the threads of cancelled steps get to end before their dependencies close."""
-_codec: Final = entity_type_of(RunEntity).codec
 
 
 class RunHost:
@@ -326,4 +325,4 @@ class RunHost:
 
 
 def _decoded(event: NewEvent) -> Any:
-    return _codec.decode(event.type, event.version, event.payload)
+    return RUN_CODEC.decode(event.type, event.version, event.payload)

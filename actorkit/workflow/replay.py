@@ -9,10 +9,9 @@ from typing import Any, Final
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Rewound
 from actorkit.workflow.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.messages import HistorySummary
@@ -24,7 +23,6 @@ __all__ = ["HistoryReader", "prepare", "replay"]
 _PAGE_EVENTS: Final = 1_000
 _OUTCOMES_AT_ONCE: Final = 200
 """The number of outcomes that a replay delivers before it yields to the event loop."""
-_codec: Final = entity_type_of(RunEntity).codec
 
 
 class HistoryReader:
@@ -61,7 +59,7 @@ class HistoryReader:
             after = page.sequences[-1]
             for kind, payload in zip(page.kinds, page.payloads, strict=True):
                 # A command that only sends or reminds leaves a record without an event.
-                event: Any = _codec.decode(*kind, payload) if kind[0] else None
+                event: Any = RUN_CODEC.decode(*kind, payload) if kind[0] else None
                 self._note(event)
                 if isinstance(event, Rewound):
                     rewinds = rewinds[1:]

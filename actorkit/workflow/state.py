@@ -33,7 +33,7 @@ from actorkit.workflow.outcomes import decode_rejection
 from actorkit.workflow.parts import Cut, with_cut
 from actorkit.workflow.replay_rules import RULES
 
-__all__ = ["Phase", "RunState", "chained"]
+__all__ = ["OPEN_PHASES", "Phase", "RunState", "chained"]
 
 _WHY_MAX_CHARS: Final = 10_000
 
@@ -51,6 +51,10 @@ class Phase:
     """The run was rejected, was cancelled or timed out, and its steps are compensated."""
     STUCK: Final = "stuck"
     """The run was rejected, and a step could not be compensated. An operator has to look at it."""
+
+
+OPEN_PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
+"""The phases of a run that has not finished."""
 
 
 class RunState(State):

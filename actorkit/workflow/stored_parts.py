@@ -8,8 +8,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from actorkit.journal.protocols import Journal
-from actorkit.persistence.declaration import entity_type_of
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import PartsPublished, Progressed, Rewound
 from actorkit.workflow.messages import HistorySummary
 from actorkit.workflow.parts import Cut
@@ -19,8 +18,6 @@ __all__ = ["PAGE_MAX_BYTES", "planned_cuts", "stored_page"]
 PAGE_MAX_BYTES: Final = 1 << 18
 _PAGE_EVENTS: Final = 1_000
 _FIRST_SPAN_EVENTS: Final = 64
-
-_codec: Final = entity_type_of(RunEntity).codec
 
 
 async def stored_page(
@@ -105,4 +102,4 @@ async def _events(
         after = page.sequences[-1]
         for sequence, kind, payload in zip(page.sequences, page.kinds, page.payloads, strict=True):
             if kind[0] in names and sequence <= until:
-                yield sequence, _codec.decode(*kind, payload)
+                yield sequence, RUN_CODEC.decode(*kind, payload)

@@ -8,8 +8,8 @@ from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 
 from actorkit import ActorSystem, Run, workflow
 from actorkit.pydantic_ai import Durable
+from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import Progressed, Rewound
-from actorkit.workflow.host import _codec
 from actorkit.workflow.outcomes import decode_outcomes
 
 pytestmark = pytest.mark.slow
@@ -71,7 +71,7 @@ class Engine:
         outcomes = []
         page = await system.store.read_events(f"{conformance.name}/{id}", after=0, limit=1000)
         for kind, payload in zip(page.kinds, page.payloads, strict=True):
-            event = _codec.decode(*kind, payload)
+            event = RUN_CODEC.decode(*kind, payload)
             if isinstance(event, Progressed) and event.count:
                 outcomes += decode_outcomes(event.outcomes)
             elif isinstance(event, Rewound):

@@ -114,7 +114,7 @@ async def test_the_parts_of_the_shipped_stores(tmp_path: Path, postgres: Postgre
         await store.open(1)
         try:
             assert present_parts(store) == expected
-            assert parts.appender is store
+            assert parts.log is store
             assert parts.pipelined == (store is sqlite)
             assert isinstance(store, InboxStore) == ("inbox" in expected)
             assert isinstance(store, KeptStore) == ("maintenance" in expected)

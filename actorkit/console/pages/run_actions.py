@@ -20,7 +20,7 @@ from actorkit.queries import run_actions
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import newest_runs
 from actorkit.workflow.host import RunHost
-from actorkit.workflow.state import Phase
+from actorkit.workflow.state import OPEN_PHASES, Phase
 
 __all__ = ["ROUTES"]
 
@@ -29,7 +29,6 @@ _NAMES_MAX_CHARS: Final = 1 << 19
 """Runs with very long ids are listed in smaller portions."""
 _STEPS_MAX: Final = 500
 _OUTCOMES_MAX: Final = 500
-_OPEN: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
 
 
 class Kind(NamedTuple):
@@ -43,9 +42,11 @@ _KINDS: Final = {
     "retry": Kind(
         (Phase.HELD,), "retried", "A held run resumes with the current code. Finished steps do not run again."
     ),
-    "signal": Kind(_OPEN, "signalled", "The run consumes the signal now, or when it next waits for one of this type."),
-    "cancel": Kind(_OPEN, "cancelled", "The run stops and compensates its steps. This cannot be undone."),
-    "terminate": Kind(_OPEN, "terminated", "The run ends at once, without compensation. This cannot be undone."),
+    "signal": Kind(
+        OPEN_PHASES, "signalled", "The run consumes the signal now, or when it next waits for one of this type."
+    ),
+    "cancel": Kind(OPEN_PHASES, "cancelled", "The run stops and compensates its steps. This cannot be undone."),
+    "terminate": Kind(OPEN_PHASES, "terminated", "The run ends at once, without compensation. This cannot be undone."),
     "rewind": Kind((Phase.HELD,), "rewound", "A held run drops the step and all later ones, and runs them again."),
 }
 

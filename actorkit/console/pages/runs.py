@@ -13,7 +13,7 @@ from aiohttp import web
 from actorkit.console.page import Page, PageError, Route, json_response
 from actorkit.console.rendering import url
 from actorkit.queries.messages import pending_calls
-from actorkit.queries.run_timeline import RunEntry, read_run
+from actorkit.queries.run_timeline import TimelineEntry, read_run
 from actorkit.queries.runs import RunFilter, newest_runs
 from actorkit.queries.values import decoded, microseconds_of
 from actorkit.workflow.listing import PHASES
@@ -125,7 +125,7 @@ async def run(page: Page) -> web.Response:
     )
 
 
-def _values(entries: Sequence[RunEntry]) -> list[Any]:
+def _values(entries: Sequence[TimelineEntry]) -> list[Any]:
     """Decodes the newest values first."""
     values: list[Any] = []
     left_bytes = _DECODED_MAX_BYTES

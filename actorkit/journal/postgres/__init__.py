@@ -5,7 +5,7 @@ Each part is one class beside its SQL, in a module with the same name as in ``ac
 ``archive``, ``browsing`` and ``rows`` (copies). Only this engine has ``inbox`` and ``standby``.
 
 ``append`` stores a batch, which ``plan`` works out and ``packing`` encodes. ``setup`` creates and upgrades a journal
-from ``migrations`` and ``functions``. ``links`` is the lineage index, and ``compacting`` rewrites the tables.
+from ``migrations`` and ``functions``. ``links`` is the lineage index.
 
 All parts run their statements through ``connections``, and encode names with ``names``. The client beneath them is
 ``actorkit._postgres``.

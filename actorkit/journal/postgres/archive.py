@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import starmap
 from typing import Final
 
+from actorkit._postgres.driver import Connection
 from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
-from actorkit.journal.postgres.compacting import compact
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.log import FROM_ARCHIVE_MARK, PostgresLog
+from actorkit.journal.postgres.migrations import TABLES
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import DELETED_TYPE, Recorded
 
@@ -92,6 +94,16 @@ _PURGE: Final = f"""
 _TABLE_SIZES: Final = """
     SELECT relname, pg_total_relation_size(oid) FROM pg_class
     WHERE relkind = 'r' AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'meta'::regclass)"""
+_OWN_TABLES: Final = """
+    SELECT oid::regclass::text, (
+        SELECT quote_ident(index.relname) FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid
+        WHERE indrelid = own.oid AND indisunique AND indisvalid AND indpred IS NULL
+        ORDER BY indisprimary DESC LIMIT 1)
+    FROM pg_class AS own WHERE relkind = 'r' AND relname = ANY($1::text[])
+        AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'meta'::regclass)
+    ORDER BY pg_total_relation_size(oid)"""
+_SMALL: Final = frozenset({"meta", "secret", "shard", "lease", "member", "archive"})
+"""The tables that are not compacted. They have a fixed size, and locking them would hold up heartbeats."""
 
 
 class PostgresArchiveIndex:
@@ -174,7 +186,17 @@ class PostgresArchiveIndex:
         return None if until is None else (until, deleted)
 
     async def compact(self) -> None:
-        await compact(self._connections)
+        """Rewrite the journal's tables, the smallest first. Other tables in its schema are left alone.
+
+        Each table has a transaction of its own, so that holding one lock and waiting for another cannot deadlock.
+        """
+        for table, index in await self._connections.read(_OWN_TABLES, sorted(set(TABLES) - _SMALL)):
+            await self._connections.transaction(partial(_rewrite, table, index), is_long=True)
 
     async def table_sizes(self) -> list[TableSize]:
         return list(starmap(TableSize, await self._read(_TABLE_SIZES)))
+
+
+async def _rewrite(table: str, index: str, connection: Connection) -> None:
+    # Unlike VACUUM FULL, which does the same, CLUSTER can run in a transaction.
+    await connection.execute(f"CLUSTER {table} USING {index}; ALTER TABLE {table} SET WITHOUT CLUSTER")
