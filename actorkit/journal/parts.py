@@ -720,10 +720,12 @@ class StoreParts:
 
     @property
     def recent(self) -> EventReader:
-        """Read of a stream that may leave out archived events. The store itself, if it overrides these reads."""
+        """Reads of a stream that may leave out archived events, and so never wait for the archive."""
+        own: EventReader | None = _own(self._store, "recent")
+        if own is None:
+            return self.log
         is_plain = "is_composed" in _first_definition(self._store, "read_stream", "read_events")
-        own: EventReader | None = _own(self._store, "recent") if is_plain else None
-        return self._store if own is None else own
+        return own if is_plain else _RecentThroughOverride(own, self.log)
 
     @property
     def scan(self) -> StreamScan | None:
@@ -816,6 +818,24 @@ class _StandardNames:
         # The released protocol has no such read. A heartbeat without a name adds no member, and returns them all.
         found: list[Presence] = await (self._store.announce("", b"") if members is None else members.list_members())
         return found
+
+
+class _RecentThroughOverride:
+    """Reads through a user's override of the store, starting at the first event that is still in the database."""
+
+    def __init__(self, database: EventReader, store: EventReader) -> None:
+        self._database = database
+        self._store = store
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        return await self._store.read_stream(stream, after=await self._skip_archived(stream, after), limit=limit)
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        return await self._store.read_events(stream, after=await self._skip_archived(stream, after), limit=limit)
+
+    async def _skip_archived(self, stream: str, after: int) -> int:
+        first = await self._database.read_stream(stream, after=after, limit=1)
+        return first[0].sequence - 1 if first else after
 
 
 def _own(store: Any, part: str) -> Any:

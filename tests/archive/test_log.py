@@ -10,6 +10,7 @@ from actorkit.journal.archive.log import NeedsArchive, without_archive
 from actorkit.journal.parts import parts_of
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.kit import some_append
+from actorkit.testing.faulty_journal import FaultyJournal
 from tests.archive.kit import JAR, ArchiveJar, archive, archive_until, fill_last_year
 
 
@@ -21,13 +22,23 @@ async def sequences(reader, after):
     return list(page.sequences)
 
 
-async def test_only_the_reads_of_the_store_itself_load_segments(store, cold):
+class Proxy:
+    def __init__(self, store):
+        self.store = store
+
+    def __getattr__(self, name):
+        return getattr(self.store, name)
+
+
+@pytest.mark.parametrize("wrap", [lambda store: store, Proxy, FaultyJournal], ids=["plain", "proxy", "faulty"])
+async def test_only_the_reads_of_the_store_itself_load_segments(store, cold, wrap):
     await store.append([some_append(n) for n in range(5)])
     assert await sequences(without_archive(store), 0) == [1, 2, 3, 4, 5]
     await archive_until(store, cold, 1_000)
     assert await sequences(store, 0) == [1, 2, 3, 4, 5]
     shutil.rmtree(cold)
     store.archive.loader.close()
+    store = wrap(store)
 
     assert await sequences(parts_of(store).recent, 0) == [5]
     assert await sequences(without_archive(store), 4) == [5]

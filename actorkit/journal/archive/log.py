@@ -181,10 +181,7 @@ class ArchivedLog:
 
 
 def without_archive(store: object) -> EventReader:
-    """Return reads of the store's streams that raise ``NeedsArchive`` instead of loading archived events.
-
-    If a subclass or a proxy overrides the store's reads, they are used as they are, and may wait for the archive.
-    """
+    """Return reads of the store's streams that raise ``NeedsArchive`` instead of loading archived events."""
     parts = parts_of(store)
     archive = parts.archive
     return parts.log if archive is None else _WithoutArchive(parts.recent, archive)
