@@ -141,7 +141,11 @@ class PersistentActor(Generic[S, E]):
 
         Take time and ids from here, so that the handler is deterministic.
         """
-        return EntityContext(self.__deciding())
+        decision = self.__deciding()
+        context: EntityContext = decision.context or EntityContext(decision)
+        if not decision.has_returned:
+            decision.context = context
+        return context
 
     def __deciding(self, does: str = "") -> Decision:
         """Return the decision of this entity's running handler. Raises ``RuntimeError`` if there is none.

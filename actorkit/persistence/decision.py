@@ -78,6 +78,8 @@ class Decision(msgspec.Struct, eq=False):
     """The context inside an ``actorkit.context`` block of the handler."""
     span_trace: Trace | None = None
     """The call's trace with the command's own span as the parent, if it has a span."""
+    context: Any = None
+    """The handler's ``self.context``, once it has been used. It is dropped with the handler's end, to break a cycle."""
     is_too_large: bool = False
     """True if the command failed by exceeding the size limit. Its handler may have outlasted the lease and deadline."""
 
@@ -157,7 +159,7 @@ class Decision(msgspec.Struct, eq=False):
         except BaseException as error:  # noqa: BLE001 - any exception of a handler fails its call
             self.error = self.error or self.failure(error)
         finally:
-            self.has_returned = True
+            self.has_returned, self.context = True, None
 
     def _as_sent(self, rejection: Rejected | Overloaded) -> CallError | None:
         """Return the rejection after a round trip through its stored form, so that local and remote callers get the

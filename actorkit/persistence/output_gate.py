@@ -91,8 +91,8 @@ class OutputGate:
     pid: PersistenceId
     shard: ShardOwnership
     services: EntityServices
-    answers: deque[Answer] | None = None
-    """The held answers, oldest first. ``None`` if there are none, because an empty deque is large."""
+    answers: list[Answer] | deque[Answer] | None = None
+    """The held answers, oldest first. A single one is in a list, which is cheaper to make than a deque."""
     in_flight: int = 0
     """The number of submitted appends that have no result yet."""
     in_doubt: bool = False
@@ -108,8 +108,10 @@ class OutputGate:
         """Hold an answer, and submit its append to the journal."""
         append = answer.append
         assert append is not None
-        self.answers = answers = self.answers or deque()
-        answers.append(answer)
+        if self.answers is None:
+            self.answers = [answer]
+        else:
+            self.hold(answer)
         if append.key is not None and self.keys is not None:
             assert append.outcome is not None
             self.keys.remember(answer.call, append.key, append.outcome)
@@ -138,8 +140,9 @@ class OutputGate:
 
     def hold(self, answer: Answer) -> None:
         """Queue an answer, without submitting or sending anything."""
-        self.answers = answers = self.answers or deque()
-        answers.append(answer)
+        if type(self.answers) is not deque:
+            self.answers = deque(self.answers or ())
+        self.answers.append(answer)
         self.services.memory.answers_bytes += answer.size_bytes
 
     def send_ready(self) -> None:
@@ -153,7 +156,7 @@ class OutputGate:
             if answer.append is None and not self.shard.lease_is_valid():
                 self.shard.wait_for_lease(self.send_ready)
                 return
-            answers.popleft()
+            del answers[0]
             if answer.size_bytes:
                 self.services.memory.answers_bytes -= answer.size_bytes
             self.send(answer)

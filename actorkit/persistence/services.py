@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
@@ -130,7 +129,11 @@ def id_source(randomness: Randomness) -> Callable[[], str]:
     if type(randomness) is not SystemRandomness:
         return lambda: randomness.token(_ID_BYTES).hex()
 
-    def block() -> list[str]:
-        return randomness.token(_ID_BYTES * _IDS_IN_A_BLOCK).hex(" ", _ID_BYTES).split()
+    ids: list[str] = []
 
-    return chain.from_iterable(iter(block, None)).__next__
+    def new_id() -> str:
+        if not ids:
+            ids.extend(randomness.token(_ID_BYTES * _IDS_IN_A_BLOCK).hex(" ", _ID_BYTES).split())
+        return ids.pop()
+
+    return new_id

@@ -31,6 +31,10 @@ class ContextProbe(PersistentActor[ProbeState, Probed]):
         return [name for name in dir(self.context) if not name.startswith("_")]
 
     @command
+    def has_one_context(self) -> bool:
+        return self.context is self.context
+
+    @command
     def use_internals(self) -> list[str]:
         self.emit(Probed())
         self.delete()
@@ -42,6 +46,11 @@ async def test_the_context_offers_only_the_members_for_users(nodes: Nodes) -> No
     system = await nodes.start()
     members = await system.get(ContextProbe, "a").members()
     assert members == ["idempotency_key", "log", "metadata", "new_id", "now", "now_us"]
+
+
+async def test_a_handler_has_one_context(nodes: Nodes) -> None:
+    system = await nodes.start()
+    assert await system.get(ContextProbe, "a").has_one_context()
 
 
 async def test_the_internal_members_of_earlier_releases_work_and_warn(nodes: Nodes) -> None:
@@ -58,6 +67,19 @@ def test_ids_are_unique_across_blocks() -> None:
     ids = {new_id() for _ in range(1_000)}
     assert len(ids) == 1_000
     assert all(re.fullmatch("[0-9a-f]{32}", each) for each in ids)
+
+
+def test_ids_are_still_made_after_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(size_bytes: int) -> bytes:
+        raise RecursionError
+
+    randomness = SystemRandomness()
+    new_id = id_source(randomness)
+    with monkeypatch.context() as patch:
+        patch.setattr(randomness, "token", fail)
+        with pytest.raises(RecursionError):
+            new_id()
+    assert new_id() != new_id()
 
 
 def test_an_injected_random_source_is_asked_once_for_each_id() -> None:
