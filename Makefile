@@ -110,7 +110,7 @@ DEPENDENCY_TESTS += tests/otel/test_otel.py --deselect tests/otel/test_otel.py::
 DEPENDENCY_TESTS += tests/erasure/test_vault.py # cryptography
 DEPENDENCY_TESTS += tests/archive/test_everyday_use.py tests/archive/test_s3_requests.py # zstandard, obstore
 test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long' -k 'not slow or test_tables or $(SCRAM_TEST)' \
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long' -k 'not slow or test_postgres_contract or test_tables or $(SCRAM_TEST)' \
 		--junitxml=$(ENVIRONMENTS)/dependencies.xml $(DEPENDENCY_TESTS) $(PYTEST_ARGS)
 
 test-pythons:

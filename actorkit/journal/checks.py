@@ -9,9 +9,9 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Append, Row
 
 __all__ = [
+    "CHANNEL_MAX_BYTES",
+    "CHANNEL_MAX_CALLS",
     "INT64_MAX",
-    "LANE_MAX_BYTES",
-    "LANE_MAX_CALLS",
     "NUMBER_BITS",
     "SHARDS_DEFAULT",
     "STARTS_MAX_BYTES",
@@ -26,9 +26,9 @@ __all__ = [
 
 NUMBER_BITS: Final = 12
 """The number of bits for a message's index in its append. A message's number is ``position << 12 | index``."""
-LANE_MAX_CALLS: Final = 64
+CHANNEL_MAX_CALLS: Final = 64
 """The maximum number of a channel's messages in one delivery."""
-LANE_MAX_BYTES: Final = 1 << 20
+CHANNEL_MAX_BYTES: Final = 1 << 20
 STARTS_MAX_BYTES: Final = 4 << 20
 """The maximum total size of the payloads that one ``read_starts`` returns."""
 SHARDS_DEFAULT: Final = 256
@@ -59,7 +59,7 @@ def first_calls(calls: Iterable[tuple[int, bytes]]) -> tuple[tuple[int, bytes], 
     size = 0
     for call in calls:
         size += len(call[1])
-        if taken and (size > LANE_MAX_BYTES or len(taken) == LANE_MAX_CALLS):
+        if taken and (size > CHANNEL_MAX_BYTES or len(taken) == CHANNEL_MAX_CALLS):
             break
         taken.append(call)
     return tuple(taken)

@@ -127,7 +127,7 @@ class Decision(msgspec.Struct, eq=False):
             )
         call.close()
         target, signature, trace = str(call.pid), call.handler.signature, self.caused()
-        digest = signature.digest(call.args) if signature.may_be_cut else b""
+        digest = signature.digest(call.args) if signature.has_optional_parts else b""
         causes = trace.correlation, trace.causation, trace.trace_parent
         stored = StoredCall(target, call.handler.name, call.encoded_args, *causes, 0, digest, trace.origin)
         return target, encode_stored_call(stored)

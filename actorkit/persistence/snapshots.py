@@ -24,13 +24,13 @@ from actorkit.serialization.values import find_alteration, find_shared_object
 __all__ = [
     "OTHER_CODE",
     "OTHER_HISTORY",
-    "UNFIT",
+    "UNDECODABLE_SNAPSHOT",
     "append_digest",
+    "describe_round_trip_loss",
     "encode_snapshot",
     "encode_state",
     "event_digest",
     "next_snapshot",
-    "not_given_again",
     "restore_state",
 ]
 
@@ -40,7 +40,7 @@ _NEVER = 1 << 62
 OTHER_CODE: Final = "made by other code: the @applies methods, or code that they use, have changed"
 """The reason for ignoring a snapshot that was valid under an earlier release."""
 OTHER_HISTORY: Final = "from another history: its last event differs from the journal's"
-UNFIT: Final = "undecodable"
+UNDECODABLE_SNAPSHOT: Final = "undecodable"
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
@@ -89,7 +89,7 @@ def _unencodable_field(state: Any) -> str:
     return "it"
 
 
-def not_given_again(state: Any, encoded: bytes) -> str | None:
+def describe_round_trip_loss(state: Any, encoded: bytes) -> str | None:
     """Describe how the state decoded from ``encoded`` would differ from ``state``; ``None`` if it would not."""
     return find_alteration(
         state, msgspec.msgpack.decode(encoded, type=state.__class__, dec_hook=loaded)
@@ -105,7 +105,7 @@ def encode_snapshot(
     propagate.
     """
     encoded = encode_state(state)
-    why = not_given_again(state, encoded)
+    why = describe_round_trip_loss(state, encoded)
     if why is not None:
         raise ValueError(why)
     body = _encoder.encode(SnapshotBody(_FORMAT, event, fingerprint(entity_type.state), encoded))
@@ -128,7 +128,7 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
             return OTHER_HISTORY
         return msgspec.msgpack.decode(opened.state, type=entity_type.state, dec_hook=loaded)
     except UNDECODABLE:
-        return UNFIT
+        return UNDECODABLE_SNAPSHOT
 
 
 def next_snapshot(sequence: int, size_bytes: int, every_events: int) -> int:

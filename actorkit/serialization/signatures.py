@@ -82,7 +82,7 @@ class Signature:
         """At index n, the defaults that complete a call with n positional arguments."""
         self._by_name = sorted((name, n, canonical(self._defaults[n])) for n, name in enumerate(self._names))
         """The name, index and canonical default of each parameter, sorted by name for the digest."""
-        self.may_be_cut = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
+        self.has_optional_parts = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
         """True if a release that lacks some parameters or record fields may still be able to accept a call."""
         self.earlier_arguments: Callable[[str, tuple[Any, ...]], Iterable[tuple[Any, ...]]] | None = None
         """A hook for arguments that themselves contain a digest. Given the entity type and the arguments, it yields the

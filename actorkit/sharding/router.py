@@ -152,7 +152,7 @@ def _message(dispatch: Dispatch, remaining_s: float, age_s: float, stamp: int) -
         call.key,
         call.trace,
         age_s,
-        signature.digest(args) if signature.may_be_cut else b"",
+        signature.digest(args) if signature.has_optional_parts else b"",
         call.fence,
         stamp,
     )

@@ -18,7 +18,7 @@ import msgspec
 
 from actorkit.journal.protocols import StoredEvent
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.snapshots import encode_state, not_given_again
+from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.models import loaded
 from actorkit.testing.rendering import differences, indented, shown
@@ -78,7 +78,7 @@ def check_foldings(entity_type: EntityType, stream: str, history: Sequence[Store
             "will be lost at the next recovery. Only @applies methods may change the state, and they may depend only "
             f"on the state and the event.\n{indented(differences('the events give', state, 'in memory is', live))}"
         )
-    why = not_given_again(state, encoded)
+    why = describe_round_trip_loss(state, encoded)
     if why is not None:
         text = (
             f"No snapshot is kept of this {entity_type.state.__qualname__}: {why}. The entity works, but each recovery "

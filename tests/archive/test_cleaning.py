@@ -104,6 +104,7 @@ async def test_nothing_grows_when_nothing_lives(store, cold):
         await run_on(201, store, cold)
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P22")
 @pytest.mark.parametrize("seed", slow_after(1, range(2)))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):

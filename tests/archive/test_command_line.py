@@ -70,6 +70,7 @@ async def test_stats_counts_only_old_finished_runs_for_retention(url):
     assert archive_errand.name in (await actorkit("journal", "stats", url)).stdout
 
 
+@pytest.mark.slow
 async def test_compacting_shrinks_the_database_while_it_is_open(store, url, cold):
     await store.append([some_append(n, bytes(range(250)) * 4) for n in range(4_000)])
     before, full_bytes = await everything(store), sum((await stats(url))["tables"].values())

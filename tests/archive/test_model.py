@@ -92,6 +92,7 @@ def dying(write, writes_left):
     return write_or_die
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P22")
 @pytest.mark.parametrize("seed", slow_after(2, range(4)))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):

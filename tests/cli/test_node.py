@@ -33,6 +33,7 @@ def owners(directory: Path) -> set[str]:
     return {(shard["owner"] or "").partition("#")[0] for shard in json.loads(shown.stdout)["shards"]}
 
 
+@pytest.mark.slow
 def test_a_node_runs_the_modules_of_the_current_directory_until_sigterm(tmp_path: Path) -> None:
     write_shop(tmp_path)
     with started([*ACTORKIT, "node", "shop.domain", "--name", "n1", *JOURNAL], tmp_path) as node:

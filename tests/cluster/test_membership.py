@@ -135,6 +135,7 @@ def test_a_hundred_nodes_of_which_ten_die_while_ten_others_join() -> None:
     assert not any(villager.excluded for villager in village.living)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     seed=st.integers(0, 1 << 30),

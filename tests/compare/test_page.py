@@ -2,11 +2,14 @@
 
 import json
 
+import pytest
+
 from bench.compare.__main__ import RESULTS
 from bench.compare.environments import ROOT
 from bench.compare.page import write_page
 
 
+@pytest.mark.slow
 def test_the_committed_page_is_what_the_committed_results_give(tmp_path):
     page = write_page(json.loads(RESULTS.read_text()), tmp_path)
     for written in (page, tmp_path / "benchmarks-ray.md"):

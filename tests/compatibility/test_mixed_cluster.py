@@ -6,7 +6,7 @@ import pytest
 
 from tests.compatibility.history import CLUSTER_RELEASES, unpack_release
 from tests.processes.nodes import processes
-from tests.processes.test_rolling_upgrades import Cluster, everything_was_done_once
+from tests.processes.rolling_upgrades import Cluster, everything_was_done_once
 
 pytestmark = [
     pytest.mark.slow,

@@ -26,6 +26,7 @@ def test_a_journal_of_0_1_0_has_its_states_history_and_idempotency_keys(tmp_path
     assert json.loads(run("0.1.0", "app.py", journal)) == expected, "after the migration"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("source", ["sqlite", pytest.param("backup", marks=pytest.mark.slow)])
 def test_pending_work_of_0_1_1_on_sqlite_is_finished(tmp_path, source):

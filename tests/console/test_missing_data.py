@@ -326,6 +326,7 @@ async def test_a_rejected_call_to_a_workflow_without_runs_is_no_entity(tmp_path)
         assert [each.type for each in await count_entities(system.store)] == ["con-account"]
 
 
+@pytest.mark.slow
 async def test_a_node_that_does_not_answer_needs_attention(tmp_path, monkeypatch):
     fetch = ClusterActivity._fetch
 

@@ -74,6 +74,7 @@ async def databases(postgres: PostgresServer) -> AsyncIterator[list[Database]]:
         await server.execute(f"DROP DATABASE {database.name} WITH (FORCE)")
 
 
+@pytest.mark.slow
 async def test_each_role_can_do_its_part_and_the_posted_command_is_carried_out(
     databases: list[Database], tmp_path: Path
 ) -> None:
@@ -100,6 +101,7 @@ async def test_each_role_can_do_its_part_and_the_posted_command_is_carried_out(
     assert checked.exit_code == 1
 
 
+@pytest.mark.slow
 async def test_a_dump_of_the_schema_is_a_backup(databases: list[Database]) -> None:
     async with ActorSystem(databases[0].url()) as system:
         await system.get(HeldPool, "a").reserve(3)

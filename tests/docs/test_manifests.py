@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import yaml
 
 from examples.capacity_service.command_line import cli
@@ -49,6 +50,7 @@ def test_the_program_that_hears_of_members_runs_as_written(tmp_path: Path) -> No
     assert "['n1', 'n2']" in output_of(block, tmp_path).splitlines()
 
 
+@pytest.mark.slow
 def test_what_runs_once_in_the_cluster_runs_as_written_and_goes_on_where_it_was(tmp_path: Path) -> None:
     [block] = [block for block in BLOCKS if "class Janitor" in block]
     first, second = (int(output_of(block, tmp_path).removeprefix("sweeps: ")) for _ in range(2))

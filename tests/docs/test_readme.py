@@ -52,6 +52,7 @@ def test_the_hello_world_runs_as_written_and_remembers(tmp_path: Path) -> None:
     assert first["keyed"] == second["keyed"] == third["keyed"]
 
 
+@pytest.mark.slow
 def test_the_tutorial_runs_as_written_and_goes_on_where_it_was(tmp_path: Path) -> None:
     block, _ = TUTORIAL_BLOCKS
     runs = [output_of(block, tmp_path) for _ in range(3)]
@@ -66,6 +67,7 @@ def test_the_tutorial_runs_as_written_and_goes_on_where_it_was(tmp_path: Path) -
         assert printed["rejected"] == "the account is closed 0"
 
 
+@pytest.mark.slow
 async def test_a_hold_of_the_tutorial_is_released_although_nothing_ran_when_it_was_over(tmp_path: Path) -> None:
     _, block = TUTORIAL_BLOCKS
     for _ in range(2):
@@ -83,6 +85,7 @@ async def test_a_hold_of_the_tutorial_is_released_although_nothing_ran_when_it_w
     assert received == ["moved", "moved"]
 
 
+@pytest.mark.slow
 def test_the_workflow_of_the_guide_runs_as_written_and_is_the_same_run_the_next_time(tmp_path: Path) -> None:
     [block] = WORKFLOW_BLOCKS
     first, second = (output_of(block, tmp_path) for _ in range(2))

@@ -58,6 +58,7 @@ async def sold(session: aiohttp.ClientSession, buyers: int) -> list[int]:
     return sorted(await asyncio.gather(*(buy(buyer) for buyer in range(buyers))))
 
 
+@pytest.mark.slow
 async def test_four_workers_of_uvicorn_are_one_box_office(tmp_path: Path) -> None:
     (tmp_path / "tickets.py").write_text(TICKETS)
     port = free_port()
@@ -83,6 +84,7 @@ async def test_uvicorn_reloads_a_changed_entity_and_keeps_its_events(tmp_path: P
         assert await sold(session, 1) == [1003]
 
 
+@pytest.mark.slow
 async def test_what_a_run_publishes_is_followed_as_server_sent_events_over_lost_connections(tmp_path: Path) -> None:
     (tmp_path / "tickets.py").write_text(TICKETS)
     (tmp_path / "reviews.py").write_text(REVIEWS)
@@ -113,6 +115,7 @@ async def test_the_same_with_aiohttp_and_in_a_script(tmp_path: Path) -> None:
         assert done.stdout == "ann 11\nbob 12\n", done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_script_ends_at_a_signal_without_a_traceback(tmp_path: Path, number: int) -> None:
     (tmp_path / "tickets.py").write_text(TICKETS)

@@ -91,6 +91,7 @@ async def test_closing_while_it_starts_leaves_nothing_behind(file: Path) -> None
     await journal.close()
 
 
+@pytest.mark.slow
 async def test_one_append_that_no_journal_stores_harms_no_other(journal: SqliteJournal) -> None:
     batch = [some_append(0), some_append(0, stream="pool/\ud800"), some_append(0, stream="pool/b", shard=1)]
     results = await journal.append(batch)
@@ -101,6 +102,7 @@ async def test_one_append_that_no_journal_stores_harms_no_other(journal: SqliteJ
     assert process_of(journal).get_returncode() is None
 
 
+@pytest.mark.slow
 async def test_a_batch_with_such_an_append_is_not_overtaken_by_the_next(journal: SqliteJournal) -> None:
     class Name(str):
         __slots__ = ()
@@ -125,6 +127,7 @@ async def test_when_it_is_killed_its_batches_are_in_doubt_and_the_thread_goes_on
     assert await journal.append([some_append(len(stored))]) == [Appended(len(stored) + 1)]
 
 
+@pytest.mark.slow
 async def test_while_another_process_holds_the_file_it_says_that_nothing_was_stored(file: Path) -> None:
     fcntl = pytest.importorskip("fcntl")
     journal = await opened(file, busy_timeout_s=1.0)
@@ -136,6 +139,7 @@ async def test_while_another_process_holds_the_file_it_says_that_nothing_was_sto
     await journal.close()
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("a full disk")
 async def test_a_full_disk_is_uncertain_and_passes(journal: SqliteJournal, file: Path) -> None:
     assert await journal.append([some_append(0)]) == [Appended(1)]
@@ -157,6 +161,7 @@ async def test_a_full_disk_is_uncertain_and_passes(journal: SqliteJournal, file:
     assert await journal.append([some_append(1)]) == [Appended(2)]
 
 
+@pytest.mark.slow
 async def test_a_sync_that_fails_there_fails_everything_here(journal: SqliteJournal) -> None:
     """P12: after a failed sync nothing is said any more, and the process must end."""
     patched = patched_process(
@@ -213,6 +218,7 @@ async def test_where_no_process_can_be_started_the_thread_does_it_all(file: Path
         await wanted.open(SHARDS)
 
 
+@pytest.mark.slow
 async def test_signals_that_reach_both_are_left_to_the_process_that_it_serves(journal: SqliteJournal) -> None:
     process = process_of(journal)
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -222,6 +228,7 @@ async def test_signals_that_reach_both_are_left_to_the_process_that_it_serves(jo
     assert process.get_returncode() == 0
 
 
+@pytest.mark.slow
 async def test_it_ends_with_the_process_that_it_serves_whatever_that_dies_of(file: Path) -> None:
     script = (
         "import asyncio, sys\n"

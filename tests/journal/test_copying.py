@@ -141,6 +141,7 @@ async def test_who_writes_while_it_is_copied_is_noticed(source: KeptStore, urls:
     await source.close()
 
 
+@pytest.mark.slow
 async def test_what_is_there_already_is_never_overwritten(source: KeptStore, urls: tuple[str, str]) -> None:
     other = store_at(urls[1])
     await other.open(SHARDS)

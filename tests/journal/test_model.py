@@ -373,6 +373,7 @@ def test_memory_is_as_the_model(steps: Steps) -> None:
     asyncio.run(run(lambda: MemoryJournal(payload_max_bytes=PAYLOAD_MAX_BYTES), steps))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("streams_cached_max", [2, 100])
 @pytest.mark.randomized
 def test_sqlite_is_as_the_model(streams_cached_max: int) -> None:

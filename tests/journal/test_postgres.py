@@ -156,16 +156,16 @@ async def test_a_commit_that_did_not_wait_for_the_standby_is_uncertain(postgres:
             await beside.execute("SELECT pg_reload_conf()")
 
 
-async def test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(postgres: PostgresServer) -> None:
-    schema = postgres.new_schema()
-    async with opened(postgres, schema) as journal:
+async def test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(own_postgres: PostgresServer) -> None:
+    schema = own_postgres.new_schema()
+    async with opened(own_postgres, schema) as journal:
         await take_shards(journal, [0], owner="first")
         await journal.depart("first")
-    postgres.stop()
+    own_postgres.stop()
     with tempfile.TemporaryDirectory(prefix="actorkit-standby-", ignore_cleanup_errors=True) as directory:
-        standby = PostgresServer(Path(directory), copy_of=postgres)
-        postgres.start()
-        async with opened(postgres, schema) as journal:
+        standby = PostgresServer(Path(directory), copy_of=own_postgres)
+        own_postgres.start()
+        async with opened(own_postgres, schema) as journal:
             assert await take_shards(journal, [0], owner="second") == [Acquired(0, 2, 0)]
             generation = journal.generation
         try:
@@ -184,17 +184,17 @@ async def test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(postgr
 
 
 async def test_a_former_primary_is_neither_read_nor_written_once_its_standby_was_promoted(
-    postgres: PostgresServer,
+    own_postgres: PostgresServer,
 ) -> None:
-    schema = postgres.new_schema()
-    async with opened(postgres, schema) as journal:
+    schema = own_postgres.new_schema()
+    async with opened(own_postgres, schema) as journal:
         await take_shards(journal, [0], owner="me")
-    postgres.stop()
+    own_postgres.stop()
     with tempfile.TemporaryDirectory(prefix="actorkit-standby-", ignore_cleanup_errors=True) as directory:
-        standby = PostgresServer(Path(directory), copy_of=postgres)
-        postgres.start()
+        standby = PostgresServer(Path(directory), copy_of=own_postgres)
+        own_postgres.start()
         standby.start()
-        url = f"postgresql:///postgres?host={postgres.directory},{directory}&user=postgres"
+        url = f"postgresql:///postgres?host={own_postgres.directory},{directory}&user=postgres"
         both = PostgresJournal(url, schema=schema, settings=QUICK)
         try:
             await both.open(4)
@@ -203,11 +203,11 @@ async def test_a_former_primary_is_neither_read_nor_written_once_its_standby_was
             assert len(await both.read_stream("pool/a", after=0, limit=9)) == 1
             async with asking(standby, schema) as connection:
                 await connection.fetchval("SELECT pg_promote()")
-            postgres.stop()
+            own_postgres.stop()
             with pytest.raises(AppendUncertain):
                 await both.append([some_append(1)])
             assert await both.read_stream("pool/a", after=0, limit=9) == []
-            postgres.start()
+            own_postgres.start()
             assert await both.read_stream("pool/a", after=0, limit=9) == []
             standby.stop()
             with pytest.raises(JournalUnavailable, match=r"replaced.*standby"):

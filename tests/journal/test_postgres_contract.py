@@ -10,6 +10,7 @@ from actorkit.testing.contract.removal import RemovalSpec
 from tests.support.postgres import PostgresServer
 
 
+@pytest.mark.slow
 class TestPostgresJournal(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self, postgres: PostgresServer) -> MakeStore:

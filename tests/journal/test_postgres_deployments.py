@@ -109,15 +109,15 @@ async def test_epochs_grow_when_an_old_dump_is_restored(postgres, url):
             assert await journal.append([some_append(0, epoch=before.epoch)]) == [Fenced(after.epoch)]
 
 
-async def test_two_standbys_that_were_both_promoted_are_refused(postgres):
-    schema = postgres.new_schema()
-    async with opened(postgres, schema):
+async def test_two_standbys_that_were_both_promoted_are_refused(own_postgres):
+    schema = own_postgres.new_schema()
+    async with opened(own_postgres, schema):
         pass
-    postgres.stop()
+    own_postgres.stop()
     with ExitStack() as stack:
         directories = [stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)) for _ in range(2)]
-        first, second = (PostgresServer(Path(directory), copy_of=postgres) for directory in directories)
-        postgres.start()
+        first, second = (PostgresServer(Path(directory), copy_of=own_postgres) for directory in directories)
+        own_postgres.start()
         for server in (first, second):
             server.start()
             stack.callback(server.stop)

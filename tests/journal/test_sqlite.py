@@ -209,6 +209,7 @@ def answer(process: subprocess.Popen[str], ask: bool = True) -> list[str]:
     return line.split()
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P1", "two processes believe that they own a shard")
 async def test_a_stale_process_cannot_commit(file: Path, spawn: Callable[..., subprocess.Popen[str]]) -> None:
     old = spawn("one", "asked")
@@ -225,6 +226,7 @@ async def test_a_stale_process_cannot_commit(file: Path, spawn: Callable[..., su
     await journal.close()
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P2", "a crash at any moment")
 async def test_what_a_killed_process_was_told_is_there(file: Path, spawn: Callable[..., subprocess.Popen[str]]) -> None:
     told = 0
@@ -247,6 +249,7 @@ async def test_what_a_killed_process_was_told_is_there(file: Path, spawn: Callab
     await journal.close()
 
 
+@pytest.mark.slow
 async def test_a_process_that_does_not_close_its_journal_ends(file: Path) -> None:
     program = WRITER.replace("print(answer.epoch, flush=True)", "return")
     process = await asyncio.create_subprocess_exec(
@@ -301,6 +304,7 @@ async def test_a_reader_of_another_process_does_not_keep_it_from_opening(journal
     await (await opened(file, busy_timeout_s=0.05)).close()
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("another process holds SQLite's write lock")
 async def test_two_processes_take_turns(file: Path, spawn: Callable[..., subprocess.Popen[str]]) -> None:
     """Neither starves: while one writes without end, the other gets through a hundred commits."""
@@ -329,6 +333,7 @@ def limit_pages(journal: SqliteJournal, extra: int) -> asyncio.Future[Any]:
     return asyncio.ensure_future(journal._database.write(limit))
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("a full disk")
 async def test_a_full_disk_is_uncertain_and_passes(journal: SqliteJournal) -> None:
     assert await journal.append([some_append(0)]) == [Appended(1)]

@@ -77,6 +77,7 @@ async def test_the_work_does_not_depend_on_how_much_is_due_or_is_not(journal: Sq
     assert all(many <= 1.2 * few + 5 for few, many in zip(*work, strict=True)), work
 
 
+@pytest.mark.slow
 async def test_runs_are_found_without_reading_the_others(journal: SqliteJournal) -> None:
     """Neither those that have begun too late, nor those before the page, nor those that sleep."""
     work: list[list[int]] = []

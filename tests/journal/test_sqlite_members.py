@@ -120,6 +120,7 @@ async def test_a_dead_member_of_an_old_release_is_not_listed_and_blocks_no_featu
     assert await journal.features() == {"deletion"}
 
 
+@pytest.mark.slow
 async def test_a_process_that_is_started_again_has_its_shards_at_once(
     journal: SqliteJournal, file: Path, spawn: Callable[..., Process]
 ) -> None:
@@ -170,6 +171,7 @@ async def test_a_member_lives_on_when_a_process_that_it_has_forked_ends(journal:
     await beside.close()
 
 
+@pytest.mark.slow
 async def test_a_file_that_is_missing_says_nothing_and_comes_back(
     journal: SqliteJournal, file: Path, spawn: Callable[..., Process]
 ) -> None:

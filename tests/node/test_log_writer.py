@@ -53,6 +53,7 @@ structlog.get_logger().info("the last words")
 """
 
 
+@pytest.mark.slow
 def test_what_was_written_before_the_end_is_there(tmp_path: Path) -> None:
     for end in ("logs.drain(); os._exit(0)", "sys.exit()", "os.fork() or structlog.get_logger().info('a child')"):
         program = [sys.executable, "-c", _PROGRAM.format(end=end)]

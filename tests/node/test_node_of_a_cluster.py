@@ -80,7 +80,8 @@ async def test_a_node_that_stops_waits_for_the_answers_of_others(tmp_path: Path)
         stop = asyncio.ensure_future(stopping.stop())
         while any(shard.epoch for shard in stopping.region.shards):
             await asyncio.sleep(0.01)
-        await asyncio.sleep(0.1)
+        stopped, _ = await asyncio.wait([stop], timeout=0.1)
+        assert not stopped
         may_append.set()
         assert await asyncio.gather(*calls) == [1] * 20
         await stop
@@ -128,6 +129,7 @@ async def test_systems_without_a_name_are_told_apart(tmp_path: Path) -> None:
         assert len(await owners(first)) == 2
 
 
+@pytest.mark.slow
 async def test_what_is_done_to_a_copy_of_a_journal_is_not_done_to_the_original_that_is_in_use(tmp_path: Path) -> None:
     async with two(tmp_path) as systems:
         assert [await systems[0].get(Purse, f"p{number}").put(1) for number in range(20)] == [1] * 20

@@ -98,6 +98,7 @@ async def test_large_replies_of_a_thousand_queries_are_overloaded_where_they_do_
     assert all(member.reachable for system in systems for member in system.members)
 
 
+@pytest.mark.slow
 async def test_executed_commands_get_their_large_replies_through_however_many_there_are(
     systems: list[ActorSystem],
 ) -> None:

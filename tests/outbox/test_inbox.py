@@ -128,6 +128,7 @@ async def test_what_is_posted_in_one_transaction_comes_in_order(program: Program
     await program.until_noted(*map(str, range(100)))
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P17")
 async def test_posted_commands_that_can_never_be_delivered_are_listed_and_hold_up_nobody(program: Program) -> None:
     for wanted, arguments, type, id in (

@@ -33,6 +33,7 @@ from actorkit.testing import SimulatedCluster
 from actorkit.testing.simulation import NodeSettings, World
 from tests.cluster.worlds import formed
 from tests.persistence.kit import Nodes, ScriptedJournal, stored_without_answer, take_over, turns
+from tests.support.tiers import slow_after
 from tests.support.waiting import spin_until
 
 
@@ -390,6 +391,7 @@ async def test_a_lane_whose_receiver_does_not_answer_is_bounded_too(nodes: Nodes
 # ----------------------------------------------------------------------------------------------------------- reminders
 
 
+@pytest.mark.slow
 async def test_a_reminder_fires_once_at_its_time(nodes: Nodes, journal: ScriptedJournal) -> None:
     system = await nodes.start(journal, passivate_after_s=10.0)
     a = system.get(Parrot, "a")
@@ -533,7 +535,9 @@ def in_a_cluster(seed: int, nodes: int, story: Callable[[SimulatedCluster], Awai
     assert not world.findings(), world.report()
 
 
-@pytest.mark.parametrize("fault", ["crash", "partition", "member_partition", "leave", "pause", "lost_messages"])
+@pytest.mark.parametrize(
+    "fault", slow_after(2, ["crash", "partition", "member_partition", "leave", "pause", "lost_messages"])
+)
 def test_shards_of_senders_and_receivers_get_new_owners(fault: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         talking = asyncio.gather(*(talk(cluster, id, 40) for id in range(PAIRS)))
@@ -551,7 +555,7 @@ def test_shards_of_senders_and_receivers_get_new_owners(fault: str) -> None:
 
 
 @pytest.mark.verifies("P14")
-@pytest.mark.parametrize("step", range(0, 400, 20))
+@pytest.mark.parametrize("step", slow_after(4, range(0, 400, 20)))
 def test_a_node_may_be_lost_between_any_two_steps(step: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         cluster.begin("crash_at_step", "node-1", intensity=step / 400)

@@ -44,6 +44,7 @@ async def test_a_node_that_is_killed_under_load_is_replaced_and_nothing_acknowle
         assert await story.wrong() == []
 
 
+@pytest.mark.slow
 async def test_every_node_answers_for_every_pool_and_shows_what_others_have_written(tmp_path: Path) -> None:
     async with cluster(tmp_path) as story:
         caller = story.caller("somebody")

@@ -76,6 +76,7 @@ async def test_other_versions_lose_a_deleted_entity_unless_they_keep_it_or_are_p
     assert await run(system, url, First, *queries, "id FROM notes_2") == [*expected, [("bob",)]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_dropped", [False, True])
 async def test_a_dead_letter_neither_blocks_nor_outlives_a_deletion(system, url, is_dropped):
     ann = system.get(Notebook, "ann")
@@ -90,6 +91,7 @@ async def test_a_dead_letter_neither_blocks_nor_outlives_a_deletion(system, url,
     assert await run(system, url, First, "* FROM notes", "id FROM actorkit_dead_letter") == [[("ann", 1)], []]
 
 
+@pytest.mark.slow
 async def test_a_sink_keeps_an_undelivered_event_of_a_deleted_entity_until_it_is_dropped(system, url):
     class Hook(AtLeastOnce, name="deletions_hook", everything=True):
         @on(Noted)

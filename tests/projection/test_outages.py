@@ -56,6 +56,7 @@ def reports(tmp_path):
     return f"sqlite:///{tmp_path}/reports.db"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "code", "words"),
     [

@@ -82,6 +82,7 @@ class Odd(Table, name="odd_box"):
                 self.price += Decimal("10.5")
 
 
+@pytest.mark.slow
 async def test_one_entity_holds_up_nobody_else_whatever_is_wrong_with_it(tmp_path: Path, url: str) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system, Projections(system, url, [Odd]) as boxes:
         for what in ("ratio", "at", "tags", "color", "\0"):
@@ -175,6 +176,7 @@ async def test_nobody_waits_for_a_receiver_that_hangs_but_its_own_entity(tmp_pat
             assert mine == [f"trouble.box/h-{number}/1", f"trouble.box/h-{number}/2"]
 
 
+@pytest.mark.slow
 async def test_what_waited_while_something_else_was_told_is_told_next(tmp_path: Path) -> None:
     """It is left out of what is told, and what it waits for is healed before that is over."""
     journal, database = f"sqlite:///{tmp_path}/boxes.db", f"sqlite:///{tmp_path}/t.db"
@@ -209,6 +211,7 @@ async def until_told(tells: Tells, id: str) -> None:
     await until(is_told)
 
 
+@pytest.mark.slow
 async def test_a_later_version_stays_shown_and_one_that_fails_is_not(tmp_path: Path, url: str) -> None:
     class One(Table, name="turns"):
         id: str = key()
@@ -294,6 +297,7 @@ async def test_a_process_starts_although_another_has_the_write_lock_of_sqlite(tm
                 await boxes.reached(Sum, "good", deadline_s=30)
 
 
+@pytest.mark.slow
 async def test_thousands_may_wait_for_what_they_have_written(tmp_path: Path) -> None:
     async with (
         ActorSystem(f"sqlite:///{tmp_path}/boxes.db") as system,
@@ -342,6 +346,7 @@ async def test_an_old_release_leaves_to_the_new_one_what_it_does_not_know(tmp_pa
             await until(all_are_told)
 
 
+@pytest.mark.slow
 async def test_another_journal_is_noticed_and_so_is_one_that_has_gone_back(tmp_path: Path, url: str) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/one.db") as system, Projections(system, url, [Sum]) as boxes:
         await system.get(Box, "a").put(5)
@@ -400,6 +405,7 @@ async def test_who_reads_a_table_still_does_after_a_new_version(tmp_path: Path, 
             assert await ask(boxes, rights) == [(True,)]
 
 
+@pytest.mark.slow
 async def test_the_event_that_spoils_a_row_is_found_without_trying_each(tmp_path: Path) -> None:
     calls = 0
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from decimal import Decimal
 
+import pytest
 import sqlalchemy as sa
 from click.testing import CliRunner
 
@@ -58,6 +59,7 @@ async def test_rows_are_compared_by_their_values_and_a_table_that_is_behind_is_n
         await tables.engine.dispose()
 
 
+@pytest.mark.slow
 async def test_an_entity_is_compared_again_after_a_drop_and_a_rebuild_keeps_its_record(url: str) -> None:
     async def actorkit(*arguments: str) -> str:
         return (await asyncio.to_thread(CliRunner().invoke, main, [*arguments, "--database", url])).output

@@ -212,6 +212,7 @@ def paths_in(node, above=()):
         yield from paths_in(child, path)
 
 
+@pytest.mark.slow
 @settings(max_examples=12, deadline=None)
 @given(st.lists(plans(), min_size=1, max_size=3))
 def test_the_lineage_of_concurrent_requests_is_the_tree_that_was_planned(tmp_path_factory, drawn):

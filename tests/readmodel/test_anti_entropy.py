@@ -14,6 +14,7 @@ from actorkit.readmodel.messages import Digest, DigestRequest, DocumentVersion, 
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.value_versions import value_version_of, versioned
 from tests.readmodel.village import GENERATION, Node, Village
+from tests.support.tiers import slow_after
 
 
 def started(village: Village) -> Village:
@@ -34,6 +35,7 @@ def test_a_change_is_shown_by_every_other_of_three_nodes_within_a_flush_and_a_me
         assert village.run(0.05, until=lambda: not village.differences()) < 0.02
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1))
 def test_a_change_is_shown_by_all_of_fifty_nodes_within_two_seconds(seed: int) -> None:
     village = started(Village(seed, nodes=50, shards=64))
@@ -42,6 +44,7 @@ def test_a_change_is_shown_by_all_of_fifty_nodes_within_two_seconds(seed: int) -
         assert village.run(2.0, until=lambda: not village.differences()) < 2.0
 
 
+@pytest.mark.slow
 def test_what_a_node_sends_does_not_grow_with_the_number_of_changes() -> None:
     village = started(Village(2, nodes=3, shards=16))
     village.sent.clear()
@@ -55,14 +58,14 @@ def test_what_a_node_sends_does_not_grow_with_the_number_of_changes() -> None:
 
 
 @pytest.mark.verifies("P6")
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", slow_after(4, range(20)))
 def test_whatever_is_lost_repeated_cut_or_fails_over_all_come_to_show_what_is_committed_and_none_ever_goes_back(
     seed: int,
 ) -> None:
     _trouble(seed)
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_020))
+@pytest.mark.parametrize("seed", slow_after(4, range(1_000, 1_020)))
 def test_documents_that_are_rewritten_all_the_time_and_travel_in_tiny_parts_never_look_newer_than_they_are(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -188,6 +191,7 @@ def test_large_documents_travel_in_parts() -> None:
     assert not village.differences()
 
 
+@pytest.mark.slow
 def test_more_shards_than_fit_into_a_digest_are_compared_in_parts() -> None:
     village = Village(11, nodes=2, shards=8_200)
     village.adopt_s = (0.0, 0.0)

@@ -299,6 +299,7 @@ def test_long_runs_end_at_the_greatest_stamp_and_no_reader_goes_back(monkeypatch
     assert [seed for seed in range(200) if fails(OneWriterEach, seed)] == []
 
 
+@pytest.mark.slow
 def test_one_map_that_all_nodes_write_fails_the_same_runs() -> None:
     """The switch that shows that these runs find what they are for."""
     failed = [seed for seed in range(200) if fails(OneMapForAll, seed)]

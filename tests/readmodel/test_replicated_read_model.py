@@ -118,6 +118,7 @@ async def test_a_node_that_starts_alone_on_an_old_journal_reads_it(tmp_path: Pat
         await until(lambda: system.read_model_age_s == 0)
 
 
+@pytest.mark.slow
 async def test_what_nobody_is_there_to_read_is_not_written_and_whoever_joins_is_told_all_of_it(tmp_path: Path) -> None:
     pools = 1_500
     first, second = (
@@ -169,6 +170,7 @@ async def test_what_an_owner_committed_and_told_nobody_its_successor_reads_from_
             await until(partial(all_show, system, 2))
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P6")
 async def test_no_answer_claims_to_be_younger_than_what_waits_to_be_sent(tmp_path: Path) -> None:
     async with cluster(tmp_path, nodes=2, readmodel=ReadModelSettings(flush_s=30.0, round_s=0.05)) as (writer, reader):

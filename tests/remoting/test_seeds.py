@@ -15,6 +15,7 @@ from actorkit.remoting import Connected, Disconnected, PeerEvent, RemotingSettin
 from actorkit.testing.simulation import Network, SimulatedLoop, stream
 from actorkit.testing.simulation.transport import TcpSettings
 from tests.remoting.nodes import SECRET, Note, Talker
+from tests.support.tiers import slow_after
 
 NAMES = ("a", "b", "c")
 CHAOS_S = 30.0
@@ -192,7 +193,7 @@ def judge_story(hearer: Talker) -> None:
             newest[peer.address] = note.number
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", slow_after(5, range(30)))
 def test_order_at_most_once_and_honest_events_under_faults(seed: int) -> None:
     loop = SimulatedLoop(time_max_s=300.0)
 

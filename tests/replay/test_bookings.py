@@ -35,6 +35,7 @@ def test_the_shipped_data_is_the_whole_data_set() -> None:
     assert len(set(bookings)) == len(bookings), "rows that are equal in the data are still different bookings"
 
 
+@pytest.mark.slow
 def test_the_real_stream_has_every_booking_once_and_in_the_order_of_time() -> None:
     stream = command_stream(real_bookings())
     assert stream == sorted(stream)

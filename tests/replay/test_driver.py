@@ -157,6 +157,7 @@ async def test_a_node_that_has_gone_is_not_asked_what_is_available() -> None:
     assert driver.figures.differences == []
 
 
+@pytest.mark.slow
 async def test_the_command_asks_every_node_that_it_is_given() -> None:
     one, other = FakeService(), FakeService()
     # Two nodes of one service.
@@ -171,6 +172,7 @@ async def test_the_command_asks_every_node_that_it_is_given() -> None:
     assert min(one.requests, other.requests) > 20
 
 
+@pytest.mark.slow
 async def test_the_command_ends_with_1_on_a_difference() -> None:
     async with serving(FakeService(oversells_by=1)) as url:
         arguments = ["--url", url, "--limit", "200", "--capacity", "1"]
@@ -185,6 +187,7 @@ async def test_patience_ends() -> None:
             await client.get("/rpc/pools/p")
 
 
+@pytest.mark.slow
 def test_the_command_says_in_one_line_that_nobody_answers() -> None:
     result = CliRunner().invoke(replay, ["--url", "http://127.0.0.1:1", "--limit", "1", "--patience", "1"])
     assert result.exit_code == 1

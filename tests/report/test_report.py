@@ -25,6 +25,7 @@ TINY = Sizes(
 )
 
 
+@pytest.mark.slow
 async def test_actorkit_and_plain_python_agree_and_the_section_renders(tmp_path, monkeypatch):
     monkeypatch.setattr(shared, "RESULTS", tmp_path)
     monkeypatch.setitem(sys.modules, "ray", None)
@@ -51,6 +52,7 @@ async def test_actorkit_and_plain_python_agree_and_the_section_renders(tmp_path,
     assert "takes 2.00 times as long as Ray. The target of at most 0.2 is missed." in text
 
 
+@pytest.mark.slow
 async def test_a_wrong_reply_fails_the_run(tmp_path):
     workload = workloads.bank(20, 0, 10)
 

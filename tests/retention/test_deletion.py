@@ -26,7 +26,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Cause, Projection, Projections, Table, key, on
 from actorkit.projection.verifying import verify_table
 from actorkit.testing import given
-from tests.projection.test_troubles import ask
+from tests.projection.boxes import ask
 from tests.retention.kit import Notebook, Noted, Notes, Sizes, faults_of
 from tests.support.waiting import until
 

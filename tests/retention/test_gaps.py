@@ -18,7 +18,7 @@ from actorkit.projection import Projections, ProjectionSettings, ProjectionStopp
 from actorkit.queries.entities import read_timeline, version_at
 from actorkit.queries.replaying import Replayer
 from actorkit.testing.contract.kit import some_append
-from tests.projection.test_troubles import ask
+from tests.projection.boxes import ask
 from tests.replication.kit import cli
 from tests.retention.kit import MovableClock, Notebook, Sizes, faults_of
 from tests.retention.test_model import OrderedSearch, Tick, loop

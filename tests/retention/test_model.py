@@ -30,7 +30,7 @@ from actorkit.persistence.recovery import recover
 from actorkit.projection import Projections
 from actorkit.testing.checkers import read_contents
 from actorkit.workflow import retention, trimming
-from tests.projection.test_troubles import ask
+from tests.projection.boxes import ask
 from tests.retention.kit import Notebook, Sizes, faults_of
 from tests.retention.site import Site
 from tests.retention.test_deletion import Search, reminders_of

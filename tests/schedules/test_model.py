@@ -113,6 +113,7 @@ def check_model(plan, operations):
     systems.run(compare(systems, plan, operations))
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P19")
 @pytest.mark.parametrize("examples", [10, pytest.param(500, marks=pytest.mark.long)])
 def test_the_runs_are_those_of_the_model(examples):

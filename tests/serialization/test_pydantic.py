@@ -41,7 +41,7 @@ from actorkit import (
 from actorkit.errors import DeclarationError, IdempotencyKeyReused
 from actorkit.persistence.events import EventCodec
 from actorkit.persistence.history import plain
-from actorkit.persistence.snapshots import encode_state, not_given_again
+from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
 from actorkit.projection import Table, key, on
 from actorkit.projection.columns import Columns
 from actorkit.serialization.encoding import Encoding
@@ -190,7 +190,7 @@ async def test_a_run_with_models_replays_after_a_restart(tmp_path):
 
 def test_a_state_with_models_has_a_faithful_snapshot():
     state = Orders([ORDER], Card(last4="1234"))
-    assert not_given_again(state, encode_state(state)) is None
+    assert describe_round_trip_loss(state, encode_state(state)) is None
 
 
 class PydanticOrderRow(Table):

@@ -337,7 +337,7 @@ def test_a_parameter_that_takes_any_collection_takes_tuples_and_has_them_as_defa
 def sent(by: Signature, to: Signature, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
     """The arguments that one release gets from another."""
     bound = by.bind(args, kwargs)
-    return to.decode_sent(by.encode(bound), by.digest(bound) if by.may_be_cut else b"")
+    return to.decode_sent(by.encode(bound), by.digest(bound) if by.has_optional_parts else b"")
 
 
 def test_a_call_without_what_is_new_fits_the_release_before() -> None:

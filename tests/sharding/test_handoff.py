@@ -6,7 +6,6 @@ from random import Random
 from typing import Any
 
 import msgspec
-import pytest
 
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.settings import ShardingSettings
@@ -149,8 +148,17 @@ def test_a_shard_whose_epoch_is_raised_while_it_drains_takes_no_calls_again() ->
     assert bench.goes_quiet(0) == [0]
 
 
-@pytest.mark.parametrize("seed", range(200))
-def test_whatever_happens_no_more_shards_move_than_may_and_all_end_where_they_belong(seed: int) -> None:
+def test_whatever_happens_no_more_shards_move_than_may_and_all_end_where_they_belong() -> None:
+    failures = {}
+    for seed in range(200):
+        try:
+            check_random_handoffs(seed)
+        except AssertionError as error:
+            failures[seed] = error
+    assert failures == {}
+
+
+def check_random_handoffs(seed: int) -> None:
     rng = Random(seed)
     bench = Bench()
     epoch = 5

@@ -14,6 +14,7 @@ import pytest
 from actorkit.sharding.routing import Routing
 from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.cluster_model import Call, Model
+from tests.support.tiers import slow_after
 
 ENTITIES = 16
 LEASE_AND_MORE_S = 12.0
@@ -92,6 +93,7 @@ def one_fault(model: Model, fault: str, step: int) -> None:
 # ------------------------------------------------------------------------------------------------------------- planned
 
 
+@pytest.mark.slow
 def test_planned_changes_fail_no_call_and_delay_few() -> None:
     """Of all calls while nodes join and leave, 99.9 % end within half a second."""
     took_s: list[float] = []
@@ -114,7 +116,7 @@ def test_planned_changes_fail_no_call_and_delay_few() -> None:
 # --------------------------------------------------------------------------------------------------------------- rough
 
 
-@pytest.mark.parametrize("first", range(0, 40, 10))
+@pytest.mark.parametrize("first", slow_after(1, range(0, 40, 10)))
 def test_whatever_happens_calls_act_once_in_order_and_end_in_time_and_all_is_well_afterwards(first: int) -> None:
     outcomes: Counter[str] = Counter()
     for seed in range(first, first + 10):
@@ -184,5 +186,6 @@ def test_the_model_finds_that_calls_are_run_twice_where_attempts_are_not_counted
     assert "twice" in found(range(60), routing_type=Forgetful)
 
 
+@pytest.mark.slow
 def test_the_model_finds_that_calls_overtake_each_other_where_tenures_are_not_looked_at() -> None:
     assert "out of order" in found((50, *range(100)), tenures=False)

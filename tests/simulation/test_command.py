@@ -20,6 +20,7 @@ def a_wide_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(os.environ, "COLUMNS", "160")
 
 
+@pytest.mark.slow
 def test_where_nothing_is_found_it_says_what_was_tried(capsys: Output) -> None:
     assert main(["tests.simulation.toy:TOY", "--seeds", "9", "--first", "1", "--processes", "1"]) == 0
     said = capsys.readouterr().out
@@ -49,6 +50,7 @@ def test_failing_seeds_come_with_what_repeats_them_and_the_first_of_each_kind_as
     assert TOY.run(case.trial).findings == case.findings
 
 
+@pytest.mark.slow
 def test_interrupted_it_ends_with_what_was_found_until_then(capsys: Output, tmp_path: Path) -> None:
     options = ["--seeds", "100000", "--first", "1", "--processes", "1", "--cases", str(tmp_path)]
     assert main(["tests.simulation.toy:SLOW", *options]) == 1

@@ -57,6 +57,7 @@ def test_an_interrupt_ends_it_soon_with_all_that_was_run(processes: int) -> None
     assert signal.getsignal(signal.SIGINT) == before
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="platform: there is no way to wait for a process")
 def test_where_it_is_killed_its_processes_end_too() -> None:
     code = "from actorkit.testing.simulation.search import search; search('tests.simulation.toy:TELLING', range(9999))"

@@ -30,8 +30,9 @@ def assert_nothing_found(seeds: range) -> None:
         assert not found, "\n".join([*map(str, found), f"repeat with: {CAPACITY.repeat(seed)}"])
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P3")
-@pytest.mark.parametrize("number", slow_after(2, range(TESTS)))
+@pytest.mark.parametrize("number", range(TESTS))
 def test_fixed_seeds_find_nothing(number: int) -> None:
     assert_nothing_found(range(1 + number * SEEDS_EACH, 1 + (number + 1) * SEEDS_EACH))
 
@@ -43,7 +44,7 @@ def test_fresh_seeds_find_nothing(number: int, sim_seed: int) -> None:
     assert_nothing_found(range(first, first + SEEDS_EACH))
 
 
-@pytest.mark.parametrize("path", REGRESSIONS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", slow_after(3, REGRESSIONS), ids=lambda path: path.stem)
 def test_what_was_found_once_is_not_found_again(path: Path) -> None:
     case = Case.decode(path.read_bytes(), Load)
     found = findings_of(case.trial)

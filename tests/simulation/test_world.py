@@ -121,6 +121,7 @@ def test_leaving_a_kind_out_of_the_swarm_changes_no_other() -> None:
 # ------------------------------------------------------------------------------------------------------------- faults
 
 
+@pytest.mark.slow
 def test_a_crash_at_every_step_of_a_command_does_no_harm() -> None:
     for step in range(60):
         plan = FaultPlan((Fault("crash_at_step", 1.0, 0.05, "node-1", step / 400),), 2.0)
@@ -197,6 +198,7 @@ def test_a_node_whose_store_fails_ends_by_itself_and_is_started_again() -> None:
     assert any("ends: input/output error in fsync" in line for line in run.trace.lines)
 
 
+@pytest.mark.slow
 def test_hours_until_a_reminder_pass_at_once_whatever_becomes_of_its_node() -> None:
     async def story(world: World) -> list[int]:
         counter = world.client("client").get(Counter, "c")

@@ -10,6 +10,7 @@ from actorkit import ActorSystem, Rejected
 from actorkit.testing import killed_everywhere, to
 from actorkit.testing.lives import Part
 from examples.wallet.domain import Wallet, Way, transfer
+from tests.support.tiers import slow_after
 
 
 async def ann_has_100(system: ActorSystem) -> None:
@@ -33,7 +34,7 @@ async def moved_or_not(system: ActorSystem) -> None:
     assert not any(account.holds for account in accounts)
 
 
-@pytest.mark.parametrize("way", ["tcc", "saga"])
+@pytest.mark.parametrize("way", slow_after(1, ["tcc", "saga"]))
 @pytest.mark.parametrize("cents", [30, 300])
 @pytest.mark.parametrize("meanwhile", [None, somebody_cancels])
 def test_a_transfer_is_whole_wherever_its_process_dies(way: Way, cents: int, meanwhile: Part | None) -> None:

@@ -68,6 +68,7 @@ async def test_a_wallet_shows_what_it_had_at_any_time(wallet: Node) -> None:
     assert await wallet.balance("ann?at=2000-01-01T00:00:00Z") == "0.00"
 
 
+@pytest.mark.slow
 async def test_the_audit_adds_up_at_every_moment_while_money_moves(wallet: Node) -> None:
     names = ("ann", "bob", "eve")
     for name in names:

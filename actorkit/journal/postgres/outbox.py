@@ -16,7 +16,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from actorkit.errors import JournalError
-from actorkit.journal.checks import LANE_MAX_BYTES, LANE_MAX_CALLS, first_calls
+from actorkit.journal.checks import CHANNEL_MAX_BYTES, CHANNEL_MAX_CALLS, first_calls
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Due, DuePage, RefusedCall, Settlement
@@ -56,12 +56,12 @@ _READ_CALLS: Final = f"""
             FROM unnest($1::bytea[], $2::bytea[], $3::boolean[]) WITH ORDINALITY AS wanted(stream, name, lane, n)
             CROSS JOIN LATERAL (
                 (SELECT number, call FROM message WHERE wanted.lane AND sender = wanted.stream AND target = wanted.name
-                    ORDER BY number LIMIT {LANE_MAX_CALLS})
+                    ORDER BY number LIMIT {CHANNEL_MAX_CALLS})
                 UNION ALL
                 SELECT at_us, call FROM due
                     WHERE NOT wanted.lane AND NOT due.lane AND due.stream = wanted.stream AND due.name = wanted.name
             ) AS each) AS every
-        WHERE bytes <= {LANE_MAX_BYTES} OR place = 1) AS fitting
+        WHERE bytes <= {CHANNEL_MAX_BYTES} OR place = 1) AS fitting
     WHERE total <= $4 OR n = 1 ORDER BY n, number"""  # noqa: S608 - our own constants
 """Reads the calls of channels and reminders, up to $4 bytes in total. The calls of the first entry are always read."""
 

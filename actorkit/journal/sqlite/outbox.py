@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.checks import LANE_MAX_BYTES, LANE_MAX_CALLS
+from actorkit.journal.checks import CHANNEL_MAX_BYTES, CHANNEL_MAX_CALLS
 from actorkit.journal.records import Due, DuePage, RefusedCall, Settlement
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.outbox_changes import set_due_times
@@ -56,12 +56,12 @@ READ_CALLS = f"""
     call(n, row, number, bytes) AS MATERIALIZED (
         SELECT n, row, number, length(call) FROM item CROSS JOIN owed ON row IN (
             SELECT row FROM owed WHERE lane = item.lane AND stream = item.stream AND name = item.name
-            ORDER BY number LIMIT {LANE_MAX_CALLS})),
+            ORDER BY number LIMIT {CHANNEL_MAX_CALLS})),
     taken(n, row, total) AS MATERIALIZED (
         SELECT n, row, sum(bytes) OVER (ORDER BY n) FROM (
             SELECT *, sum(bytes) OVER before AS sum, row_number() OVER before AS place FROM call
             WINDOW before AS (PARTITION BY n ORDER BY number))
-        WHERE sum <= {LANE_MAX_BYTES} OR place = 1),
+        WHERE sum <= {CHANNEL_MAX_BYTES} OR place = 1),
     cut(n) AS MATERIALIZED (
         SELECT coalesce(min(n), 1 << 60) FROM taken WHERE total > ?2 AND n > (SELECT min(n) FROM taken))
     SELECT (SELECT json_group_array(json_array(n, shard, stream, name, lane, at_us, tries)) FROM item

@@ -18,7 +18,7 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
 from actorkit.journal.removal import Gaps
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.snapshots import OTHER_HISTORY, UNFIT, restore_state
+from actorkit.persistence.snapshots import OTHER_HISTORY, UNDECODABLE_SNAPSHOT, restore_state
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.contents import Contents, StoredOutcome, command_id_of, outcome_of
@@ -287,7 +287,7 @@ def check_snapshots(
             if restored == OTHER_HISTORY and not may_go_back:
                 what = f"the snapshot of event {snapshot.sequence} is of an event that the journal does not have"
                 violations.append(Violation("P2", stream, what))
-            if isinstance(restored, str) and restored != UNFIT:
+            if isinstance(restored, str) and restored != UNDECODABLE_SNAPSHOT:
                 continue
             state = entity_type.new_state()
             page = [(each.sequence, each.type, each.version, each.payload, each.time_us) for each in before]

@@ -18,6 +18,7 @@ def check(scenario):
     assert differences(scenario, model) == []
 
 
+@pytest.mark.slow
 @pytest.mark.verifies("P15")
 @settings(_generous, max_examples=200)
 @given(scenarios())
