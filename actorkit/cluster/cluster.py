@@ -49,7 +49,7 @@ _WARNINGS = (MemberChange.EXCLUDED, MemberChange.GONE, MemberChange.UNREACHABLE)
 
 
 class MembersChanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="cluster-look"):
-    """A hint to another node that the membership has changed, so that it reads the store at once."""
+    """A message that tells another node to read the members from the store at once, because they have changed."""
 
 
 class ShardOwner(Protocol):
@@ -175,7 +175,7 @@ class Cluster:
         self._subscribers[changed] = None
 
     async def follow(self) -> AsyncIterator[tuple[Member, ...]]:
-        """Yield the current members, and again whenever they change, until the cluster is stopped."""
+        """Yield the current members, and again whenever they change, until ``stop`` is called."""
         yielded: tuple[Member, ...] = ()
         while not self._stopped:
             if self._members != yielded:
@@ -188,7 +188,7 @@ class Cluster:
     # ------------------------------------------------------------------------------------------------------- life cycle
 
     def start(self, owner: ShardOwner) -> None:
-        """Start sending heartbeats on behalf of `owner`. Remoting must already be able to send."""
+        """Start sending heartbeats, and report the lease's state to `owner`. Remoting must already be able to send."""
         self._owner = owner
         self._task = asyncio.get_running_loop().create_task(self._keep_heartbeating(), name="actorkit.cluster")
         self._task.add_done_callback(self._ended)
@@ -235,10 +235,10 @@ class Cluster:
         self._notify_subscribers()
 
     def expects(self, address: str) -> bool:
-        """Return whether a member has this ``address``. If none has, read the store at once: a node may just have
-        joined.
+        """Return whether a member has this ``address``, and so may connect to this node.
 
-        This keeps out a process that has opened a copy of the journal, and so knows the members and their secret.
+        The check keeps out a process that has opened a copy of the journal, and so knows the cluster's secret. An
+        unknown address triggers a read of the store, because its node may just have joined.
         """
         # A member whose record this release cannot decode has an empty address here, and may have any address.
         known = any(member.address in (address, "") for member in self._membership.members)
@@ -251,12 +251,12 @@ class Cluster:
         self._membership.serves(shards)
 
     def share(self, name: str, fact: str) -> None:
-        """Publish the text ``fact`` under ``name`` in this node's heartbeats, if it owns shards. For internal use."""
+        """Publish the text ``fact`` under ``name`` in the heartbeats, if this node may own shards. Internal."""
         if self._owns:
             self._membership.facts[name] = fact
 
     def facts_of_owners(self, name: str) -> list[str]:
-        """Return the facts that the other shard owners have published under ``name``. For internal use."""
+        """Return the texts that the other shard owners have published under ``name`` with ``share``. Internal."""
         return self._membership.facts_of_owners(name)
 
     def look(self) -> None:

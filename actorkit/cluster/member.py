@@ -55,17 +55,17 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     owns: bool = True
     """Whether the member takes shards. If not, it only makes calls."""
     labels: dict[str, str] = {}
-    """The facts given as `ActorSystem(labels=...)`, such as the node's HTTP address."""
+    """The key-value pairs given as `ActorSystem(labels=...)`, such as the node's HTTP address."""
     unreached: tuple[str, ...] = ()
     """The other members, apart from joining ones, to which this member has no connection."""
     number: int = 0
     """The member's position in the order of joining, assigned by the store."""
     reachable: bool = True
-    """Whether the observing node has a connection to this member."""
+    """Whether the node that returned this `Member` has a connection to the member."""
     protocol: int = 1
     """The newest version of the wire protocol that the node supports."""
     client: bool = False
-    """Whether the member is a client. A client's status stays `JOINING`, so no member depends on reaching it."""
+    """Whether the member is a client. A client stays `JOINING`, so that other members need not be able to reach it."""
 
     def __str__(self) -> str:
         state = "client" if self.client else self.status.name.lower()
@@ -109,7 +109,7 @@ class MemberChange(Enum):
     GONE = "gone"
     """The member has left, or has sent no heartbeat for a whole lease. This incarnation never returns."""
     EXCLUDED = "excluded"
-    """The node itself has lost its membership. It discards its state in memory, and joins again."""
+    """This node has lost its own membership. It discards its state in memory, and joins again."""
 
 
 def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple[MemberChange, Member]]:

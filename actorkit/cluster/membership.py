@@ -56,7 +56,7 @@ _INTERVAL_MIN_S: Final = 0.01
 """The minimum time between two heartbeats, so that a burst of changes causes only one."""
 
 _FACT: Final = "actorkit.fact."
-"""The label prefix for ``Membership.facts``. They are stored as labels so that every release can decode the record."""
+"""The prefix of the labels that carry ``Membership.facts``. Unlike a new field, a label is readable by any release."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[Member, dict[int, int]]).decode
@@ -72,7 +72,7 @@ async def present_members(store: Store) -> list[tuple[Presence, Member]]:
 
 
 def _split(member: Member) -> tuple[Member, dict[str, str]]:
-    """Split a stored member into the member with only the user's labels, and the facts stored among the labels."""
+    """Separate a stored member's internal labels (``Membership.facts``) from it. Return the member and the facts."""
     facts = {name.removeprefix(_FACT): text for name, text in member.labels.items() if name.startswith(_FACT)}
     labels = {name: text for name, text in member.labels.items() if not name.startswith(_FACT)}
     return msgspec.structs.replace(member, labels=labels), facts
@@ -106,7 +106,7 @@ class _OtherMember:
 
 
 class Membership:
-    """The membership state of one incarnation of this node. Other nodes reach it at ``address``."""
+    """The membership protocol's state in one incarnation of this node: its own status, and the other members."""
 
     def __init__(
         self,
@@ -153,7 +153,7 @@ class Membership:
         return {other.member.address: other.shards for other in self._others.values()}
 
     def facts_of_owners(self, name: str) -> list[str]:
-        """Return the fact called ``name`` of each other member that has one, may own shards and is not leaving."""
+        """Return the value of ``facts[name]`` in each other member that has one, may own shards and is not leaving."""
         return [
             other.facts[name]
             for other in self._others.values()
@@ -225,7 +225,7 @@ class Membership:
             self.refresh(now_s)
 
     def refresh(self, now_s: float) -> None:
-        """Make the next heartbeat due at once, because this node or another one has changed."""
+        """Make the next heartbeat due at once, to publish a change of this node or to read a change of another."""
         self._is_outdated = True
         self._wake_s = min(self._wake_s, now_s)
 
@@ -286,7 +286,10 @@ class Membership:
 
     @property
     def _outage_s(self) -> float:
-        """The part of the time since the store's last answer that is blamed on an outage, and not on other members."""
+        """The time between the store's last answer and the last heartbeat sent, beyond half a lease.
+
+        It is taken for an outage of the store, so it does not count toward the expiry of other members' leases.
+        """
         return max(0.0, self._sent_s - self._answered_s - self._settings.lease_s / 2)
 
     def _update_reachability(self) -> None:
@@ -316,7 +319,7 @@ class Membership:
             self.myself = msgspec.structs.replace(self.myself, status=Status.UP)
 
     def _resolve_partition(self, now_s: float) -> None:
-        """Exclude this node if a network partition has lasted for ``patience_s`` and this node is among its losers."""
+        """Exclude this node if a network partition has lasted for ``patience_s``, and this node is chosen to leave."""
         if self.myself.status is Status.JOINING:
             return
         fresh_s = now_s - self._settings.announce_s - _RETRY_S

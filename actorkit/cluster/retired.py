@@ -34,7 +34,7 @@ class Reachability(IntEnum):
 
 
 class FinalStatus(IntEnum):
-    """The last values of ``Status`` in 0.1.0. Only the members in ``MemberLeft`` and ``MemberDown`` have them."""
+    """The removed ``Status`` values of 0.1.0, which only members in ``MemberLeft`` and ``MemberDown`` events have."""
 
     LEFT = 3
     DOWN = 4

@@ -57,26 +57,26 @@ __all__ = ["Relay"]
 _log = structlog.get_logger("actorkit.sharding")
 
 Key: TypeAlias = tuple[str, str, bool]
-"""Identifies a delivery: the sender's stream, the receiver's stream or the reminder's name, and "is a channel"."""
+"""Identifies a delivery: ``(sender, receiver, True)`` for messages, and ``(entity, name, False)`` for a reminder."""
 
 _NEVER_US: Final = 1 << 62
 _PAGE_MESSAGES: Final = 64
 _PAGE_BYTES: Final = 1 << 15
-"""A delivery of at least this size may have been cut short, because one message can take nearly a whole page."""
+"""The size from which more messages may wait behind a delivery, since the next one can fill nearly a whole read."""
 _IN_PROGRESS_MAX_BYTES: Final = 256 << 20
 """The total size of the deliveries in progress at which the relay stops reading more."""
 _CHANNELS_MAX: Final = 1_000
-"""The maximum number of ordered channels per shard whose backlog is counted."""
+"""The maximum number of sender and receiver pairs per shard whose undelivered messages are counted."""
 _DURING_READ_MAX: Final = 100_000
-"""The maximum number of channels and reminders whose changes are tracked during one read. Beyond it, a delivery may be
-attempted twice, or wait for the next poll.
+"""The maximum number of ordered channels and reminders whose changes are tracked during one read of the outbox. Beyond
+it, a delivery may be attempted twice, or wait for the next poll.
 """
 _FAILING_MAX: Final = 10_000
-"""The maximum number of failing channels and reminders that are tracked for metrics."""
+"""The maximum number of ordered channels and reminders whose failed deliveries are tracked for metrics."""
 _UNAVAILABLE_MAX_S: Final = 10.0
 """The longest wait before a delivery to an unavailable receiver is retried."""
 _TRIES_OF_UNREADABLE: Final = 6
-"""The attempts assumed for a reminder that this release cannot decode, so that it is retried in about 30 s."""
+"""The number of failures assumed for a reminder that cannot be decoded, so that it is retried in about 30 s."""
 
 
 class Relay:
@@ -92,27 +92,25 @@ class Relay:
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._next_us: dict[int, int] = {}
-        """For each shard that has been read, the time before which none of its messages or reminders is due."""
+        """By shard, the earliest time at which a message or reminder may be due. A missing shard is due now."""
         self._in_progress: dict[Key, int] = {}
-        """The deliveries in progress, each with the number of messages or reminder changes stored since it began."""
+        """The deliveries in progress, each with the number of writes to its channel or reminder since it began."""
         self._starting: list[Due] = []
         """The deliveries that will start in the next iteration of the event loop."""
         self._in_progress_bytes = 0
         self._during_read: dict[Key, Literal["taken", "changed"]] = {}
-        """The channels and reminders that were started or changed during the current read, whose result is then stale.
-        """
+        """The ordered channels and reminders for which the outbox read in progress is outdated, each with the cause."""
         self._calls: dict[Key, Call[Any]] = {}
-        """The calls of the deliveries that the receiver has not answered yet."""
+        """The unanswered call to the receiving entity, for each delivery that has one."""
         self._backlogs: dict[int, dict[tuple[str, str], int]] = {}
         """The approximate number of undelivered messages, by shard and ordered channel, for backpressure."""
         self._failing: dict[Key, tuple[int, int]] = {}
-        """The deliveries whose last attempt failed, each with its shard and the time at which the entry expires."""
+        """The deliveries whose last attempt failed, each with its shard and the time until which metrics count it."""
         self._timer: asyncio.TimerHandle | None = None
         self._wake_us = _NEVER_US
         self._reading = False
         self._is_full = False
-        """True after the deliveries in progress have reached their limit. Reading resumes when half of them have ended.
-        """
+        """True from when the deliveries in progress reach their limit until half have ended. No rows are read then."""
         self._closed = False
         self.delivered = 0
         """The number of messages and reminders that this node has delivered, including rejected ones."""
@@ -140,7 +138,7 @@ class Relay:
 
     @property
     def failing(self) -> int:
-        """The number of channels and reminders whose last delivery attempt failed. Any thread may read it."""
+        """The number of ordered channels and reminders whose last delivery failed. Any thread may read it."""
         now_us, shards = self._clock.wall_us(), self._region.shards
         return sum(until_us > now_us and shards[shard].epoch != 0 for shard, until_us in list(self._failing.values()))
 
@@ -152,11 +150,11 @@ class Relay:
         self._schedule(shard.number, 0)
 
     def mark_due(self, shard: int) -> None:
-        """Read a shard's outbox at once, because rows were added to it without an append, as the inbox does."""
+        """Read a shard's outbox at once. The inbox calls this, because it adds rows without an append."""
         self._schedule(shard, 0)
 
     def decided(self, append: Append, result: Appended) -> None:
-        """Schedule the messages, reminders and channel retries of an append that has been committed."""
+        """Schedule the delivery of the messages and reminders in a committed append, and the retries that it sets."""
         due_us, in_progress, sender = _NEVER_US, self._in_progress, append.stream
         backlog = self._backlogs.setdefault(append.shard, {})
         for number, sending in enumerate(append.sends, result.position << NUMBER_BITS):
@@ -236,7 +234,7 @@ class Relay:
             self._region.begin_task(self._read(), "actorkit.courier")
 
     def _poll(self) -> None:
-        """Read all served shards periodically. Other processes add rows too, as when a dead letter is retried."""
+        """Read the outbox periodically, to find rows that other processes add, such as retried dead letters."""
         if self._closed:
             return
         if self._failing:
@@ -390,7 +388,7 @@ class Relay:
             self._append(due, settles=_acknowledgement(due), reminders=(Reminder(due.name, at_us, again),))
 
     def _dead_letter(self, due: Due) -> Settlement | None:
-        """Return the dead letter for the first message in ``due`` that matches no command here, or ``None``."""
+        """Return a dead letter for the first message in ``due`` that matches no command of this program, if any."""
         for each in due.calls:
             try:
                 pid = PersistenceId.checked(*PersistenceId.parse(due.name))
@@ -401,7 +399,7 @@ class Relay:
         return None
 
     def _append(self, due: Due, stream: str = "", **what: Any) -> None:
-        """Write a change to the outbox rows of a delivery, in an append that the shard's epoch fences."""
+        """Change the outbox rows of a delivery, in an append that fails if the shard's epoch has changed."""
         shard = self._region.shards[due.shard]
         now_us = self._clock.wall_us()
         # A message creates a record, and every record needs a stamp: a shard's next owner reads only the last one.
@@ -413,7 +411,7 @@ class Relay:
             self._appended(due, append, error)
 
     def _appended(self, due: Due, append: Append, result: object) -> None:
-        """End a delivery after the relay's own append: at once if it was committed, and otherwise after a pause."""
+        """End a delivery when its ``_append`` has finished: at once if that was committed, or else after a pause."""
         if type(result) is Appended:
             self._end_delivery(due, may_have_more=due.lane and _may_have_more(due))
             self.decided(append, result)
@@ -434,7 +432,7 @@ class Relay:
 
 
 def _call_of(due: Due) -> StoredCall | None:
-    """Decode the call of a reminder. Return ``None`` if this release cannot; the entity then reports the error."""
+    """Decode a reminder's call, or return ``None`` if this release cannot. The receiving entity reports that error."""
     try:
         return decode_stored_call(due.calls[0][1])
     except UNDECODABLE:
@@ -446,7 +444,7 @@ def _acknowledgement(due: Due) -> Settlement:
 
 
 def _may_have_more(due: Due) -> bool:
-    """Return whether the delivery is so large that more messages may be waiting in its channel."""
+    """Return whether the delivery may have been cut short by the limit on a read, leaving messages behind."""
     return len(due.calls) >= _PAGE_MESSAGES or _size_bytes(due) >= _PAGE_BYTES
 
 

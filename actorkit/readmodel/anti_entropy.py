@@ -33,11 +33,11 @@ from actorkit.readmodel.tables import ReadModelCounters
 __all__ = ["AntiEntropy", "Changed", "Discarded", "Effect", "Send"]
 
 _DIGEST_SHARDS: Final = 8_192
-"""The maximum number of shards in one ``Digest`` message. A larger digest is split."""
+"""The maximum number of shards whose versions one ``Digest`` message lists. More shards take several messages."""
 
 _PUSH_WAIT_S: Final = 2.0
 _UPDATES_MAX_BYTES: Final = 1 << 28
-"""The maximum size of the reassembled updates from one peer, which bounds the size of one shard's document."""
+"""The size limit for a peer's list of updates, once reassembled from its pieces. It bounds a shard's view data."""
 
 _OVERHEAD_BYTES: Final = 40
 """An upper bound on the encoded size of an ``Update`` without its data."""
@@ -54,7 +54,7 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """An instruction to show values that have arrived from a peer in the local views. ``values`` is by key."""
+    """An instruction to put ``values``, the encoded values by key that a peer has sent, into the local views."""
 
     values: Mapping[str, bytes]
 
@@ -70,29 +70,29 @@ Effect: TypeAlias = Send | Changed | Discarded
 
 
 class _PeerProgress:
-    """The state of the exchange with one peer, in both directions."""
+    """The state of read model replication to and from one peer."""
 
     __slots__ = ("asked_s", "begin", "has_answered", "incoming", "number", "outgoing", "pending", "sent_s")
 
     def __init__(self) -> None:
         self.has_answered = False
-        """True once the peer has sent its digest."""
+        """True once the peer has sent a complete ``Digest``, its list of shard versions."""
         self.asked_s: float | None = None
-        """The time at which the peer was asked for its digest; ``None`` if no request is unanswered."""
+        """The time of the unanswered ``DigestRequest`` to the peer; ``None`` if there is none."""
         self.pending: dict[int, Version] = {}
         """The shards for which the peer needs an update, each with the version that the peer has."""
         self.number = 0
-        """The number of the message that the peer has not acknowledged yet; 0: none."""
+        """The number of the ``Updates`` message that the peer has not acknowledged yet, or 0 if there is none."""
         self.sent_s = 0.0
         self.outgoing = b""
-        """The encoded updates that are being sent to the peer in pieces. ``begin`` is the offset of the last piece."""
+        """The encoded updates that are being sent in pieces. ``begin`` is the offset of the latest piece sent."""
         self.begin = 0
         self.incoming = bytearray()
-        """The pieces received from the peer so far, until the last one completes its list of updates."""
+        """The received pieces of an encoded list of updates, which is decoded when its last piece arrives."""
 
 
 class AntiEntropy:
-    """One node's state in the anti-entropy protocol."""
+    """One node's side of the anti-entropy protocol, which replicates views and repairs lost updates. Does no I/O."""
 
     def __init__(
         self,
@@ -111,24 +111,24 @@ class AntiEntropy:
         self._peers: dict[str, _PeerProgress] = {}
         self._numbers = 0
         self._changed: set[int] = set()
-        """Shards whose documents this node has changed since the last flush."""
+        """The shards whose published values this node has changed since the last ``flush``."""
         self._flushed: dict[int, Version] = {}
-        """The version of each shard's document at the last flush. The next push builds on that version."""
+        """The version of each shard's CRDT document at the last ``flush``. The next one sends the later changes."""
         self._wanted: dict[int, tuple[str, float]] = {}
-        """The shards that have been requested from a peer, each with the peer's address and the time of the request."""
+        """The shards whose updates this node has requested, each with the peer's address and the request's time."""
 
     @property
     def peers(self) -> Collection[str]:
         return self._peers.keys()
 
     def expects(self, shard: int) -> bool:
-        """Return whether a newer document of the shard may arrive: it was requested, or a first digest is due."""
+        """Return whether the shard's values may still arrive: they were requested, or a new peer has yet to answer."""
         return shard in self._wanted or not all(peer.has_answered for peer in self._peers.values())
 
     # ---------------------------------------------------------------------------------------------------------- peers
 
     def set_peers(self, addresses: Iterable[str], now_s: float) -> list[Effect]:
-        """Set the addresses of the other nodes, and ask each new one for its digest."""
+        """Set the addresses of the other nodes, and ask each new one which version of each shard it has."""
         wanted = set(addresses)
         for address in [address for address in self._peers if address not in wanted]:
             self.lost_contact(address)
@@ -138,18 +138,18 @@ class AntiEntropy:
         return [self._ask(address, now_s) for address in new]
 
     def lost_contact(self, address: str) -> None:
-        """Reset the exchange with a peer, because messages to or from it may have been lost."""
+        """Reset the state of replication with a peer, because messages to or from it may have been lost."""
         if address in self._peers:
             self._peers[address] = _PeerProgress()
             self._wanted = {shard: asked for shard, asked in self._wanted.items() if asked[0] != address}
 
     def connected(self, address: str, now_s: float) -> list[Effect]:
-        """Reset the exchange with a peer after a new connection, and ask it for its digest."""
+        """Reset the state of replication with a newly connected peer, and ask which version of each shard it has."""
         self.lost_contact(address)
         return [self._ask(address, now_s)] if address in self._peers else []
 
     def forget(self) -> None:
-        """Empty the catalog, and reset the exchange with every peer."""
+        """Discard all replicated values, and reset the state of replication with every peer."""
         self._catalog.forget()
         self._changed.clear()
         self._flushed.clear()
@@ -157,7 +157,7 @@ class AntiEntropy:
             self.lost_contact(address)
 
     def round(self, now_s: float) -> list[Effect]:
-        """Start a round: reset the peers whose acknowledgement is overdue, and ask some random peers for digests."""
+        """Ask a few random peers for their shard versions, and reset the peers whose acknowledgement is overdue."""
         since_s = now_s - self._settings.answer_timeout_s
         for address, peer in list(self._peers.items()):
             if peer.number and peer.sent_s < since_s:
@@ -177,11 +177,11 @@ class AntiEntropy:
     # --------------------------------------------------------------------------------------------------------- sending
 
     def changed(self, shard: int) -> None:
-        """Record that this node has changed its document of the shard, so that the next flush pushes it."""
+        """Record that this node has changed the shard's published values, so that the next ``flush`` sends them."""
         self._changed.add(shard)
 
     def flush(self, now_s: float) -> list[Effect]:
-        """Push the changes of this node's documents to all peers."""
+        """Return the messages that send this node's changes of published values to all peers."""
         for shard in sorted(self._changed):
             before = self._flushed.get(shard, NOTHING)
             self._flushed[shard] = self._catalog.version(shard)
@@ -309,7 +309,7 @@ class AntiEntropy:
         return [*effects, Send(address, Want(self._generation(), message.number, known))]
 
     def _take_update(self, address: str, update: Update, effects: list[Effect]) -> bool:
-        """Apply one update, and extend ``effects``. Return ``False`` if the shard must be requested again."""
+        """Apply a peer's update, adding any effects to ``effects``. Return ``False`` if it must be requested again."""
         self._counters.updates_received += 1
         try:
             values = self._catalog.take(update)

@@ -1,6 +1,7 @@
-"""This node's replica of each shard: its encoded values, its newest document, and a bound on their staleness.
+"""This node's replica of each shard's published values, with a bound on how far it may lag behind the journal.
 
-A document belongs to one tenure of a shard, and its writer starts it with all values that the shard's log has produced
+A replica holds the encoded values, and the newest CRDT document (see ``documents``) that carries them between nodes. A
+document belongs to one tenure of a shard, and its writer starts it with all values that the shard's log has produced
 until then. So a document of a higher epoch contains everything that earlier ones did, and replaces them. Each value
 carries its version and the highest version wins, so the order, number and source of updates do not matter.
 
@@ -21,11 +22,11 @@ __all__ = ["Catalog"]
 
 
 class _Claim(NamedTuple):
-    """A version of a shard's document that a peer has reported, and that has not reached this node yet."""
+    """A version of a shard's CRDT document that a peer has reported, and that has not reached this node yet."""
 
     version: Version
     fresh_s: float
-    """The value that ``_Replica.fresh_s`` takes when this version arrives."""
+    """The time before which all commits are included in the reported version."""
     reported_s: float
 
 
@@ -34,7 +35,7 @@ class _Replica:
 
     def __init__(self) -> None:
         self.entries: dict[str, bytes] = {}
-        """The newest encoded value of each key, from any source, with its value version. Deletions are included."""
+        """The newest encoded value or deletion of each key, prefixed with its version, whichever node computed it."""
         self.document: Copy | None = None
         self.fresh_s = float("-inf")
         """Every value that was committed before this time is known to be in this replica."""
@@ -46,10 +47,10 @@ class _Replica:
 
 
 class Catalog:
-    """This node's replicas of all shards."""
+    """This node's replica of the published values of every shard, in encoded form."""
 
     def __init__(self, shards: int, *, owned_since: Callable[[int], int], views: int = 0) -> None:
-        """Create empty replicas. ``views`` is the digest of the views that this program publishes.
+        """Create empty replicas. ``views`` is a hash of the names and versions of this program's views.
 
         ``owned_since(shard)`` returns this node's tenure of the shard if it is certain to own it, and otherwise 0.
         """
@@ -66,12 +67,12 @@ class Catalog:
 
     @property
     def documents(self) -> int:
-        """The number of shards with a document."""
+        """The number of shards whose CRDT document of published values this node has."""
         return sum(shard.document is not None for shard in self._shards)
 
     @property
     def uncovered(self) -> int:
-        """The number of shards without a document."""
+        """The number of shards whose CRDT document of published values this node does not have yet."""
         return self.shards - self.documents
 
     @property
@@ -80,18 +81,18 @@ class Catalog:
         return sum(len(shard.entries) for shard in self._shards)
 
     def version(self, shard: int) -> Version:
-        """Return the version of this node's document of the shard, or ``NOTHING`` if it has none."""
+        """Return the version of the shard's CRDT document on this node, or ``NOTHING`` if there is none."""
         return self._shards[shard].version
 
     def written_here(self, shard: int) -> Document | None:
-        """Return the shard's document if this node is its writer, and otherwise ``None``."""
+        """Return the shard's CRDT document if this node is its writer, and otherwise ``None``."""
         document = self._shards[shard].document
         return document if isinstance(document, Document) else None
 
     def position(self, shard: int) -> int | None:
-        """Return the position in the shard's log up to which the replica is complete, or ``None`` if that is unknown.
+        """Return the position in the shard's log up to which this node has all published values, or ``None``.
 
-        The position of a document is not used if its writer publishes other views than this program.
+        The position is unknown without a CRDT document, or if the document's writer has other views than this program.
         """
         document = self._shards[shard].document
         return None if document is None or document.views != self._views else document.position
@@ -99,7 +100,7 @@ class Catalog:
     # -------------------------------------------------------------------------------------------------------- changing
 
     def begin(self, shard: int, epoch: int, position: int) -> bool:
-        """Start this node's own document of a shard whose replica is complete up to ``position``.
+        """Start writing a CRDT document for an acquired shard, whose values reflect its log up to ``position``.
 
         Return ``False``, and do nothing, if there already is a document of this or a later epoch.
         """
@@ -110,12 +111,12 @@ class Catalog:
         return True
 
     def forget(self) -> None:
-        """Drop all values and documents."""
+        """Drop the published values and CRDT documents of all shards."""
         self._shards = [_Replica() for _ in self._shards]
         self.size_bytes = 0
 
     def put(self, shard: int, key: str, data: bytes) -> bool:
-        """Store a value that this node has computed. Return whether it changed a document that must be pushed."""
+        """Store a locally computed value. Return True if it is new and this node must send it to its peers."""
         document = self.written_here(shard)
         if not self._keep(self._shards[shard], key, data) or document is None:
             return False
@@ -146,7 +147,7 @@ class Catalog:
     def take(self, update: Update) -> Mapping[str, bytes] | None:
         """Apply an update from a peer and return the new values, or ``None`` if an earlier update is missing.
 
-        If the update is invalid, discard the shard's document and raise ``UpdateRefused``.
+        If the update is invalid, discard the shard's CRDT document and raise ``UpdateRefused``.
         """
         shard = self._shards[update.shard]
         here = shard.version
@@ -176,9 +177,10 @@ class Catalog:
     # ------------------------------------------------------------------------------------------------------- freshness
 
     def note_peer_version(self, state: DocumentVersion, asked_s: float, now_s: float, patience_s: float) -> bool:
-        """Update a shard's staleness from an entry in a peer's digest, which this node requested at ``asked_s``.
+        """Compare a peer's version of a shard with the local one, and update the bound on the local replica's lag.
 
-        Return whether to request the shard: there is no local document, or it has been behind for ``patience_s``.
+        ``asked_s`` is when the peer was asked. Return whether to request the shard's values: the peer is ahead, and
+        this node has no CRDT document of the shard or has been behind for ``patience_s``.
         """
         shard = self._shards[state.shard]
         fresh_s = asked_s - state.age_ms / 1000 if state.age_ms >= 0 else float("-inf")
@@ -191,18 +193,18 @@ class Catalog:
         return shard.document is None or shard.claim.reported_s <= now_s - patience_s
 
     def age_s(self, shard: int, now_s: float) -> float:
-        """Return the maximum age of a commit that the shard's replica may lack; infinity if there is no bound."""
+        """Return an upper bound on how far the shard's replica lags behind the journal; infinity if unknown."""
         known = self._shards[shard]
         if isinstance(known.document, Document) and self.owned_since(shard) == known.document.epoch:
             known.fresh_s = now_s
         return now_s - known.fresh_s
 
     def oldest_s(self, now_s: float) -> float:
-        """Return the greatest ``age_s`` of all shards."""
+        """Return an upper bound on how far any shard's replica lags behind the journal; infinity if unknown."""
         return max(self.age_s(shard, now_s) for shard in range(self.shards))
 
     def states(self, now_s: float, first: int, end: int) -> tuple[DocumentVersion, ...]:
-        """Return the digest entries for the shards in ``range(first, end)`` that have a document."""
+        """Return the version and the lag of each shard in ``range(first, end)`` that has a CRDT document here."""
         states: list[DocumentVersion] = []
         for shard in range(first, end):
             version = self.version(shard)

@@ -46,7 +46,7 @@ class _TakenOver(NamedTuple):
 
 
 class CatchingUp:
-    """The shards and entities that remain to be read from the journal, and the task that reads them."""
+    """Replays the shards and entities whose committed values the views may lack, in a background task."""
 
     def __init__(
         self,
@@ -59,9 +59,9 @@ class CatchingUp:
         wait_max_s: float,
         fatal: Callable[[JournalFailed], None],
     ) -> None:
-        """Create an idle instance.
+        """Create an instance with nothing to read yet.
 
-        ``position(shard)`` returns the log position up to which the shard's replica is complete, or ``None``.
+        ``position(shard)`` returns the log position up to which the views reflect the shard, or ``None`` if unknown.
         ``expects_document(shard)`` returns whether a peer may still supply that position, which is awaited for up to
         ``wait_max_s``. ``caught_up(shard, epoch, head)`` is called when an acquired shard has been read up to ``head``.
         """
@@ -75,10 +75,9 @@ class CatchingUp:
         self._loop = asyncio.get_running_loop()
         self._shards: dict[int, _TakenOver] = {}
         self._streams: dict[str, object] = {}
-        """The streams to read, each with a token of its latest request. A read that began earlier does not satisfy it.
-        """
+        """The entities to replay, each with a token of the latest request, so that one made during a replay is kept."""
         self._deferred: dict[int, dict[str, None]] = {}
-        """The streams of each shard that need the archive, and are still to be read."""
+        """By shard, the entities whose replay was postponed because some of their events are in the archive."""
         self.failure = ""
         """The reason why the last read failed; empty once everything has been read."""
         self._read_to: dict[int, int] = {}
@@ -93,7 +92,7 @@ class CatchingUp:
 
     @property
     def in_doubt(self) -> bool:
-        """Whether an entity that was passivated with an append in doubt remains to be read."""
+        """Whether an entity whose last append may or may not have been committed remains to be replayed."""
         return bool(self._streams)
 
     @property
@@ -103,11 +102,11 @@ class CatchingUp:
 
     @property
     def is_partial(self) -> bool:
-        """Whether a read has failed while a shard that remains to be read has no values from any other node."""
+        """Whether a journal read has failed while an acquired shard has no usable values from another node either."""
         return bool(self.failure) and any(self._position(shard) is None for shard in self._shards)
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """Start catching up on a shard that this node acquired under ``epoch``, and whose log ends at ``head``."""
+        """Start replaying the entities of an acquired shard that the views may lack, up to log position ``head``."""
         self._shards[shard] = _TakenOver(epoch, head, self._loop.time())
         self._begin()
 
@@ -159,7 +158,7 @@ class CatchingUp:
                 self._task = None
 
     async def _try(self, reading: Awaitable[object]) -> bool:
-        """Await a read and return whether it succeeded. A failure is recorded for a retry, and stops no other read."""
+        """Await a journal read and return whether it succeeded. Record a temporary failure instead of raising it."""
         try:
             await reading
         except JournalFailed:
@@ -170,7 +169,7 @@ class CatchingUp:
         return True
 
     async def _read_deferred(self) -> None:
-        """Try each deferred entity once, but stop when a whole batch fails. Failed entities move to the end."""
+        """Try once to replay each entity that needs the archive. Stop if a whole batch fails; failed ones go last."""
         for shard, streams in list(self._deferred.items()):
             untried = iter(list(streams))
             while batch := list(islice(untried, _ENTITIES_AT_ONCE)):

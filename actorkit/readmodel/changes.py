@@ -65,13 +65,12 @@ class Changes(Generic[V]):
         filtered = where is not None or any(wanted is not None for wanted in conditions.values())
         matching = self._matching(self._ids) if yields_present or filtered else {}
         self._pending: deque[str] = deque(matching if yields_present else ())
-        """The ids whose current entries will be yielded next."""
+        """The ids of the entities to yield next. Their entries are looked up only when they are yielded."""
         self._present = yields_present
         self._yielded: dict[str, int] = {}
-        """For ids that were yielded with a change after ``_fetched``, the number of that change, to avoid a repeat."""
+        """By id, the number of a change that was yielded before it was fetched from the log, so it is not repeated."""
         self._known: set[str] | None = None
-        """With a filter, the ids that the reader may hold, whose removal must be reported. ``None`` without a filter.
-        """
+        """The ids that the reader may have seen, whose removal must be reported; ``None`` if there is no filter."""
         if filtered:
             self._known = set() if yields_present else {*matching, *log.since(self._fetched)}
 
@@ -117,7 +116,7 @@ class Changes(Generic[V]):
 
     @property
     def position(self) -> int | None:
-        """The position to pass as `View.changes(after=...)` in this process, or `None` during the initial entries."""
+        """A cursor for `View.changes(after=...)` in this process; `None` while the existing entries are yielded."""
         if not self._pending:
             return self._fetched
         return None if self._present else self._yielded_to

@@ -32,9 +32,9 @@ __all__ = ["NOTHING", "Copy", "Document", "Update", "Version"]
 
 _ROOT: Final = "m"
 _WRITER: Final = 1
-"""The Yjs client id of every writer. One id is enough, because each document has only one writer."""
+"""The Yjs client id of every node that writes a CRDT document. One is enough, as each document has one writer."""
 _READER: Final = 2
-"""The Yjs client id of copies, which never write. A random id would make simulations non-deterministic."""
+"""The Yjs client id of read-only copies of a CRDT document. A random id would make simulations non-deterministic."""
 _MARKER: Final = ""
 _MARKING: Final = Packing(">QQ")
 _REPLACED_MIN: Final = 32
@@ -42,32 +42,32 @@ _REPLACED_PER_KEY: Final = 2
 
 
 class Version(NamedTuple):
-    """The version of a shard's document. Versions compare as tuples, and the greater one is newer."""
+    """The version of the CRDT document with a shard's published values. Compared as tuples, the greater is newer."""
 
     epoch: int
     rotation: int
     clock: int
-    """The number of values that have been written in this rotation."""
+    """The number of values written to the document since it was last rebuilt, which ``rotation`` counts."""
 
 
 NOTHING: Final = Version(0, 0, 0)
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """The changes of a document between the clocks ``first`` and ``last``, as they are sent to a peer."""
+    """The changes of a shard's CRDT document from write count ``first`` to ``last``, as they are sent to a peer."""
 
     shard: int
     epoch: int
     rotation: int
     first: int
-    """The clock that the update builds on. A copy with a lower clock cannot apply it."""
+    """The document's write count (``Version.clock``) before these changes. A copy below it cannot apply them."""
     last: int
     data: bytes
-    """The update in Yjs's format."""
+    """The changes, in the update format of the CRDT library Yjs."""
 
 
 class Copy:
-    """The local copy of a document that another node writes."""
+    """A read-only copy of the CRDT document in which another node writes a shard's published values."""
 
     def __init__(self, shard: int, epoch: int, client: int = _READER) -> None:
         self.shard = shard
@@ -75,7 +75,7 @@ class Copy:
         self.rotation: int = 0
         self.clock: int = 0
         self.position = 0
-        """The position in the shard's log up to which the document is complete, for the views with digest ``views``."""
+        """The position in the shard's log up to which the document has all values of its writer's views."""
         self.views = 0
         self._client = client
         self._latest: Update | None = None
@@ -88,11 +88,11 @@ class Copy:
 
     @property
     def version(self) -> Version:
-        """The version that a peer has after it has received all of this copy."""
+        """The version of this copy, which a peer also has once it has received all of the copy's changes."""
         return Version(self.epoch, self.rotation, self.clock)
 
     def missing(self, known: Version) -> Update | None:
-        """Return the update that brings a peer from the version ``known`` up to date, or ``None`` if it is.
+        """Return the update that brings a peer at the version ``known`` up to date, or ``None`` if it needs none.
 
         Raises ``UpdateRefused`` if pycrdt fails.
         """
@@ -135,15 +135,15 @@ class Copy:
 
 
 class Document(Copy):
-    """A document that this node writes.
+    """The CRDT document in which this node writes the published values of a shard that it owns.
 
     Changes are written to pycrdt only when a peer needs an update, and then only the newest value of each key.
     """
 
     def __init__(self, shard: int, epoch: int, entries: Mapping[str, bytes], *, position: int, views: int = 0) -> None:
-        """Start a document from ``entries``, the catalog's live mapping of the shard's encoded values.
+        """Start a CRDT document from ``entries``, a live mapping of the shard's encoded values.
 
-        The entries are complete up to ``position`` in the shard's log, for the views with the digest ``views``.
+        The entries reflect the shard's log up to ``position``. ``views`` is a hash of this program's set of views.
         """
         super().__init__(shard, epoch, _WRITER)
         self.position = position
@@ -159,15 +159,15 @@ class Document(Copy):
 
     @property
     def version(self) -> Version:
-        """The version including unwritten changes. A peer that receives everything has at least this version."""
+        """The document's version, counting the changes that have not been written to pycrdt yet."""
         return Version(self.epoch, self.rotation, self.clock + len(self._unwritten))
 
     def changed(self, key: str) -> None:
-        """Record that the value of ``key`` has changed in the entries."""
+        """Record that the value of ``key`` has changed, so that the next update for a peer includes it."""
         self._unwritten[key] = None
 
     def reached(self, position: int) -> None:
-        """Record that the entries are complete up to ``position`` in the shard's log."""
+        """Record that the document's values reflect the shard's log up to ``position``."""
         if position > self.position:
             self.position = position
             self._unwritten[_MARKER] = None

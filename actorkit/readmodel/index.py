@@ -59,7 +59,7 @@ _NO_KEYS: Final = Keys()
 
 
 class _KeysInRange:
-    """The keys whose value lies in a range."""
+    """The keys of the entries whose indexed field lies in a range. Implements ``Selection``."""
 
     __slots__ = ("_first", "_last", "_pairs", "_range", "_values")
 
@@ -200,7 +200,7 @@ class _ByWindow:
         self._starts_by_class: dict[int, tuple[set[tuple[int, str]], Order]] = {}
 
     def refresh(self, key: str) -> None:
-        """Update the window of a changed entry. Call it after the indexes of the two fields have been updated."""
+        """Index the interval of a changed entry. Call it after the indexes of its start and end fields are updated."""
         start, end = self._starts.get(key), self._ends.get(key)
         new = None if start is None or end is None else (max(0, end - start).bit_length(), start)
         old = self._class_of.get(key)
@@ -221,7 +221,7 @@ class _ByWindow:
             order.add((start, key))
 
     def select(self, starts: Range, ends: Range) -> Candidates | None:
-        """Return a superset of the windows that start in ``starts`` and end in ``ends``.
+        """Return a superset of the entries whose intervals start in the range ``starts`` and end in ``ends``.
 
         Return ``None`` unless the query bounds the start from above and the end from below.
         """

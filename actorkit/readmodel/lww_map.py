@@ -29,7 +29,7 @@ _DEFAULTS: Final = ReadModelSettings()
 
 
 class LwwMap(Generic[V]):
-    """The entries of one view by entity id, with their indexes, waiters and subscribers."""
+    """The last-writer-wins map behind one view: its entries by entity id, with indexes and change notifications."""
 
     def __init__(
         self,
@@ -41,11 +41,11 @@ class LwwMap(Generic[V]):
     ) -> None:
         """Create an empty map, with limits on the callbacks that wait for a version and on the subscribers."""
         self.view_version = view_version
-        """The view version that this program publishes; other nodes may publish another."""
+        """The version of this program's ``@published`` method. Nodes of another release may have another."""
         self._entries: dict[str, Entry[V]] = {}
         self._value_versions: dict[str, int] = {}
         self._waiting: dict[str, dict[Callable[[], None], int]] = {}
-        """For each key, the callbacks that wait for it, each with the entity version that it waits for."""
+        """For each key, the callbacks registered with ``when``, each with the entity version that it waits for."""
         self._waiting_count = 0
         self._waiting_max = waiting_max
         self.entries: Mapping[str, Entry[V]] = MappingProxyType(self._entries)
@@ -65,7 +65,7 @@ class LwwMap(Generic[V]):
         return self.put(key, value_version_of(sequence, self.view_version), value)
 
     def put(self, key: str, value_version: int, value: V | None) -> bool:
-        """Store a value, or a deletion for ``None``, unless the key is already as new. Return whether it was stored."""
+        """Store a value (``None`` deletes) if ``value_version`` is the key's highest yet. Return True if stored."""
         if value_version <= self._value_versions.get(key, -1):
             return False
         self._value_versions[key] = value_version
@@ -78,7 +78,7 @@ class LwwMap(Generic[V]):
         return True
 
     def begin_reload(self) -> None:
-        """Keep the entries but forget their value versions, because the journal may have lost their events."""
+        """Keep the entries, but let values of any version replace them, because the journal may have lost events."""
         self._value_versions.clear()
         self._is_reloading = True
 
@@ -101,7 +101,7 @@ class LwwMap(Generic[V]):
             watcher(key)
 
     def value_version(self, key: str) -> int:
-        """Return the highest value version seen for a key, even if its value was deleted; 0 if there is none."""
+        """Return the packed entity version and view version of a key's newest value or deletion; 0 if it has none."""
         return self._value_versions.get(key, 0)
 
     def version(self, key: str) -> int:

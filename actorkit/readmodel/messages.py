@@ -16,49 +16,49 @@ __all__ = ["Digest", "DigestRequest", "DocumentVersion", "Message", "Updates", "
 
 
 class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
-    """A request for the receiver's ``Digest``."""
+    """A request for the receiver's ``Digest``, which lists its version of each shard's published values."""
 
     generation: int
     asked_s: float
-    """The time of the request on the sender's clock. The ``Digest`` echoes it."""
+    """The time of the request on the sender's clock. The reply repeats it, so the sender can bound the reply's age."""
 
 
 class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One entry of a digest: the version and the staleness of the sender's document of one shard."""
+    """The version and the lag of the sender's copy of one shard's published values, as a ``Digest`` lists them."""
 
     shard: int
     epoch: int
     rotation: int
     clock: int
     age_ms: int
-    """The maximum age of a commit that the document may lack, at the time of sending; -1 if there is no bound."""
+    """An upper bound on how far the sender's copy lagged behind the journal when this was sent; -1 if unknown."""
 
     @property
     def version(self) -> Version:
-        """The document's version."""
+        """The fields ``epoch``, ``rotation`` and ``clock`` as one comparable ``Version``."""
         return Version(self.epoch, self.rotation, self.clock)
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest"):
-    """The answer to a ``DigestRequest``: the versions of the sender's documents. A large digest has several parts."""
+    """The sender's version of each shard's published values, in answer to a ``DigestRequest``. It may be split."""
 
     generation: int
     asked_s: float
     states: tuple[DocumentVersion, ...]
     more: bool
-    """True if another part of the digest follows."""
+    """True if another ``Digest`` message follows, with further shards of the same answer."""
 
 
 class Updates(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-updates"):
-    """One piece of an encoded list of ``Update``. The next piece is sent when a ``Want`` has acknowledged this one."""
+    """A message with one piece of an encoded list of ``Update``. The next follows when a ``Want`` acknowledges it."""
 
     generation: int
     number: int
     begin: int
-    """The offset of this piece in the encoded list, in bytes."""
+    """The offset of ``data`` in the whole encoded list of updates, in bytes."""
     data: bytes
     more: bool
-    """True if another piece of the same list follows."""
+    """True if another message follows with the next piece of the same list of updates."""
 
 
 class Want(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-want"):

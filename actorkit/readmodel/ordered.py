@@ -25,7 +25,7 @@ class Order:
         self._changes_left = 0
 
     def of(self, members: Iterable[Any]) -> list[Any]:
-        """Return the sorted list, building it from the set's ``members`` if needed. Do not keep or change it."""
+        """Return the sorted list, building it from ``members`` if none is cached. Do not keep or change the list."""
         if self._members is None:
             self._members = sorted(members)
         self._changes_left = _CHANGES_MIN + len(self._members) // _MEMBERS_PER_CHANGE

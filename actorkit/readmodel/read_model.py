@@ -63,13 +63,13 @@ class ReadModel:
         self._tables = Tables(self.counters, settings)
         self._types: dict[str, EntityType] = {}
         self.replicator: Replicator
-        """The exchange of published values with other nodes. ``replicate`` creates it."""
+        """The component that exchanges published values with other nodes. ``replicate`` creates it."""
         self._started = False
         self._was_ready = False
         self._is_reloading = False
         self._skipped: dict[tuple[PersistenceId, str], int] = {}
-        """The entities and views for which no value could be computed, each with the value version that the view had
-        then. Its size is bounded by the number of entities and views.
+        """The pairs of entity and view whose value could not be computed, each with the version of the value that the
+        view held at that time. The number of entities and views bounds its size.
         """
         reader = JournalReader(
             store,
@@ -94,7 +94,7 @@ class ReadModel:
     def add(self, entity_type: EntityType) -> None:
         """Create the views of an entity type, if it has ``@published`` methods.
 
-        Raises ``ConfigurationError`` after the start, because the documents written so far lack the type's values.
+        Raises ``ConfigurationError`` once replication has started, because the data sent so far lacks the new views.
         """
         if not entity_type.published or entity_type.name in self._types:
             return
@@ -137,7 +137,7 @@ class ReadModel:
     # --------------------------------------------------------------------------------------------------------- reading
 
     def view(self, entity_type: EntityType, published: Published[Any, Any]) -> View[Any]:
-        """Return the view of one ``@published`` method. Raises ``ConfigurationError`` if its type came too late."""
+        """Return the view of a ``@published`` method. Raises ``ConfigurationError`` for a type defined after start."""
         self.add(entity_type)
         table = self._tables.get(entity_type.name, published.name)
         assert table is not None
@@ -158,7 +158,7 @@ class ReadModel:
 
     @property
     def skipped(self) -> int:
-        """The number of entities that this node could not read or compute a value for, and has no newer value of.
+        """The number of entities whose view entries may be missing or stale, because computing their values failed.
 
         Other threads may read it.
         """
@@ -176,7 +176,7 @@ class ReadModel:
 
     @property
     def oldest_s(self) -> float:
-        """The maximum age of a commit on any node that the views may lack; infinity until every shard has a bound."""
+        """An upper bound on how far the views lag behind the journal; infinity while that is unknown for any shard."""
         return self.replicator.oldest_s()
 
     # -------------------------------------------------------------------------------------------------------- changing
@@ -193,7 +193,7 @@ class ReadModel:
             )
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """Catch up on a shard that this node has acquired under ``epoch``, and whose log ends at ``head``."""
+        """Start updating the views from the log of a shard acquired under ``epoch``, up to the position ``head``."""
         self._follow_generation()
         if self._is_reloading:
             # Start the document at once, so that new values reach the other nodes while the old ones are read.
@@ -229,6 +229,6 @@ class ReadModel:
                 table.values.end_reload()
 
     def unread(self, pid: PersistenceId) -> None:
-        """Replay an entity that was passivated because it could not be read. Its last commit may be unpublished."""
+        """Replay an entity whose recovery failed, because the views may lack its last commit."""
         if pid.type in self._types:
             self._catching_up.read_entity(str(pid))

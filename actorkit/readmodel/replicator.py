@@ -46,7 +46,7 @@ class OwnedShards(Protocol):
 
 
 class Replicator:
-    """Runs the anti-entropy protocol on one node, and records how much of each log its documents reflect."""
+    """Replicates the views between this node and its peers, and records how much of each shard's log they reflect."""
 
     def __init__(
         self,
@@ -65,13 +65,13 @@ class Replicator:
         fatal: Callable[[JournalFailed], None],
         is_off: bool = False,
     ) -> None:
-        """Register the message handlers. ``start`` begins the rounds.
+        """Register the message handlers. ``start`` begins the periodic comparison of versions with peers.
 
-        ``views`` is the digest of the views that this program publishes. ``in_doubt()`` returns whether an entity may
-        have an unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each round.
+        ``views`` is a hash of this program's set of views. ``in_doubt()`` returns whether an entity may have an
+        unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each comparison.
         """
         self.generation = store.generation
-        """The generation of the journal that the catalog reflects."""
+        """The ``Store.generation`` that the replicated values stem from. The store raises it if commits may be lost."""
         self._tick = tick
         self._remoting = remoting
         self._ownership = ownership
@@ -126,27 +126,27 @@ class Replicator:
     # ------------------------------------------------------------------------------------------------------- this node
 
     def published(self, shard: int, key: str, data: bytes) -> None:
-        """Record a locally computed value, and schedule its push if this node writes the shard's document."""
+        """Record a locally computed value, and schedule sending it if this node writes the shard's CRDT document."""
         if self.catalog.put(shard, key, data):
             self._flush_later(shard)
 
     def begin(self, shard: int, epoch: int, position: int) -> None:
-        """Start the document of a shard that was acquired under ``epoch`` and is complete up to ``position``."""
+        """Start replicating a shard acquired under ``epoch``, whose values reflect its log up to ``position``."""
         if self.catalog.begin(shard, epoch, position):
             self._flush_later(shard)
 
     def forget(self) -> None:
-        """Discard all documents, and start again in the journal's current generation."""
+        """Discard all replicated values and adopt the store's new ``generation``, after it may have lost commits."""
         self.generation = self._store.generation
         self._core.forget()
         self._oldest = (float("-inf"), float("inf"))
 
     def expects_document(self, shard: int) -> bool:
-        """Return whether a peer may have a document of the shard that has not arrived yet."""
+        """Return whether a peer may have published values of the shard that have not arrived here yet."""
         return self._core.expects(shard)
 
     def oldest_s(self) -> float:
-        """Return the maximum age of a commit on any node that this node's replicas may lack."""
+        """Return an upper bound on how far this node's views lag behind the journal; infinity if unknown."""
         now_s = self._clock.lease_s()
         if now_s - self._oldest[0] > _AGE_KEPT_S:
             self._oldest = now_s, self.catalog.oldest_s(now_s)
@@ -200,7 +200,7 @@ class Replicator:
     # ---------------------------------------------------------------------------------------------------- log positions
 
     async def _note_positions(self) -> None:
-        """Periodically record in this node's documents up to which position they reflect their shards' logs."""
+        """Periodically record, for each owned shard, the log position up to which all values are published."""
         while True:
             await asyncio.sleep(self._settings.position_s)
             shards = [n for n in range(self.catalog.shards) if self.catalog.written_here(n) is not None]
@@ -218,7 +218,7 @@ class Replicator:
                 await asyncio.sleep(0)
 
     def _note_position(self, status: ShardStatus) -> None:
-        """Advance a document's position to the log's head in ``status``, if the shard is idle.
+        """Record that a shard's values are published up to ``status.head``, the end of its log, if it is idle.
 
         The order matters: if the shard is idle *after* the head was read, every commit up to that head is published.
         """

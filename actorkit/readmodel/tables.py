@@ -25,7 +25,7 @@ class ReadModelCounters(msgspec.Struct):
     """Counters of the read model's replication work since the node started, for metrics."""
 
     rounds: int = 0
-    """The number of digest requests sent to peers."""
+    """The number of times that this node has asked a peer for its shard versions."""
     updates_sent: int = 0
     update_bytes_sent: int = 0
     updates_received: int = 0
@@ -37,7 +37,7 @@ class ReadModelCounters(msgspec.Struct):
     values_refused: int = 0
     """The number of values from peers that could not be decoded as the type that this program declares."""
     adopted: int = 0
-    """The number of acquired shards on which this node has finished catching up."""
+    """The number of acquired shards whose views this node has brought up to date from the journal."""
 
 
 class ViewTable(NamedTuple):
@@ -46,7 +46,7 @@ class ViewTable(NamedTuple):
     published: Published[Any, Any]
     values: LwwMap[Any]
     prefix: str
-    """The prefix of this view's keys in replicated documents: ``type/view/``."""
+    """The prefix of this view's keys when they are sent between nodes: ``type/view/``."""
 
 
 class Tables:
@@ -71,7 +71,7 @@ class Tables:
 
     @property
     def views(self) -> int:
-        """A digest of the names and versions of all views. It differs between programs that publish different views."""
+        """A hash of the names and versions of all views. It differs between programs that publish different views."""
         views = sorted(f"{table.prefix}{table.published.version}" for table in self._by_prefix.values())
         return int.from_bytes(blake2b("\n".join(views).encode(), digest_size=8).digest(), "big")
 

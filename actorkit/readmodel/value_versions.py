@@ -21,17 +21,17 @@ _VIEW_VERSION_BITS: Final = 16
 
 
 def value_version_of(sequence: int, view_version: int) -> int:
-    """Combine an entity's sequence number and a view version into one value version."""
+    """Pack an entity's sequence number and a view's version into a *value version*, which orders published values."""
     return sequence << _VIEW_VERSION_BITS | view_version
 
 
 def sequence_of(value_version: int) -> int:
-    """Return the entity's sequence number in a value version."""
+    """Extract the entity's sequence number from an integer that ``value_version_of`` has packed."""
     return value_version >> _VIEW_VERSION_BITS
 
 
 def view_version_of(value_version: int) -> int:
-    """Return the view version in a value version."""
+    """Extract the view's version from an integer that ``value_version_of`` has packed."""
     return value_version % (1 << _VIEW_VERSION_BITS)
 
 

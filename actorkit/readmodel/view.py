@@ -28,7 +28,7 @@ class View(Generic[V]):
     """
 
     def __init__(self, values: LwwMap[V], name: str = "", check: Callable[[str], None] = lambda what: None) -> None:
-        """Wrap the map ``values``. Error messages call the view ``name``.
+        """Wrap the map ``values``. ``name`` identifies the view in error messages.
 
         ``check`` raises ``RuntimeError`` outside the system's event loop. In another thread, entries could change
         during a search, and a waiter would never be woken.

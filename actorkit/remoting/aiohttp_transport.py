@@ -87,7 +87,7 @@ class _Stranger(asyncio.Protocol):
         self._protocol.resume_writing()
 
     def upgraded(self) -> None:
-        """Cancel the time limit, because the connection has closed or is a WebSocket, whose handshake has its own."""
+        """Cancel the WebSocket upgrade's time limit, on success or close. The handshake has a limit of its own."""
         self._strangers.end(self)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -276,4 +276,4 @@ def _host_of(transport: asyncio.BaseTransport) -> str:
 
 
 def _nothing() -> None:
-    """Do nothing when an outgoing link becomes trusted, because it has no limit to lift."""
+    """Do nothing. This is the ``trusted`` callback of outgoing links, which have no pre-handshake limit to lift."""

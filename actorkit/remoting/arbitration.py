@@ -27,12 +27,12 @@ class Applicant(msgspec.Struct, frozen=True):
 
 
 class Existing(msgspec.Struct, frozen=True):
-    """The connection that is already open to the applicant's address."""
+    """An open connection to an address from which a second connection is being requested."""
 
     node: NodeId
     session: bytes
     attempt: int | None
-    """The number of the peer's attempt that opened the connection, or ``None`` if this node dialed."""
+    """The peer's number for the attempt that opened this connection, or ``None`` if this node dialed."""
 
 
 def admits(local: NodeId, incoming: Applicant, existing: Existing | None, *, greeting: bool) -> bool:

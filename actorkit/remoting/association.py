@@ -63,29 +63,29 @@ _OPEN = AssociationState.OPEN
 
 
 class Association:
-    """The protocol state of one connection. It starts as the acceptor, unless ``initiate`` is called.
+    """The state machine of one connection. Does no I/O. It takes the listening side, unless ``initiate`` is called.
 
-    After each method call, the owner must send the frames in ``outgoing``.
+    After each method call, the caller must send the frames in ``outgoing``.
     """
 
     def __init__(self, local: Local, codec: Codec, settings: RemotingSettings, now_s: float, nonce: bytes) -> None:
         """Start in the state ``LISTENING``. ``nonce`` must be 32 fresh, unpredictable bytes."""
         self.state = AssociationState.LISTENING
         self.why = ""
-        """The reason why the association ended; empty until then."""
+        """The reason why the connection ended; empty until then."""
         self.reason = ""
         """The ``RefusalReason`` that the peer gave, if it rejected the connection."""
         self.says_why = False
-        """True if the last outgoing frame tells the peer why the connection ends, so the link must still deliver it."""
+        """True if the last outgoing frame tells the peer why the connection ends, and must be sent before closing."""
         self.peer: Peer | None = None
         """The node at the other end. Its identity is unverified until the state is ``JUDGING`` or ``OPEN``."""
         self.incoming: Applicant | None = None
-        """The peer's data for arbitration, or ``None`` if this node dialed."""
+        """The dialing peer's details, used to choose between duplicate connections; ``None`` if this node dialed."""
         self.session = b""
         self.outgoing: list[bytes] = []
-        """The frames to send, in order. The owner removes them when it sends them."""
+        """The frames to send, in order. ``Connection`` removes them when it sends them."""
         self.decode_errors: list[WireError] = []
-        """The errors of received messages that could not be decoded. The owner removes them when it reports them."""
+        """The errors of received messages that could not be decoded. ``Connection`` removes and reports them."""
         self._local = local
         self._codec = codec
         self._settings = settings
@@ -99,7 +99,7 @@ class Association:
         self._opener: Opener | None = None
 
     def initiate(self, *, attempt: int, last_session: bytes) -> None:
-        """Start the handshake as the initiator, by queuing a ``Hello``."""
+        """Start the handshake as the dialing side, by queuing a ``Hello``."""
         local = self._local
         hello = Hello(
             oldest=local.versions[0],
@@ -138,7 +138,7 @@ class Association:
             return ()
 
     def seal_batch(self, now_s: float, payloads: Sequence[bytes]) -> bytes:
-        """Return a frame with these encoded messages. Frames are numbered, so it must be the next one sent."""
+        """Return one frame with these encoded messages. Send it before any other, because frames are numbered."""
         assert self._sealer is not None
         assert self.state is AssociationState.OPEN
         self._sent_s = now_s
@@ -178,7 +178,7 @@ class Association:
         return ()
 
     def prove(self) -> None:
-        """Queue this node's proof that it knows the secret. The state must be ``MEETING``."""
+        """Queue this node's proof that it knows the cluster's secret. The state must be ``MEETING``."""
         assert self.state is AssociationState.MEETING
         assert self._secrets is not None
         self.state = AssociationState.PROVING
@@ -245,7 +245,7 @@ class Association:
         self._open(ours="acceptor", theirs="initiator")
 
     def refuse(self, reason: str, why: str) -> None:
-        """Queue a frame that tells the peer why it is rejected, and end the connection. It must not be open yet."""
+        """Reject the peer during the handshake: queue a frame that tells it why, and end the connection."""
         self.says_why = True
         self._queue(FrameKind.REFUSAL, encode(Refusal(reason, why[:512])))
         self.end(f"refused: {why}")
@@ -274,7 +274,7 @@ class Association:
         self.end("this node is stopping")
 
     def end(self, why: str) -> None:
-        """End the association, in any state. If it has already ended, the first reason is kept."""
+        """End the connection, in any state. If it has already ended, the first reason is kept."""
         if self.state is not AssociationState.ENDED:
             self.state = AssociationState.ENDED
             self.why = why

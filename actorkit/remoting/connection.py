@@ -1,4 +1,4 @@
-"""Runs an ``Association`` on a network link: passes frames between the two, and owns the timer for heartbeats."""
+"""Runs the protocol's state machine (``Association``) on a network link, and owns the timer for heartbeats."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ class RemotingCounters(msgspec.Struct):
     messages_not_accepted: int = 0
     """Messages that `send` refused, because the send buffer was full or the peer was unreachable."""
     messages_discarded: int = 0
-    """Messages that were accepted but never written, because the connection broke or could not be made."""
+    """Messages that `send` queued but that were never sent, because the connection broke or could not be made."""
     messages_dropped: int = 0
-    """Received messages of an unknown type, or that did not match their type."""
+    """Received messages that were dropped, because their type is unknown or their content did not match it."""
     receivers_failed: int = 0
     """Exceptions raised by the receivers of messages or events."""
     connected: int = 0
     reconnected: int = 0
-    """Connections to addresses that were connected before."""
+    """Connections that were opened to an address to which this node had been connected before."""
     disconnected: int = 0
     unreachable: int = 0
     handshakes_failed: int = 0
@@ -47,11 +47,11 @@ class ConnectionOwner(Protocol):
     """The callbacks through which a ``Connection`` asks for decisions about its peer and reports changes."""
 
     def met(self, connection: Connection) -> None:
-        """Decide about a dialed peer that has identified itself: call ``association.prove`` or ``end``."""
+        """Decide whether to continue with a dialed peer, now identified: call ``association.prove`` or ``end``."""
         ...
 
     def judge(self, connection: Connection) -> None:
-        """Decide about an authenticated incoming peer: call ``association.accept`` or ``refuse``."""
+        """Decide whether to accept an authenticated incoming peer: call ``association.accept`` or ``refuse``."""
         ...
 
     def opened(self, connection: Connection) -> None:
@@ -92,7 +92,7 @@ class Connection:
         *,
         stalled_max_s: float,
     ) -> None:
-        """Start the timer. The connection ends if the peer accepts no data for ``stalled_max_s`` seconds."""
+        """Start the timer for heartbeats and timeouts. A peer may accept no data for at most ``stalled_max_s``."""
         self.link = link
         self.association = association
         self.opened_at_s: float | None = None
@@ -127,7 +127,7 @@ class Connection:
             self.advance()
 
     def advance(self) -> None:
-        """Act on the association's current state: call the owner, send outgoing frames, and close if it has ended."""
+        """Act on the protocol's state: call the ``ConnectionOwner``, send queued frames, and close if it has ended."""
         association, owner = self.association, self._owner
         if association.decode_errors:
             errors, association.decode_errors = association.decode_errors, []
@@ -182,7 +182,7 @@ class Connection:
         self.finish()
 
     def finish(self) -> None:
-        """Close the link and notify the owner, once. The association must have ended."""
+        """Close the link and notify the ``ConnectionOwner``, once. The protocol's state must be ``ENDED``."""
         if self._ended:
             return
         self._ended = True

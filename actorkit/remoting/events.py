@@ -38,7 +38,7 @@ class Disconnected(msgspec.Struct, frozen=True):
 
 
 class Unreachable(msgspec.Struct, frozen=True):
-    """The event that a connection could not be made. Messages accepted since the last connection were not sent."""
+    """The event that a connection could not be made. The messages that were queued for the address are discarded."""
 
     address: str
     why: str

@@ -49,7 +49,8 @@ __all__ = [
 PROTOCOL_VERSIONS: Final = (1, 3)
 """The oldest and newest protocol versions that this release supports. A release never raises both at once.
 
-Version 3 has the same messages as version 2. It only shows the journal that a node can read packed gaps.
+Version 3 has the same messages as version 2. A node reports it in its member record to show that it can read gaps that
+are stored as bitmaps (``actorkit.journal.packed_gaps``).
 """
 
 NONCE_BYTES: Final = 32
@@ -72,12 +73,12 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     incarnation: Name
     address: Name
     authenticated: bool
-    """True if the initiator has a secret, and so requires the acceptor to have one."""
+    """True if the dialing node has a cluster secret, and so requires the listening node to have one."""
     nonce: Nonce
     attempt: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """The number of this connection attempt, by which the acceptor tells a delayed attempt from a new one."""
+    """The number of this connection attempt, by which the listening node tells a delayed attempt from a new one."""
     last_session: Digest = b""
-    """The id of the initiator's previous session with this peer, which the initiator knows to have ended."""
+    """The id of the dialing node's previous connection to this peer, which it knows to have ended; or empty."""
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
@@ -92,13 +93,13 @@ class Challenge(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True):
-    """The initiator's proof that it knows the secret. It is empty if the cluster has no secret."""
+    """The dialing node's proof that it knows the cluster's secret. The proof is empty if there is no secret."""
 
     proof: Digest
 
 
 class Accepted(msgspec.Struct, frozen=True, array_like=True):
-    """The last message of the handshake, with the acceptor's proof. The proof is empty if the cluster has no secret."""
+    """The handshake's last message, with the listening node's proof that it knows the cluster's secret, if any."""
 
     proof: Digest
 
@@ -111,12 +112,12 @@ class RefusalReason:
     SECRET = "wrong-secret"  # noqa: S105 - a name
     DUPLICATE = "connected-already"
     UNEXPECTED = "not-expected"
-    """The acceptor does not know the initiator as a member. If it learns of that member later, it dials it."""
+    """The listening node does not know the dialing node as a member. It will dial back if it learns of it later."""
     BUSY = "busy"
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True):
-    """The acceptor's rejection of a connection. It is not authenticated, so it proves only that the link will close."""
+    """The listening node's rejection of a connection. It is not authenticated, so its reason cannot be trusted."""
 
     reason: Annotated[str, msgspec.Meta(max_length=64)]
     why: Annotated[str, msgspec.Meta(max_length=512)]
@@ -156,20 +157,20 @@ def common_version(ours: tuple[int, int], theirs: tuple[int, int]) -> int | None
 
 
 class Secrets:
-    """The proofs and keys that are derived from the secret and one handshake. Without a secret they are all empty."""
+    """The proofs and keys of one connection, derived from the cluster's secret. Without a secret they are empty."""
 
     __slots__ = ("_secret", "_transcript", "session")
 
     def __init__(self, secret: bytes, hello: bytes, challenge: bytes) -> None:
-        """Hash the transcript. ``hello`` and ``challenge`` are the frame bodies exactly as they were sent."""
+        """Hash the first two handshake messages, given as the frame bodies exactly as they were sent."""
         self._secret = secret
         sized = len(hello).to_bytes(4, "big") + hello + len(challenge).to_bytes(4, "big") + challenge
         self._transcript = sha256(sized).digest()
         self.session = self._transcript[:_SESSION_BYTES]
-        """The id of the session, which is the same on both sides. It is not secret."""
+        """An id of this connection that is the same on both nodes. It is not secret."""
 
     def proof_of(self, role: str) -> bytes:
-        """Return the proof that the ``"initiator"`` or the ``"acceptor"`` must give. Only the secret can produce it."""
+        """Return the HMAC by which the ``"initiator"`` or the ``"acceptor"`` proves that it knows the secret."""
         return self._derived(f"proof of {role}")
 
     def proves(self, role: str, proof: bytes) -> bool:

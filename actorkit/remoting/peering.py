@@ -157,7 +157,7 @@ class Peering:
         return True
 
     def _sent_promptly(self, route: Route, payload: bytes) -> bool:
-        """Send a message at once if the connection is ``prompt`` and writable. Return whether it was sent."""
+        """Send a message unbatched, if ``Connection.prompt`` is set and the link has room. Return True if sent."""
         connection = self.open.get(route.address)
         if connection is None or not connection.prompt or not connection.writable_now:
             return False
@@ -172,7 +172,7 @@ class Peering:
     # --------------------------------------------------------------------------------------------------------- routes
 
     def _route(self, address: str) -> Route | None:
-        """Find or create the route to an address. Return ``None`` if ``peers_max`` routes are in use."""
+        """Find or create the ``Route`` for an address. Return ``None`` if ``peers_max`` of them are in use."""
         address = self._aliases.get(address, address)
         route = self.routes.get(address)
         if route is None:
@@ -283,7 +283,7 @@ class Peering:
         self._give_up(route, "the peer refused this connection in favour of its own, which never arrived")
 
     def _abandon(self, address: str, why: str) -> None:
-        """Cancel this node's attempt to connect to an address, if there is one, without emitting an event."""
+        """Cancel this node's attempt to connect to an address, if there is one, without notifying subscribers."""
         dial = self._dials.pop(address, None)
         if dial is None:
             return
@@ -305,7 +305,7 @@ class Peering:
             self._rename(self.routes[address], peer.address)
 
     def _rename(self, route: Route, address: str) -> None:
-        """Move a route's queued messages to the address that the peer advertises, and keep the old one as an alias."""
+        """Move queued messages to the address that a dialed peer advertises, and make the dialed address its alias."""
         old = route.address
         self._abandon(old, f"it is known as {address}")
         del self.routes[old]
@@ -352,7 +352,7 @@ class Peering:
         self.drain(connection)
 
     def judge(self, connection: Connection) -> None:
-        """Accept or reject an authenticated incoming connection. If accepted, it replaces any other to that peer."""
+        """Accept or reject an authenticated incoming connection. An accepted one replaces any other to that peer."""
         association = connection.association
         peer, incoming = association.peer, association.incoming
         assert peer is not None
@@ -396,7 +396,7 @@ class Peering:
     # ----------------------------------------------------------------------------------------------------- connections
 
     def arrived(self, connection: Connection, messages: Sequence[msgspec.Struct]) -> None:
-        """Pass each message to the receiver of its type, until the connection ends."""
+        """Pass each received message to the function registered for its type. Stop if the connection ends."""
         peer = connection.association.peer
         assert peer is not None
         association, receivers = connection.association, self._receivers

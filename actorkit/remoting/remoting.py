@@ -131,7 +131,7 @@ class Remoting:
         return self._peering.send(address, self._codec.encode(message), fill, urgent=urgent)
 
     def full(self, address: str, fill: float = 1.0) -> Overloaded:
-        """Returns the `Overloaded` error for a message to `address` that `send` has just refused with this `fill`."""
+        """Returns the `Overloaded` error to raise after `send` has returned `False` for this `address` and `fill`."""
         settings, route = self.settings, self._peering.routes.get(address)
         if route is not None and len(route.send_queue) >= settings.outbox_max_messages * fill:
             limit, setting = settings.outbox_max_messages, "RemotingSettings.outbox_max_messages"

@@ -61,7 +61,7 @@ class RouteState(Enum):
 
 
 class RouteInput(Enum):
-    """The events that change the state of a route."""
+    """The events that change the ``RouteState`` of a peer's address."""
 
     DIAL = "dial"
     OPENED = "opened"
@@ -103,9 +103,9 @@ class Route:
         )
         self.backoff = Backoff(settings.backoff_min_s, settings.backoff_max_s, uniform)
         self.wanted = False
-        """True if a message was rejected during the backoff, so the address is dialed again when the wait ends."""
+        """True if a send was rejected during the backoff, so that the address is dialed again when the wait ends."""
         self.last_session = b""
-        """The id of the most recent session with this address; empty if there has been none."""
+        """The handshake's id for the most recent connection to this address; empty if there has been none."""
 
     def step(self, event: RouteInput) -> None:
         """Move to the next state. Raises ``KeyError`` if the event cannot occur in this state, which is a bug."""

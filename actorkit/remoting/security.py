@@ -62,7 +62,7 @@ class Admission:
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     def admit(self, now_s: float, host: str) -> bool:
-        """Take a token from the host's bucket, and return whether there was one."""
+        """Return whether the host's rate limit allows one more connection, and count the connection if it does."""
         tokens, then_s = self._buckets.pop(host, (self._burst, now_s))
         tokens = min(self._burst, tokens + (now_s - then_s) * self._rate_per_s)
         admitted = tokens >= 1.0

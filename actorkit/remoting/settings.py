@@ -51,8 +51,8 @@ class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     link_buffer_bytes: int = 1 << 18
-    """The size of a connection's write buffer. When it is full, messages wait in the peer's send buffer. A larger value
-    hides a slow peer for longer.
+    """The size of a connection's write buffer. When it is full, messages wait in this node's queue for that peer. With
+    a larger value, it takes longer until a slow peer causes backpressure.
     """
 
     peers_max: int = 1_000
@@ -70,4 +70,4 @@ class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The sustained rate of new connections allowed from one host. Connections beyond it are closed at once."""
 
     connect_burst: int = 200
-    """New connections that one host may make at once."""
+    """The number of new connections that one host may make in a burst, before `connect_rate_per_s` limits it."""

@@ -14,7 +14,7 @@ from actorkit.remoting.transport import LinkHandler
 __all__ = ["WebSocketLink"]
 
 _AT_ONCE_MAX_BYTES: Final = 32 << 10
-"""The largest frame that is written without a task: half of what an asyncio transport buffers before it pauses."""
+"""The largest frame that is written synchronously: half of what an asyncio transport buffers before it pauses."""
 
 
 class WebSocketLink:

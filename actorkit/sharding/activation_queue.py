@@ -25,9 +25,9 @@ from actorkit.sharding.shard import Shard
 __all__ = ["ActivationQueue"]
 
 _INTERVALS: Final = 30
-"""The number of recent intervals between ticks from which the rate of activations is estimated."""
+"""The number of recent intervals between calls of ``tick`` from which the rate of activations is estimated."""
 _HORIZON: Final = 2
-"""How far ahead the estimated rate is trusted, as a multiple of the time over which it was measured."""
+"""How far ahead the measured rate of activations is trusted, as a multiple of the duration of the measurement."""
 
 
 class _ShardQueue:
@@ -37,7 +37,7 @@ class _ShardQueue:
         self.order: deque[PersistenceId] = deque()
         self.calls: dict[PersistenceId, list[Call[Any]]] = {}
         self.count = 0
-        """The total number of calls that wait for these entities."""
+        """The total number of calls that wait for the queued entities."""
         self.newest_next = True
 
     @property
@@ -58,7 +58,7 @@ class ActivationQueue:
         self._done = 0
         self._tick_at_s: float | None = None
         self._intervals: deque[tuple[float, int]] = deque(maxlen=_INTERVALS)
-        """For each recent interval between ticks with a backlog, its duration and the number of activations in it."""
+        """The duration and the number of activations of each recent ``tick`` interval in which entities waited."""
 
     def __bool__(self) -> bool:
         return bool(self._queues)
@@ -127,9 +127,10 @@ class ActivationQueue:
         return self._shed_late_calls(now, rate, horizon_s) if rate else []
 
     def _shed_late_calls(self, now: float, rate: float, horizon_s: float) -> list[Call[Any]]:
-        """Remove and return the calls whose deadlines will pass before their entities' turns, at this ``rate``.
+        """Remove and return the calls that would time out in the queue, at ``rate`` activations per second.
 
-        An entity's turn comes after all older or all newer entities of its shard, and as many from the other end.
+        A shard's queue is served from both ends in turn, so the entity in the middle waits longest and is checked
+        first.
         """
         sizes = sorted(len(queue.calls) for queue in self._queues.values())
         sums = [0, *accumulate(sizes)]

@@ -28,17 +28,17 @@ __all__ = ["Entities"]
 
 _SWEEP_MIN_S: Final = 0.001
 _SWEEP_MAX_S: Final = 1.0
-"""The longest interval between passivation sweeps. States and keys also grow while no entity is activated."""
+"""The longest interval between scans for entities to passivate. Memory use can grow without any new activation."""
 _CHECKS_OF_A_SWEEP: Final = 1_000
 _CHECKS: Final = 64
-"""The number of entities to check for passivation when an activation needs room. A sweep checks more."""
+"""The number of entities to check for passivation when an activation needs room. The periodic scan checks more."""
 _QUEUE_TICK_S: Final = 0.1
 """The interval between checks for calls that have waited too long for an activation."""
 _READS_MAX: Final = 2
-"""The most group reads in progress. With two, the store serves the next while the loop replays the last."""
+"""The most groups of entities that are recovered at once. With two, one is read while the other is replayed."""
 _ENTITY_BYTES: Final = 1_500
 _MEMORY_PER_STORED_BYTE: Final = 5
-"""Rough estimates: the memory of an entity without its state, and of a state for each byte of its MessagePack."""
+"""Rough estimates of memory: the bytes of an entity without its state, and the bytes per byte of serialized state."""
 
 
 class Entities:
@@ -53,18 +53,18 @@ class Entities:
         type_of: Callable[[str], EntityType],
         unread: Callable[[PersistenceId], None],
     ) -> None:
-        """``unread`` is called with the id of each entity that is dropped because its recovery failed."""
+        """Create an empty table. ``unread`` is called with the id of each entity whose recovery failed."""
         self._services = services
         self._settings = settings
         self._name = name
         self._type_of = type_of
         self._unread = unread
         self._reactivate = self.reactivate
-        """The bound method, created once because every entity keeps a reference to it."""
+        """The bound method ``reactivate``, created once so that all entities share one object."""
         self._sweeper: asyncio.TimerHandle | None = None
         self._sweep_s = min(max(settings.passivate_after_s / 10, _SWEEP_MIN_S), _SWEEP_MAX_S)
         self._sweeps = 0
-        """The number of sweeps so far. It is the unit of time in which an entity's last use is recorded."""
+        """The number of periodic passivation scans so far. An entity records its last use as this number."""
         self._ticker: asyncio.TimerHandle | None = None
         self._gathering = False
         self._reads = 0
@@ -131,7 +131,7 @@ class Entities:
             call.fail(Overloaded(what, limit=limit, setting="ShardingSettings.buffer_max_calls"))
 
     def resume(self) -> None:
-        """Schedule the pending activations. Those that are requested in one turn of the loop form one group."""
+        """Schedule the queued activations. Entities queued in one event loop iteration are recovered together."""
         if not self._gathering and self._queue:
             self._gathering = True
             self._services.loop.call_soon(self._activate_group)
@@ -170,7 +170,7 @@ class Entities:
         self._ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick) if self._queue else None
 
     def _create(self, pid: PersistenceId, shard: ShardOwnership, calls: deque[Call[Any]]) -> Entity | None:
-        """Create an activation with these waiting calls. If its constructor raises, fail them and return ``None``."""
+        """Create an ``Entity`` with its waiting calls. If its constructor raises, fail them and return ``None``."""
         try:
             entity = Entity(self._type_of(pid.type), pid, shard, self._services, self._reactivate, calls)
         except Exception as error:  # noqa: BLE001 - the user's constructor may raise anything
@@ -187,7 +187,7 @@ class Entities:
         return entity
 
     def _activation_ended(self, entity: Entity) -> None:
-        """Free the entity's slot among the activations in progress."""
+        """Stop counting the entity as being activated, so that a queued activation can start."""
         if entity in self._activating:
             self._activating.discard(entity)
             self.resume()
@@ -198,7 +198,7 @@ class Entities:
         self._unread(entity.pid)
 
     def reactivate(self, ended: Entity) -> None:
-        """Activate a successor for a failed activation, and give it the waiting calls."""
+        """Replace the failed activation ``ended`` by a new one, which takes over its waiting calls."""
         waiting, ended.waiting = ended.waiting or deque(), None
         entity = self._create(ended.pid, ended.shard, waiting)
         if entity is None:

@@ -1,4 +1,4 @@
-"""The items that ``ActorSystem.events`` yields. ``import actorkit`` loads this module, and not ``following``."""
+"""The items that ``ActorSystem.events`` yields. They are here so that ``import actorkit`` can skip ``following``."""
 
 from __future__ import annotations
 

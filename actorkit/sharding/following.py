@@ -47,10 +47,10 @@ class _Feed:
     shard: Shard
     readers: int = 0
     changes: int = 0
-    """The number of notifications and polls so far. A reader reads again if it has grown during a read."""
+    """The number of notifications and polls of the entity. If it grows during a read, the reader reads again."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     reads: dict[tuple[int, int], asyncio.Task[list[Recorded]]] = field(default_factory=dict[Any, Any])
-    """The reads in progress, by version and ``changes``. Readers that have caught up share one."""
+    """The journal reads in progress, by start version and ``changes``. Readers at the same version share one read."""
 
     def wake(self) -> None:
         self.changes += 1
@@ -63,12 +63,12 @@ class _ShardFeeds:
     """The followed entities of one shard."""
 
     owner: tuple[str, int] | None
-    """The address and tenure of the shard's owner, which has the subscriptions; ``None`` if no owner can notify."""
+    """The address and tenure of the owner that notifies this node of new events; ``None`` if no owner can."""
     feeds: dict[str, _Feed]
 
 
 class Following:
-    """The readers of events on this node, and the subscriptions of other nodes."""
+    """Implements ``ActorSystem.events``: serves this node's readers, and notifies other nodes of new events."""
 
     def __init__(self, region: Region, journal: Journal, remoting: Remoting, settings: ShardingSettings) -> None:
         self._region = region
@@ -78,7 +78,7 @@ class Following:
         self._loop = asyncio.get_running_loop()
         self._subscribers = Subscribers(remoting, limit=settings.followed_max_entities)
         self._feeds: dict[str, _Feed] = {}
-        """The followed entities by stream, in the order in which their routine polls are due."""
+        """The followed entities by stream name, ordered so that the first is the next to be polled."""
         self._unconfirmed: dict[str, _Feed] = {}
         self._shards: dict[int, _ShardFeeds] = {}
         self._polls_due = 0.0
@@ -159,7 +159,7 @@ class Following:
                     await asyncio.sleep(_TICK_S)
 
     async def _last_version(self, stream: str, missing: int) -> int:
-        """Find the entity's current version by binary search. It is known to be below ``missing``."""
+        """Find the entity's current version by binary search, given that version ``missing`` is not reached yet."""
         reached = 0
         while missing - reached > 1:
             middle = (reached + missing) // 2

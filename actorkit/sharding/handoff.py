@@ -36,17 +36,17 @@ class Handoffs:
     ) -> None:
         self._may_go = may_go
         self.is_delayed = False
-        """True if ``may_go`` delayed a hand-off in the last ``poll``."""
+        """True if the ``may_go`` callback kept a shard from starting its hand-off in the last ``poll``."""
         self._shards = shards
         self._settings = settings
         self._quiet = quiet
         self.moving: dict[Shard, float] = {}
-        """The shards that are draining or waiting for their next owner, each with the deadline of that wait. While
-        there are any, ``poll`` must be called repeatedly; otherwise only when the placement changes.
+        """The shards that are being handed off, each with the deadline for draining it or for its next owner to acquire
+        it. ``poll`` must be called repeatedly while there are any, and otherwise when the placement changes.
         """
 
     def poll(self, now: float) -> list[Shard]:
-        """Start draining shards, up to ``handoffs_max``, and return the shards that are ready to be given up."""
+        """Start due hand-offs, up to ``handoffs_max``, and return the shards that are ready to be given up."""
         moving = self.moving
         for shard, until_s in list(moving.items()):
             if not shard.draining and (shard.owner is not None or shard.belongs_here or until_s <= now):

@@ -27,13 +27,13 @@ __all__ = ["Incoming"]
 _SMALL_BYTES: Final = 1_000
 """Replies up to this size are sent even if the send queue is full, because an error would be as large."""
 _FILL_REPEATABLE: Final = 0.5
-"""How far large replies to queries may fill a send queue, as a share of its bounds. A query can simply be repeated."""
+"""The fraction of a send queue's limits that large query replies may use. It is low, as a query can be repeated."""
 _FILL_STORED: Final = 4.0
-"""How far large replies to commands may fill a send queue, in multiples of its bounds. A command has taken effect."""
+"""The multiple of a send queue's limits that large command replies may use. It is high, as the command has run."""
 
 
 class _Sending(msgspec.Struct, eq=False):
-    """The sender and the number of one received call. Implements ``RemoteCaller``."""
+    """The sender of a received call, and the number under which it was sent. Implements ``RemoteCaller``."""
 
     incoming: Incoming
     sender: str
@@ -60,7 +60,7 @@ class Incoming:
         self._taken: defaultdict[str, dict[int, Call[Any]]] = defaultdict(dict)
         """The accepted calls that have not ended, by sender and number."""
         self._returns: dict[str, dict[int, bool]] = {}
-        """Calls to return after this turn of the loop, by sender and number, each with whether it may be stored."""
+        """The calls to send back unanswered, by sender and call number. True marks one that may have taken effect."""
         self.loop = asyncio.get_running_loop()
         self.ended: deque[tuple[_Sending, Call[Any]]] = deque()
         """Calls that have ended in this turn of the loop. Their replies are sent together after it."""
@@ -103,13 +103,13 @@ class Incoming:
         call.begun_s -= message.age_s
 
     def disconnected(self, sender: str) -> None:
-        """Withdraw the sender's calls that have not run. It will resend them, and these copies must not overtake."""
+        """Withdraw a disconnected node's queued calls, which could otherwise overtake the calls that it resends."""
         for call in self._taken.pop(sender, {}).values():
             if call.progress == "queued":
                 call.withdraw()
 
     def send_replies(self) -> None:
-        """Send the replies of the calls that have ended. Withdrawn calls get none."""
+        """Send the replies of the calls that have ended, except for those that were withdrawn or sent back."""
         ended, taken = self.ended, self._taken
         try:
             while ended:
@@ -153,7 +153,7 @@ class Incoming:
         return OutcomeUnknown(str(call.pid), f"the call was executed, but {why}")
 
     def _fail(self, sender: str, number: int, pid: PersistenceId, error: BaseException) -> None:
-        """Send an error, even if the send queue is full. That is bounded, because each call gets only one answer."""
+        """Send a call's error, even if the send queue is full. Each call gets one answer, which bounds the excess."""
         stamp = self._region.stamps.last
         try:
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(error, str(pid)), stamp), inf)
@@ -162,7 +162,10 @@ class Incoming:
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(unknown, str(pid)), stamp), inf)
 
     def return_call(self, sender: str, number: int, *, acted: bool) -> None:
-        """Return a call to its sender, together with the other calls that are returned in this turn of the loop."""
+        """Send a call back unanswered, for its sender to route again. ``acted`` says that it may have taken effect.
+
+        The calls that are sent back to a node in one event loop iteration share one message.
+        """
         if not self._returns:
             self.loop.call_soon(self._send_returns)
         self._returns.setdefault(sender, {})[number] = acted

@@ -52,9 +52,9 @@ _SHARDS_PER_TURN: Final = 16
 _POLL_S: Final = 0.005
 """The interval at which hand-offs are polled. They are rare and depend on many conditions, so polling is simplest."""
 _DOUBTFUL_S: Final = 30.0
-"""How long after a timeout or failure the store is assumed to be able to still carry out the request."""
+"""The time for which the store is assumed to be able to still carry out a request that has failed or timed out."""
 _LOG_INTERVAL_S: Final = 60.0
-"""The interval at which the log repeats that this node is waiting for shards of the same owners."""
+"""The interval between repeated log lines saying that this node still waits for other nodes to give up shards."""
 
 
 class Leases:
@@ -92,7 +92,7 @@ class Leases:
         self.shards = [Shard(number, cluster.valid, self._ask_store) for number in range(store.shards)]
         self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet, may_go=may_go)
         self._up: dict[str, str] = {}
-        """The addresses of the members for which the current placement was computed, by name."""
+        """The addresses, by name, of the members among which the shards were last distributed."""
         self._placed = asyncio.Event()
         self._may_acquire = asyncio.Event()
         self._is_giving_up = False
@@ -105,17 +105,17 @@ class Leases:
         self.handed_off = 0
         """The number of shards that this node has handed off to other nodes."""
         self.taken = 0
-        """The number of shards that this node has acquired, not counting the shards that it already owned."""
+        """The number of times that this node has acquired a shard, except to raise the epoch of its own shard."""
         remoting.register(ShardGivenUp, lambda peer, message: self._may_acquire.set())
         cluster.subscribe(self._place)
 
     @property
     def waits_for_shards(self) -> bool:
-        """Whether the placement assigns a shard to this node that it does not own yet."""
+        """Whether this node should own a shard that it has not acquired yet."""
         return any(shard.belongs_here and not shard.epoch for shard in self.shards)
 
     async def served(self) -> None:
-        """Wait until this node owns every shard that the placement assigns to it."""
+        """Wait until this node has acquired every shard that it should own."""
         while self.waits_for_shards:
             await asyncio.sleep(_POLL_S)
 
@@ -141,7 +141,7 @@ class Leases:
     # --------------------------------------------------------------------------------------------------- the members
 
     def _place(self) -> None:
-        """Recompute the placement if the members that are up have changed. Keep the old one while none is up."""
+        """Recompute which node should own each shard, if the members that are up have changed and there are any."""
         up = {member.node.name: member.address for member in self._cluster.up}
         if up and up != self._up:
             self._up = up
@@ -161,12 +161,12 @@ class Leases:
         )
 
     def connected(self, address: str) -> None:
-        """Send the shards that this node serves to the newly connected node at ``address``."""
+        """Tell the newly connected node at ``address`` which shards this node serves."""
         if self.tenures:
             self._remoting.send(address, ShardsOwned(self.tenures))
 
     def _publish_tenures(self) -> None:
-        """Send the served shards to all peers if they have changed. A peer that misses this reads it in the store."""
+        """Tell all peers which shards this node serves, if that has changed. Its heartbeats carry the list too."""
         tenures = {shard.number: tenure for shard in self.shards if (tenure := shard.served_tenure) is not None}
         if tenures != self.tenures:
             self.tenures = tenures
@@ -215,7 +215,7 @@ class Leases:
                 await self._apply_answers(answers, owner)
 
     async def _acquire(self, numbers: Sequence[int], owner: str) -> list[Acquired | Held]:
-        """Acquire shards, and advance the hybrid logical clock past their last records so that stamps keep rising."""
+        """Acquire shards, and advance this node's hybrid logical clock past the timestamps of their last records."""
         answers = await self._store.acquire(numbers, owner=owner)
         heads = {each.shard: each.head for each in answers if isinstance(each, Acquired)}
         # A damaged record must not keep the shards from being served.
@@ -261,7 +261,7 @@ class Leases:
     # ----------------------------------------------------------------------------------------------------- giving up
 
     async def keep_handing_off(self) -> None:
-        """Run forever, and give up the shards that ``Handoffs`` has drained, with one store request for each poll."""
+        """Run forever, and give up the shards that ``Handoffs.poll`` returns, with one store request per poll."""
         while True:
             self._placed.clear()
             drained = self._handoffs.poll(self._loop.time())

@@ -44,7 +44,7 @@ from actorkit.persistence.records import decode_outcome, encode_rejection
 __all__ = ["Failure", "RemoteCall", "RemoteReply", "RemoteReturn", "ShardGivenUp", "ShardsOwned", "failure_of"]
 
 TEXT_MAX_CHARS = 2_000
-"""Longer explanations of errors are cut when they travel."""
+"""The length to which an error's text is cut when it is sent to another node."""
 REMAINING_MAX_S = 1e9
 """The longest deadline that a remote call may carry."""
 
@@ -66,22 +66,25 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     entity_id: _EntityId
     handler: str
     arguments: bytes
-    """A MessagePack map by the names of the parameters, with every value."""
+    """The call's arguments, including defaults, as a MessagePack map by parameter name."""
     command_id: str
     remaining_s: _Seconds
-    """The time that remains for the call, less a margin for the way back."""
+    """The time until the call's deadline, less a margin for sending the reply back."""
     attempt: _Attempt = 1
-    """Greater than 1 if the call may already have run. The owner then looks it up first."""
+    """Greater than 1 if the call may already have run. The owner then first looks for its stored outcome."""
     key: str | None = None
     trace: Trace = Trace()
     age_s: _Seconds = 0.0
-    """The time since the caller began the call. No earlier attempt is older."""
+    """The time since the caller began the call, and so an upper bound on the age of any earlier attempt."""
     digest: bytes = b""
-    """The digest of the arguments. A release that drops unknown ones uses it to check that they had their defaults."""
+    """A hash of the arguments, by which an older release checks that those it does not know have their defaults."""
     driver: tuple[_Count, _Count] | None = None
-    """The call's fence (see ``persistence/fencing.py``), under the name that the released protocol gives it."""
+    """The caller's shard and tenure, so that a late call from that shard's former owner is rejected.
+
+    ``persistence/fencing.py`` calls this pair a fence. The field keeps its name from the released protocol.
+    """
     stamp: _Count = 0
-    """The sender's hybrid logical clock."""
+    """The time on the sender's hybrid logical clock. The receiver advances its own clock to at least this time."""
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -91,11 +94,11 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     target: str = ""
     """The name of the called entity, the name of the full queue, or the code of a rejection."""
     why: str = ""
-    """The cause; for an overload, the setting that raises the limit."""
+    """The error's explanation. For ``Overloaded`` it is the name of the setting for the limit that was reached."""
     limit: int = 0
     retry_after_s: float = 0.0
     details: bytes = b""
-    """The stored form of the rejection, if the error is one."""
+    """The serialized ``Rejected`` error, as the journal stores it; empty for other errors."""
 
     def error(self) -> CallError:
         """Rebuild the error. An unknown kind becomes ``OutcomeUnknown``, because it could mean anything."""
@@ -126,19 +129,19 @@ class RemoteReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="s
     """The serialized reply. It is empty if the call failed."""
     failure: Failure | None = None
     stamp: _Count = 0
-    """The sender's hybrid logical clock."""
+    """The time on the sender's hybrid logical clock. The receiver advances its own clock to at least this time."""
 
 
 class RemoteReturn(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shard-return"):
-    """Returns calls that this node will not answer. Their sender routes them again, in order."""
+    """A message that sends calls back unanswered, so that their sender routes them again, in order."""
 
     numbers: tuple[_Count, ...]
     acted: tuple[_Count, ...] = ()
-    """The numbers of the returned calls that may have been stored. They are resent as a further attempt."""
+    """The subset of ``numbers`` whose calls may have taken effect, and must be deduplicated when they are resent."""
 
 
 class ShardsOwned(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shards-owned"):
-    """Tells all nodes that the sender owns these shards, and takes calls under these tenures."""
+    """A message to all nodes that lists the shards that the sender serves, each with its tenure."""
 
     shards: dict[_Count, _Count]
 
@@ -161,9 +164,9 @@ _NAMES = {cls: kind for kind, cls in _KINDS.items()}
 
 
 def failure_of(error: BaseException, target: str) -> Failure:
-    """Convert an error for sending. An unknown subclass is sent as its nearest known base class.
+    """Convert an error to a ``Failure`` for another node. An unknown subclass is sent as its nearest known base class.
 
-    ``target`` names the entity, for errors that do not. A rejection that cannot be serialized becomes
+    ``target`` is the called entity's name, used if the error has none. A rejection that cannot be serialized becomes
     ``HandlerFailed``, as it does for a local caller.
     """
     if isinstance(error, Rejected):

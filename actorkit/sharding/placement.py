@@ -20,16 +20,16 @@ from hashlib import blake2b
 __all__ = ["LOAD_SLACK", "place"]
 
 LOAD_SLACK = 0.1
-"""The fraction by which a member may exceed its fair share of shards (ε in the paper). With a smaller value the load is
-more even, and more shards move when a node joins or leaves.
+"""The fraction by which a member may exceed its fair share of shards (ε in Mirrokni et al.). With a smaller value the
+load is more even, and more shards move when a node joins or leaves.
 """
 
 _DIGEST_BYTES = 64
 _POINT_BYTES = 6
-"""The size of a point on the ring. With 48 bits collisions are very rare, and the member's name breaks the tie."""
+"""The size of a point on the hash ring. With 48 bits collisions are very rare, and member names break the tie."""
 _POINTS_OF_A_DIGEST = _DIGEST_BYTES // _POINT_BYTES
 _DIGESTS = 3
-"""The digests per member. They give 30 points, which keeps unbounded shares within about a fifth of the fair one."""
+"""The hashes per member. Their 30 ring points keep its share within about 20% of even, before the load is capped."""
 _MEMBERS_CACHED = 4_096
 
 
@@ -57,7 +57,7 @@ def place(shards: int, members: Iterable[str]) -> list[str]:
 
 @lru_cache(maxsize=_MEMBERS_CACHED)
 def _points(name: str) -> tuple[int, ...]:
-    """Return the points of a member on the ring."""
+    """Return the points of a member on the consistent-hashing ring."""
     points: list[int] = []
     for number in range(_DIGESTS):
         digest = blake2b(f"{number}/{name}".encode(), digest_size=_DIGEST_BYTES, person=b"member").digest()

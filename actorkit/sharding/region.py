@@ -46,19 +46,19 @@ __all__ = ["Region", "Views", "declared_types"]
 _log = structlog.get_logger("actorkit.sharding")
 
 _POLL_S: Final = 0.01
-"""The interval at which ``stop`` checks whether all calls have ended. It is rare, so polling is simplest."""
+"""The interval at which ``stop`` checks whether all calls have ended. Stopping is rare, so polling is simplest."""
 _CACHED_SHARDS_MAX: Final = 16_384
 
 
 class Views(Publisher, Protocol):
-    """The read model, as a region uses it."""
+    """The interface through which a region keeps the read model up to date."""
 
     def taken_over(self, shard: int, tenure: int, head: int, /) -> None:
-        """Catch up on a shard that another node may have written to. Its log ends at ``head``."""
+        """Update the views from the log of a newly acquired shard, which ends at the position ``head``."""
         ...
 
     def unread(self, pid: PersistenceId, /) -> None:
-        """Catch up on an entity that could not be recovered, and whose last commit may be unpublished."""
+        """Replay an entity whose recovery failed, because the views may lack its last commit."""
         ...
 
 
@@ -89,7 +89,10 @@ class Region:
         fatal: Callable[[JournalFailed], None],
         system: object = None,
     ) -> None:
-        """``built_in`` has the entity types that every node serves. ``fatal`` stops the node after a failure."""
+        """Create the region and its components.
+
+        ``built_in`` has the entity types that every node serves. ``fatal`` is called to stop the node after a failure.
+        """
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._node = node
@@ -104,7 +107,7 @@ class Region:
         self._order = 0
         self._id_prefix = f"{node.incarnation}-"
         self._cached_shards: dict[PersistenceId, Shard] = {}
-        """The shards of recently called entities of other nodes. Hashing an id is slow."""
+        """A cache of the shards of recently called remote entities, because hashing an entity's id is slow."""
         self._tasks: set[asyncio.Task[None]] = set()
         self.is_stopping = False
         """True once ``stop`` was called. Calls in progress are finished, and new ones fail."""
@@ -186,7 +189,7 @@ class Region:
         self.services.extensions[type(extension)] = extension
 
     def start(self) -> None:
-        """Start the tasks that acquire shards and hand them off. They have work once the cluster is started."""
+        """Start the tasks that acquire shards and hand them off. They are idle until the ``Cluster`` is started."""
         self.begin_task(self.leases.keep_acquiring(), "actorkit.leases")
         self.begin_task(self.leases.keep_handing_off(), "actorkit.handoffs")
 
@@ -274,7 +277,7 @@ class Region:
     # -------------------------------------------------------------------------------------------------------- shards
 
     def shard_of(self, stream: str) -> Shard:
-        """Return the shard that a stream belongs to."""
+        """Return the shard of the entity with this stream name (``type/id``)."""
         return self.shards[shard_of(stream, len(self.shards))]
 
     @property
@@ -292,9 +295,9 @@ class Region:
         return self.memory.is_quiet(self.shards[shard])
 
     def owned_since(self, shard: int) -> int:
-        """Return the shard's tenure if this node's entities know everything that is stored in the shard, or else 0.
+        """Return this node's tenure of the shard, or 0 if its entities in memory may not reflect the whole log.
 
-        That requires a valid lease, and that no entity is reconciling a commit in doubt.
+        The result is 0 if the lease is not valid, or while an entity is reconciling a commit in doubt.
         """
         owned = self.shards[shard]
         return owned.tenure if owned.lease_is_valid() and not self.memory.is_reconciling(owned) else 0

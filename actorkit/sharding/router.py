@@ -36,7 +36,10 @@ class Router:
         margin_s: float,
         stamps: Stamps,
     ) -> None:
-        """``deliver`` passes a call to a local entity. ``margin_s`` of a call's time is kept for the reply."""
+        """Register the handlers for messages from the owners of shards.
+
+        ``deliver`` passes a call to a local entity. ``margin_s`` of a remote call's deadline is reserved for the reply.
+        """
         self._routing = routing
         self._cluster = cluster
         self._remoting = remoting

@@ -61,7 +61,7 @@ class Dispatch(msgspec.Struct, frozen=True):
 
 
 class Shed(msgspec.Struct, frozen=True):
-    """An instruction to fail a call instead of sending it. If it was sent before, its outcome is still unknown."""
+    """An instruction to fail a call instead of sending it. If an earlier attempt was sent, the outcome is unknown."""
 
     call: Call[Any]
     error: CallError
@@ -81,7 +81,7 @@ class Routing:
         self._connected: set[str] = set()
         self._has_owners = True
         self._in_flight: defaultdict[str, dict[int, Dispatch]] = defaultdict(dict)
-        """The calls in flight, by node and transmission number, in the order of sending."""
+        """The calls that were sent and are unanswered, by node and the number they were sent under, oldest first."""
         # Start at a random number, so that a restarted node does not accept replies meant for its last incarnation.
         self._number = int.from_bytes(randomness.token(_NUMBER_BYTES), "big")
         self.effects: list[Dispatch | Shed] = []
@@ -89,7 +89,7 @@ class Routing:
         self.waiting = 0
         """The number of calls that wait for the owners of their shards."""
         self.out = 0
-        """The number of calls in flight to other nodes. Together with ``waiting``, it is at most ``calls_max``."""
+        """The number of unanswered calls sent to other nodes. ``out + waiting`` is at most ``calls_max``."""
 
     def owner(self, shard: Shard) -> str | None:
         """Return the address of the other node that owns the shard, if calls can be sent to it now."""
@@ -100,7 +100,7 @@ class Routing:
         )
 
     def poll(self) -> list[Dispatch | Shed]:
-        """Return and clear the pending effects. The caller must carry them out in order."""
+        """Return and clear the pending instructions to dispatch or fail calls. Carry them out in order."""
         effects, self.effects = self.effects, []
         return effects
 
@@ -139,7 +139,7 @@ class Routing:
         return sorted([call for call in calls if not call.has_ended], key=_by_order)
 
     def resume(self, shard: Shard) -> None:
-        """Dispatch the calls that wait for the shard, if it has a reachable owner and their order would be kept."""
+        """Dispatch the shard's waiting calls, if its owner is reachable and they would overtake no earlier call."""
         node = self.owner(shard)
         if shard.waiting and (node is not None or shard.direct) and _may_follow(shard, node):
             for call in self.take_waiting(shard):
@@ -155,7 +155,7 @@ class Routing:
             self.out += 1
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
-        """End a transmission that was answered or could not be sent. Return its call, or ``None`` if it is outdated."""
+        """Stop tracking a call that was answered or could not be sent. Return it, or ``None`` if not tracked."""
         sent = self._remove_in_flight(node, number)
         if sent is None:
             return None
@@ -164,7 +164,7 @@ class Routing:
         return sent.call
 
     def returned(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> None:
-        """Requeue the calls that ``node`` has returned. Those whose numbers are in ``acted`` may have run there."""
+        """Requeue the calls that ``node`` sent back unanswered. Those with numbers in ``acted`` may have run there."""
         for sent in self._requeue(node, numbers, acted):
             shard = sent.shard
             shard.owner_returns_calls |= (shard.owner, shard.owner_tenure) == (node, sent.tenure)
@@ -218,7 +218,7 @@ class Routing:
             self.resume(shard)
 
     def disconnected(self, node: str) -> None:
-        """Record a lost connection, and requeue the calls in flight to ``node`` as further attempts."""
+        """Record a lost connection, and requeue the unanswered calls to ``node``, marked as possibly executed."""
         self._connected.discard(node)
         self._requeue_all(node)
 

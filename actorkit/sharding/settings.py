@@ -44,7 +44,7 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """
 
     handoff_confirm_s: float = 1.0
-    """How long a hand-off counts toward `handoffs_max` if the next owner does not confirm it."""
+    """How long a shard that was given up counts toward `handoffs_max`, unless its next owner reports it sooner."""
 
     passivate_after_s: float = 120.0
     """The idle time after which an entity is passivated (removed from memory). A longer time means fewer recoveries and
@@ -68,15 +68,15 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """
 
     delivery_deadline_s: float = 30.0
-    """The time after which a delivery counts as failed."""
+    """The time after which an unanswered delivery of a message or reminder counts as failed, and is retried."""
 
     redelivery_first_s: float = 1.0
     """The wait before the first retry of a message or reminder whose command failed. It doubles with each failure.
     Later messages from the same sender to the same receiver wait too.
     """
     redelivery_max_s: float = 3600.0
-    """The longest wait between retries of a message or reminder. If no node could handle it, or only a node of an older
-    release, the longest wait is `due_poll_s` instead, and at most 10 s.
+    """The longest wait between retries of a message or reminder whose command failed. If the receiver was unavailable
+    or runs on a release that is too old for the command, the longest wait is `due_poll_s` instead, and at most 10 s.
     """
 
     lane_max_messages: int = 100_000
@@ -85,8 +85,8 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """
 
     due_poll_s: float = 10.0
-    """The interval at which a node polls its shards for due messages and reminders. This is a fallback: the node
-    usually knows them already.
+    """The interval at which a node polls the journal for due messages and reminders. This is a fallback: the node
+    usually learns of them when they are committed.
     """
 
     inbox_poll_s: float = 1.0

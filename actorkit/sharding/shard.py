@@ -23,7 +23,10 @@ class Shard:
     """One shard, owned by this node or another. Implements ``ShardOwnership`` for its entities."""
 
     def __init__(self, number: int, is_member: Callable[[], bool], ask_store: Callable[[], None]) -> None:
-        """``is_member`` tells whether the node's lease is valid. ``ask_store`` requests its renewal, or a new epoch."""
+        """Create a shard that this node does not own yet.
+
+        ``is_member()`` returns whether the node's lease is valid. ``ask_store()`` requests its renewal, or a new epoch.
+        """
         self.number = number
         self.belongs_here = False
         self.belongs_to: str | None = None
@@ -31,30 +34,27 @@ class Shard:
         self.epoch: int = 0
         """The epoch under which this node owns the shard, or 0 if it does not."""
         self.tenure = 0
-        """This node's present or last tenure. The shard's entities in memory are valid only within it."""
+        """The epoch at which this node's present or last tenure began. Entities in memory are valid for one tenure."""
         self.ready = False
-        """True if this node owns the shard and is not raising its epoch."""
+        """True if this node owns the shard, and is not waiting for the store to grant it a new epoch."""
         self.draining = False
         """True during a hand-off, when the shard's entities get no new calls."""
         self.direct = False
-        """True if the shard's entities take calls: it is ready, and not draining."""
+        """True if calls go straight to the shard's local entities: the shard is ``ready`` and not ``draining``."""
         self.doubtful = False
         """True after the epoch was raised, while the entities may not know yet which of their appends are stored."""
         self.owner: str | None = None
-        """The other node that last reported owning the shard. ``None`` if it has left, or if this node owned it later.
-        """
+        """The address of the other node that owns the shard; ``None`` if unknown, gone or succeeded by this node."""
         self.owner_tenure = 0
-        """The newest known tenure of the shard, on any node."""
+        """The newest known tenure of the shard on any node, as the epoch at which that tenure began."""
         self.owner_returns_calls = False
-        """True if the owner has returned a call for its own tenure, as a stopping node does. Calls are retried later.
-        """
+        """True if the current owner has sent a call back, as a stopping node does. Calls wait for the next retry."""
         self.waiting: list[Call[Any]] = []
         """The calls that can be neither delivered locally nor sent to another node at present."""
         self.out = 0
         """The number of calls that were sent to another node and are not answered yet."""
         self.out_to: tuple[str | None, int] | None = None
-        """The node and tenure that the unanswered calls went to. ``None`` after one was returned: no more may follow.
-        """
+        """The node and tenure that the unanswered calls went to; ``None`` once one came back, so later calls wait."""
         self._is_member = is_member
         self._ask_store = ask_store
         self._waiters: dict[Callable[[], None], None] = {}
@@ -73,7 +73,7 @@ class Shard:
         return self.ready and self._is_member()
 
     def acquired(self, epoch: int) -> bool:
-        """Record the epoch that the store has granted. Return True if ownership was unbroken, so memory is valid."""
+        """Record the epoch that the store granted. Return True if the tenure continues, so entities stay valid."""
         unbroken = self.epoch != 0 and epoch == self.epoch + 1
         self.epoch = epoch
         if not unbroken:
@@ -84,7 +84,7 @@ class Shard:
         return unbroken
 
     def drain(self) -> None:
-        """Start the hand-off. It is final, because a call may have been returned while the next is on its way."""
+        """Stop accepting calls, for a hand-off. This is final, so that no call overtakes one that was sent back."""
         self.draining, self.direct = True, False
 
     def lost(self) -> None:
@@ -103,7 +103,7 @@ class Shard:
             self._ask_store()
 
     def take_waiters(self) -> list[Callable[[], None]]:
-        """Remove and return the callbacks that wait for the lease, if it is valid now or the shard is lost."""
+        """Remove and return the ``wait_for_lease`` callbacks, once the lease is valid or the shard is lost."""
         if not self._waiters or (self.epoch and not self.lease_is_valid()):
             return []
         waiters, self._waiters = self._waiters, {}

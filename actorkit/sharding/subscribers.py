@@ -13,20 +13,20 @@ __all__ = ["EntitiesChanged", "EntitiesFollowed", "Subscribers"]
 
 
 class EntitiesFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-followed"):
-    """A message that subscribes its sender to entities, or unsubscribes it. Subscriptions end with the connection."""
+    """A message that subscribes its sender to entities' new events, or unsubscribes it. Disconnecting does so too."""
 
     added: tuple[str, ...]
     removed: tuple[str, ...]
 
 
 class EntitiesChanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-changed"):
-    """A notification that these entities may have new events. The first one also confirms a subscription."""
+    """A message to a subscriber that these entities may have new events. It also confirms a new subscription."""
 
     streams: tuple[str, ...]
 
 
 class Subscribers:
-    """The entities that each other node has subscribed to, up to ``limit`` per node. A node polls for the rest."""
+    """The entities whose events other nodes follow, up to ``limit`` per node. A node must poll any further ones."""
 
     def __init__(self, remoting: Remoting, *, limit: int) -> None:
         self._remoting = remoting
