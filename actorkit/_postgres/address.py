@@ -69,7 +69,7 @@ _ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(("scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"), ()),
 }
-"""The supported values of libpq's remaining parameters. An empty tuple rejects the parameter altogether."""
+"""The libpq parameters that this client only validates, each with its accepted values. An empty tuple accepts none."""
 
 
 class Host(NamedTuple):

@@ -16,10 +16,10 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 async def local_host(host: Host, server: str | None, *, timeout_s: float) -> str:
-    """Return this machine's IP address on a connection to ``host``.
+    """Return the IP address from which this machine connects to the database at ``host``.
 
-    If ``host`` is on this machine, it may be a pooler or a proxy for a remote server. Then the route to ``server``, the
-    address that the server reports for itself, decides.
+    If ``host`` is on this machine, it may be a pooler or a proxy for a remote server. The result is then this machine's
+    address on the route to ``server``, the address that the server reports for itself.
     """
     own = await _local_end(host, timeout_s)
     if (own is None or ip_address(own).is_loopback) and server is not None:

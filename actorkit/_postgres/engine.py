@@ -36,8 +36,8 @@ _BACKEND: Final = """
             AND state_change < clock_timestamp() - make_interval(secs => $3)
         THEN NOT pg_terminate_backend(pid) ELSE true END
     FROM pg_stat_activity WHERE pid = $1 AND CASE WHEN $4 THEN xact_start = $2 ELSE backend_start <= $2 END"""
-"""Returns true if a server process is still working. If the process is waiting for its client, which is waiting for it,
-a message was lost: the query then terminates the process, to free its locks.
+"""Returns true if a server process is still working on a call. If the process and its client are waiting for each
+other, a network message was lost: the query then terminates the process, to free its locks.
 """
 
 
@@ -74,7 +74,7 @@ def create_engine(url: str, *, settings: Timeouts, password: PasswordSource | No
 
 
 class _Watched:
-    """A proxy for an asyncpg object that runs each of the object's coroutines under ``_Loan.watch``."""
+    """A proxy for an asyncpg object. Its coroutines run under ``_Loan.watch``, which detects an unresponsive server."""
 
     def __init__(self, loan: _Loan, inner: Any) -> None:
         self._loan = loan

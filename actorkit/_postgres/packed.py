@@ -27,7 +27,7 @@ _FIND_DOMAIN: Final = """
 
 
 class PackedArray(Protocol):
-    """The argument of a marked parameter: an array of rows that can be sent in either form."""
+    """An array of rows for a parameter such as ``$4{packed_records}``, available in binary form or as tuples."""
 
     def __len__(self) -> int: ...
 
@@ -41,9 +41,10 @@ class PackedArray(Protocol):
 
 
 class _PackingStatement:
-    """A prepared statement with marked parameters.
+    """A prepared statement that takes ``PackedArray`` arguments.
 
-    ``row_types`` maps the index of each marked argument to the OID of its row type, or to 0 if its domain is missing.
+    ``row_types`` maps the index of each such argument to the OID of its row type. The value is 0 if the schema lacks
+    the array's SQL domain, and the rows are then sent as tuples.
     """
 
     def __init__(self, prepared: Any, row_types: dict[int, int]) -> None:
@@ -69,9 +70,10 @@ def _header(rows: int, row_type: int) -> bytes:
 async def prepare(
     connection: Connection, statement: str, schema: str, prepare_unmarked: Callable[[str], Awaitable[Any]]
 ) -> Any:
-    """Prepare a statement that may have marked parameters, and return an object with ``fetch``.
+    """Prepare a statement that may have parameters like ``$4{packed_records}``. Return an object with ``fetch``.
 
-    ``schema`` is the quoted schema of the domains. ``prepare_unmarked`` gets the statement with casts for the marks.
+    Each name in braces is an SQL domain in the quoted ``schema``. ``prepare_unmarked`` gets the statement with these
+    names replaced by casts, or removed if the domain is missing.
     """
     row_types: dict[int, int] = {}
     casts: dict[str, str] = {}

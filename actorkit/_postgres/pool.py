@@ -25,8 +25,8 @@ _RETRY_S: Final = 1.0
 """The pause before the pool tries to grow again, after the server has rejected an additional connection."""
 _SURVEY_S: Final = 5.0
 _SUSPECT_S: Final = 1.0
-"""While any session has been in use for longer than this, the pool checks the other hosts for a fail-over at every
-tick.
+"""While a session has been in use for longer than this, the pool checks the other hosts for a fail-over every
+``_TICK_S``.
 """
 
 

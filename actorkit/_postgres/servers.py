@@ -31,8 +31,8 @@ _log = structlog.get_logger("actorkit.journal")
 _OTHERS_S: Final = 0.25
 """The minimum time that the other hosts get to answer, once one host has answered."""
 _ASK_AGAIN_S: Final = 0.5
-"""The pause before a host that rejected the connection is tried again, while another host has not answered. It may be
-promoted at any moment.
+"""The pause before reconnecting to a host that rejected the connection, while another host has not answered. The
+rejecting host may be promoted to primary at any moment.
 """
 _SYSTEM: Final = "SELECT system_identifier FROM pg_control_system()"
 _TIMELINE: Final = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"
@@ -254,12 +254,12 @@ class Servers:
         return seen
 
     def must_record_location(self, session: Session) -> bool:
-        """Return whether ``record_location`` must be called before the session's next write."""
+        """Return True if ``meta`` does not name the session's server yet. ``record_location`` must precede a write."""
         return not self._seen[session].is_recorded
 
     async def record_location(self, session: Session) -> None:
-        """Record in ``meta`` that the journal is on this server, and raise its epochs if it has moved. See
-        ``succession``.
+        """Record in ``meta`` that the journal is on this server. After a fail-over or a restore, also raise the shards'
+        epochs. See ``succession``.
         """
         raw, transaction = session.raw, await session.begin()
         await raw.execute("SELECT FROM meta WHERE name = 'generation' FOR UPDATE")

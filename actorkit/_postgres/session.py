@@ -33,8 +33,8 @@ __all__ = ["CONFIRM_SQLSTATE", "NOT_DURABLE", "STARTED_US", "Session", "failed_c
 _log = structlog.get_logger("actorkit.journal")
 
 STARTED_US: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
-"""An SQL expression for the server's start time, which identifies a running server. A primary keeps its timeline until
-it is restarted.
+"""An SQL expression for the server's start time, which identifies a running server. While this time is the same, a
+primary's WAL timeline is the same too.
 """
 _PROBE: Final = f"""
     SELECT pg_backend_pid() AS pid, {STARTED_US} AS started_us, statement_timestamp() AS now,
@@ -75,7 +75,10 @@ _KEEPALIVES: Final = {"tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5
 
 
 def failed_check(error: Exception) -> str | None:
-    """Return the name of the guard's check that caused this error, or ``None``. A failed check changes no data."""
+    """Return the name of the failed check if the error comes from a statement's ``{guard}``, otherwise ``None``.
+
+    The guard checks the server's identity and durability settings first, so the statement has changed no data.
+    """
     if isinstance(error, asyncpg.UndefinedObjectError):
         return next((name for name in (_CHANGED, *NOT_DURABLE) if name in str(error)), None)
     return None
@@ -88,8 +91,8 @@ class Session:
         self.raw = raw
         self.host = host
         self.pooled: bool = pooled or probe["pid"] != raw.get_server_pid()
-        """True behind a pooler, which is detected by its different process id. Transaction pooling is assumed, because
-        the mode is not visible.
+        """True behind a pooler such as PgBouncer, which shows in a process id that differs from the one announced at
+        login. Transaction pooling is assumed, because the pooler's mode is not visible.
         """
         self.started_us: int = probe["started_us"]
         self.writable: bool = probe["writable"]
@@ -144,7 +147,7 @@ class Session:
             await self.raw.execute(f"SELECT {', '.join(calls)}")
 
     def expect(self, *, table: int, fsync: bool) -> None:
-        """Make guarded statements check that the table ``meta`` has this OID, and that commits are durable."""
+        """Make ``{guard}`` in a statement check that the table ``meta`` has this OID, and that commits are durable."""
         same = f"to_regclass({literal(f'{self._schema}.meta')})::oid = {table}"
         if self.pooled:
             same += " AND current_setting('transaction_isolation') = 'read committed'"
@@ -219,7 +222,8 @@ class Session:
 def _check(conditions: Mapping[str, str]) -> str:
     """Return an SQL expression that raises an error with the name of the first condition that does not hold.
 
-    Plain SQL has no ``RAISE``, and the role may be unable to create a function. Reading an unknown setting does it.
+    Plain SQL has no ``RAISE``, and the role may be unable to create a function. So the expression causes the error by
+    reading an unknown setting of that name.
     """
     cases = " ".join(f"WHEN ({condition}) IS NOT TRUE THEN '{name}'" for name, condition in conditions.items())
     return f"current_setting(CASE {cases} ELSE 'port' END)"

@@ -1,9 +1,10 @@
 """Decides whether a journal has moved to another server, and which of two servers is the successor. Does no I/O.
 
-A promoted standby or a restored dump may lack the last writes, including the last epochs that were handed out. If it
-handed out such an epoch again, a former owner's appends would not be fenced. So the journal records its location, the
-*home*, in ``meta``. The first node that writes to it elsewhere raises all epochs to the server's clock in microseconds,
-which is above any epoch that a lost write can have had, and raises the generation.
+A promoted standby or a restored dump may lack the last writes, including the last epochs that were handed out. If the
+new server handed out such an epoch again, a former owner's appends would not be fenced. So the journal records its
+server, the *home*, in ``meta``. The first node that writes to the journal on another server raises
+``Store.generation``, and raises all epochs to the server's clock in microseconds, which is above any epoch that a lost
+write can have had.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 __all__ = ["EPOCH_STEP", "Sighting", "Succession"]
 
 EPOCH_STEP: Final = 1 << 16
-"""The minimum amount by which a move raises the epochs, in case the new server's clock is behind."""
+"""The least amount by which a fail-over or a restore raises the epochs, in case the new server's clock is behind."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,7 +50,10 @@ class Sighting:
 
     @property
     def is_restored(self) -> bool:
-        """True if the journal reached this server by a restore, an upgrade, or a promotion that no timeline proves."""
+        """True if the journal reached this server by a restore or a major upgrade.
+
+        If the WAL timelines are unknown, any restart counts too, because it cannot be told from a standby's promotion.
+        """
         meta = self.meta
         if "home_table" not in meta:
             return False
@@ -67,7 +71,10 @@ class Sighting:
 
     @property
     def generation(self) -> int:
-        """The stored generation plus the number of promotions. A negative one marks an unfinished copy, and is kept."""
+        """The journal's ``Store.generation``: the value in ``meta`` plus the number of standby promotions.
+
+        A negative value marks an unfinished ``actorkit journal copy``, and is returned unchanged.
+        """
         stored = self.meta.get("generation", 0)
         return stored if stored <= 0 else stored + (self.timeline or self.meta.get("home_timeline", 1)) - 1
 
@@ -87,7 +94,7 @@ class Succession:
         """The most recent server that the journal's ``meta`` recorded as its location."""
 
     def is_replaced(self, seen: Sighting) -> bool:
-        """Return whether the server has a known successor."""
+        """Return whether this process knows a newer server that has taken over from the server ``seen``."""
         current = self.current
         if current is None or current.started_us == seen.started_us:
             return False
@@ -118,7 +125,7 @@ class Succession:
         return None
 
     def adopt(self, seen: Sighting) -> None:
-        """Make the server the current one, and update the generation."""
+        """Make ``seen`` the server in use, and update this process's value of ``Store.generation`` from it."""
         current, self.current = self.current, seen
         is_same = current is not None and (current.started_us, current.table) == (seen.started_us, seen.table)
         if seen.table and seen.is_recorded:
@@ -128,7 +135,10 @@ class Succession:
         self.generation = max(self.generation, seen.generation) if keeps else seen.generation
 
     def plan_location(self, seen: Sighting, *, now_us: int, epoch_max: int) -> tuple[dict[str, int], int]:
-        """Return the rows to store in ``meta`` before the first write, and the shards' new minimum epoch, or 0."""
+        """Return the ``meta`` rows that record ``seen`` as the journal's server, and the shards' new minimum epoch.
+
+        The minimum is 0 if the epochs need not be raised.
+        """
         if seen.is_recorded:
             return {}, 0
         known = self._recorded

@@ -28,7 +28,9 @@ _MECHANISM: Final = "SCRAM-SHA-256-PLUS"
 _SASL, _SASL_CONTINUE, _SASL_FINAL = 10, 11, 12
 _MESSAGE_MAX_BYTES: Final = 1 << 16
 _NO_CHECK_TIME: Final = 0x200000
-"""OpenSSL's ``X509_V_FLAG_NO_CHECK_TIME``. The first connection checks the dates if ``sslmode`` asks for that."""
+"""OpenSSL's ``X509_V_FLAG_NO_CHECK_TIME``, which skips a certificate's dates. The earlier connection that logs in with
+channel binding has checked them, if ``sslmode`` asks for that.
+"""
 
 
 async def context_of(address: Address, host: Host, password: str | None) -> ssl.SSLContext | None:

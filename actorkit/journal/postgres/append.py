@@ -30,7 +30,9 @@ _log = structlog.get_logger("actorkit.journal")
 
 _WAITING_MAX: Final = 64
 _TRIES_MAX: Final = 64
-"""The maximum number of plans for one batch. Only another process that appends under the same epochs can exhaust it."""
+"""The maximum number of attempts to store one batch of appends. Only another process that appends under the same epochs
+can exhaust it.
+"""
 _LOOK_UP = """
     SELECT NULL::bytea AS name, shard::bigint AS number, epoch, head FROM shard WHERE shard = ANY($1::integer[])
     UNION ALL
@@ -45,7 +47,7 @@ _APPEND_ONE = """
         SELECT $5::bigint, $6::bigint, $7::bigint, $8::bigint, $9::bigint, $10::bigint, $11::bytea, $12::bytea,
             $13::bytea, $14::bytea, $15::bytea FROM moved)
     SELECT 'shard' AS what, $1 AS which WHERE NOT EXISTS (SELECT FROM moved)"""
-"""A cheaper ``_APPEND`` for a batch of one record, which a single sequential caller sends. It is half the work."""
+"""A variant of ``_APPEND`` for a single record, as a lone sequential caller produces. It takes half the work."""
 
 FUNCTIONS: Final = """
 -- Stores a batch as the client has planned it, if the shards are as the client remembers them and every message and
@@ -195,9 +197,9 @@ class PostgresAppender:
         return await self._connections.write(_APPEND, *plan.arguments())
 
     async def _look_up(self, batch: Sequence[Append]) -> bool:
-        """Read the batch's unknown shards and streams in one statement, so that they are consistent with each other.
+        """Read the shards and streams that the appends need and the cache lacks, in one statement for consistency.
 
-        Return false if a shard has changed, which makes further streams of the batch unknown.
+        Return false if a shard has changed, which invalidates further cached streams that the appends need.
         """
         shards, streams = self._shards, self._streams
         wanted: set[int] = set()

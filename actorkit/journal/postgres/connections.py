@@ -46,11 +46,11 @@ class Contradiction(Exception):
 
 
 class _Outdated(JournalUnavailable):
-    """Nothing was stored, and a new connection may succeed."""
+    """Nothing was stored. The server or its tables may have been replaced, so a new connection may succeed."""
 
 
 class Database:
-    """One pool for a journal's statements, divided into shares so that no kind of work can starve another.
+    """A journal's connection pool, with a quota for each kind of work so that no kind can starve another.
 
     Appends, leases and heartbeats are urgent: they go first, and may open two connections beyond ``connections_max``.
     """
@@ -62,15 +62,16 @@ class Database:
         pool = self.pool = Pool(Servers(address, schema, settings, password), settings, size=size, most=size + 2)
         self.appends = Connections(pool, settings, most=1, urgent=True)
         self.leases = Connections(pool, settings, most=1, urgent=True)
-        """Separate from ``members``, because acquiring a shard may wait for appends, and a heartbeat must not."""
+        """The connection for writes to leases. Acquiring a shard may wait for appends, so heartbeats must not share it.
+        """
         self.members = Connections(pool, settings, most=2, urgent=True)
         self.browsing = Connections(pool, settings, most=1)
         self.general = Connections(pool, settings, most=max(size - 1, 1))
-        """The share for all other reads and writes."""
+        """The connections for all work but appends, leases, membership and operators' searches."""
 
 
 class Connections:
-    """A share of a pool: at most ``most`` statements run at once, and the others wait."""
+    """A quota of a connection pool: at most ``most`` statements run at once, and the others wait."""
 
     def __init__(self, pool: Pool, settings: PostgresSettings, *, most: int, urgent: bool = False) -> None:
         self.place = pool.servers.place
@@ -89,7 +90,7 @@ class Connections:
 
     @property
     def generation(self) -> int:
-        """The journal's generation on the current server."""
+        """The journal's ``Store.generation`` on the current server. It rises whenever commits may have been lost."""
         return self._servers.succession.generation
 
     def on_notice(self, channel: str, call: Callable[[], None]) -> None:
@@ -165,7 +166,10 @@ class Connections:
         return await self._shielded(statement, arguments, writes=True)
 
     async def record_location(self) -> None:
-        """Record which server holds the journal, as any first write does, so that even the earliest dump shows it."""
+        """Record in ``meta`` which server holds the journal, without waiting for the first real write to do so.
+
+        A restore of even the earliest dump can then be detected.
+        """
         await self.write("SELECT 1")
 
     def _shielded(self, statement: str, arguments: tuple[object, ...], *, writes: bool) -> Awaitable[list[Any]]:

@@ -1,4 +1,4 @@
-"""Packed gaps in PostgreSQL. See ``actorkit.journal.packed_gaps``."""
+"""Gaps that are stored as bitmaps, in PostgreSQL. See ``actorkit.journal.packed_gaps``."""
 
 from __future__ import annotations
 

@@ -51,11 +51,11 @@ _NEWEST_OF_KEY = """
         WHERE stream = (SELECT id FROM stream WHERE name = {name}) AND key BETWEEN {key} AND {key}
         ORDER BY key OFFSET 0) AS keyed
     WHERE time_us >= {since_us} ORDER BY log DESC LIMIT 1"""
-"""Finds a key through the index ``record_key``, whatever the statistics say.
+"""Finds a stream's newest record with an idempotency key, always through the index ``record_key``.
 
-While the statistics show few keys, the index by time looks just as cheap, but it reads all keys of the stream. So the
-query asks for the order that only ``record_key`` has. The planner counts the series of one row as a thousand, which
-makes sorting look costly.
+While the planner's statistics show few keys, the index by time looks just as cheap, but it reads all keys of the
+stream. So the query asks for the order that only ``record_key`` has. The planner estimates the one-row
+``generate_series`` at a thousand rows, which makes sorting look costly.
 """
 _FIND_KEY: Final = f"""
     SELECT log, $1::bytea, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
@@ -78,8 +78,8 @@ _SCAN_STREAMS: Final = f"""
         SELECT sequence IS NULL FROM record WHERE record.stream = stream.id ORDER BY sequence DESC LIMIT 1) IS TRUE
         AND {_ENDS_DELETED} IS NOT FALSE
     FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"""  # noqa: S608
-"""Lists streams, with whether each is deleted and whether it has outcome records. Nulls come first in a descending
-order, so one step in the index by stream and sequence finds an outcome record.
+"""Lists streams, with whether each is deleted and whether it has records without an event. Those have a null sequence,
+which comes first in descending order, so one seek in the index by stream and sequence finds one.
 """
 
 _READ_EVENTS: Final = f"""
@@ -109,7 +109,7 @@ FROM_ARCHIVE_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
 
 
 def _with_mark(query: str, *, columns: int) -> str:
-    """Extend a look-up of keys by the row of nulls that ``without_mark`` splits off if the journal has an archive."""
+    """Extend a query for idempotency keys to add a row of nulls if the journal has an archive. See ``without_mark``."""
     return f"({query}) UNION ALL SELECT {', '.join(['NULL'] * columns)} {FROM_ARCHIVE_MARK}"
 
 

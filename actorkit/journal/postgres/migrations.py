@@ -67,7 +67,7 @@ CREATE TABLE form(
 CREATE UNIQUE INDEX form_key ON form(type, event, version, sha256(form));
 CREATE TABLE release(number bigint PRIMARY KEY, digest bytea NOT NULL UNIQUE);
 """
-"""The first tables. ``due`` has a row for each reminder and each channel. ``refused.number`` is null for reminders.
+"""The tables of schema 1. ``due`` has a row for each reminder and each lane. ``refused.number`` is null for reminders.
 
 A stream's ``id`` is the ``log`` value of its first record, so that a client can choose it without asking the server.
 """
@@ -103,8 +103,8 @@ CREATE TABLE run(
 CREATE INDEX run_phase ON run(type, phase, step, begun_us, stream);
 CREATE INDEX run_active ON run(shard, stream) WHERE shard IS NOT NULL;
 """
-"""The table of workflow runs. ``run.shard`` is null unless the run is active, so that its shard's owner must execute
-it.
+"""The table of workflow runs. ``run.shard`` is set only while a run is active, and tells that shard's owner to execute
+the run.
 """
 
 _BATCHES: Final = """
@@ -141,7 +141,7 @@ ALTER TABLE secret REPLICA IDENTITY FULL;
 ALTER TABLE form REPLICA IDENTITY FULL;
 """
 """Limits the size of names in the inbox, and gives the two tables without a primary key the replica identity that
-logical replication needs. The server functions installed with it need no WAL functions and accept any schema name.
+logical replication needs. From this revision on, the server functions need no WAL functions and accept any schema name.
 """
 
 _FEATURES: Final = """
@@ -156,7 +156,9 @@ END $$;
 CREATE TRIGGER old_member BEFORE INSERT OR UPDATE ON member FOR EACH ROW
     WHEN (substr(NEW.record, 1, 2) = decode('9298', 'hex')) EXECUTE FUNCTION reject_old_member();
 """
-"""Rejects heartbeats of release 0.1.1 once the journal uses a feature. See ``actorkit.journal.features``."""
+"""A trigger that rejects heartbeats of actorkit 0.1.1 once the journal uses a feature that 0.1.1 would misread. See
+``actorkit.journal.features``.
+"""
 
 _REMOVAL: Final = f"""
 CREATE TABLE gap(last bigint PRIMARY KEY, first bigint NOT NULL, epoch bigint NOT NULL);
@@ -187,7 +189,7 @@ _DOMAINS: Final = """
 CREATE DOMAIN packed_heads AS batch_head[];
 CREATE DOMAIN packed_records AS batch_record[];
 """
-"""The domains that let a batch travel in binary form. See ``actorkit._postgres.packed``."""
+"""The SQL domains that let a batch of appends be sent in binary form. See ``actorkit._postgres.packed``."""
 
 _REMOVED_IDS: Final = f"""
 CREATE TABLE removed_id(
@@ -214,7 +216,8 @@ REVISIONS: Final = (
     _GAP_PAGES,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
-nodes of those releases still start. A node runs them when it opens the journal if its role may, and works without them.
+nodes of those releases still start. A node runs them when it opens the journal. If its database role lacks the
+privileges for that, the node works without them.
 """
 
 TABLES: Final = tuple(re.findall(r"CREATE TABLE (\w+)", "".join((*STEPS, *REVISIONS))))

@@ -1,9 +1,9 @@
-"""The outbox in PostgreSQL: pending messages, reminders and rejected calls.
+"""The outbox in PostgreSQL: pending messages, reminders and dead letters.
 
-The table ``due`` has one row for each reminder, and one for each channel (column ``lane``). The table ``message`` has
-the channels' messages. Only the receiver deletes messages, and only the sender writes its channels, each under the lock
-of its own shard. The one row that both need is that of a channel that has become empty: the receiver deletes it, unless
-the sender has locked it. See ``log`` for how the queries are written.
+The table ``due`` has one row for each reminder, and one for each lane (the ordered messages from one entity to
+another). The table ``message`` has the lanes' messages. Only the receiver deletes messages, and only the sender writes
+its lanes, each under the lock of its own shard. The one row that both need is that of a lane that has become empty: the
+receiver deletes it, unless the sender has locked it. See ``log`` for how the queries are written.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ _FIND_DUE: Final = """
         FROM due WHERE due.shard = asked.shard AND (stream, name, lane) NOT IN (SELECT * FROM skipped)
         ORDER BY at_us LIMIT CASE WHEN first_us <= $2 THEN part.rows + 1 ELSE 1 END) AS found
     WHERE first_us IS NOT NULL"""
-"""Finds each shard's share of a page of $3 rows, plus one row that shows when the shard's next entry is due. The column
-``full`` is false for a channel without messages.
+"""Finds the due lanes and reminders: $3 rows divided evenly among the shards, plus one row for each shard that shows
+its next due time. The column ``full`` is false for a lane without messages.
 """
 
 _READ_CALLS: Final = f"""
@@ -63,7 +63,9 @@ _READ_CALLS: Final = f"""
             ) AS each) AS every
         WHERE bytes <= {CHANNEL_MAX_BYTES} OR place = 1) AS fitting
     WHERE total <= $4 OR n = 1 ORDER BY n, number"""  # noqa: S608 - our own constants
-"""Reads the calls of channels and reminders, up to $4 bytes in total. The calls of the first entry are always read."""
+"""Reads the encoded commands of the given lanes and reminders. It stops at $4 bytes, but always reads the first lane or
+reminder.
+"""
 
 _UNACKNOWLEDGED: Final = """
     SELECT CASE WHEN name IS NULL
@@ -212,9 +214,9 @@ class PostgresOutbox:
 def _choose(
     rows: Sequence[Sequence[Any]], until_us: int, limit: int
 ) -> tuple[list[Sequence[Any]], dict[int, int], list[Sequence[Any]]]:
-    """Choose the oldest rows of ``_FIND_DUE``, up to each shard's share.
+    """Choose the oldest due rows that ``_FIND_DUE`` has found: at most ``limit``, divided evenly among the shards.
 
-    Return the chosen rows, the time at which each shard's next entry is due, and the rows of empty channels.
+    Return the chosen rows, each shard's next due time, and the rows of lanes without messages.
     """
     chosen: list[Sequence[Any]] = []
     next_us: dict[int, int] = {}
@@ -233,9 +235,10 @@ def _choose(
 
 
 def _page_of(chosen: Sequence[Sequence[Any]], next_us: dict[int, int], calls: Sequence[Sequence[Any]]) -> DuePage:
-    """Build the page from the chosen rows and their calls.
+    """Build a ``DuePage`` from the outbox rows that ``_choose`` chose and the result of ``_READ_CALLS``.
 
-    A row without calls did not fit into the page, or was handled meanwhile. Its shard is reported as still due.
+    A row that is missing from that result exceeded the size limit, or was handled meanwhile. Its shard is reported as
+    still due.
     """
     found = {n: first_calls((number, call) for _, number, call in group) for n, group in groupby(calls, itemgetter(0))}
     page = DuePage([], next_us)

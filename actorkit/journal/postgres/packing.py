@@ -1,6 +1,7 @@
-"""The two large arrays of a batch, ``batch_head[]`` and ``batch_record[]``, in PostgreSQL's binary format.
+"""Encodes the shards and the records of a batch of appends as arrays in PostgreSQL's binary format.
 
-``actorkit._postgres.packed`` describes the format, and sends the arrays.
+The types are ``batch_head[]`` and ``batch_record[]``. ``actorkit._postgres.packed`` describes the format, and sends the
+arrays.
 """
 
 from __future__ import annotations
@@ -18,14 +19,16 @@ _BYTEA, _INT8, _INT4 = 17, 20, 23
 _PAIR: Final = struct.Struct(">ii")
 _BIGINT: Final = _PAIR.pack(_INT8, 8)
 _NULL: Final = -1
-"""The size that stands for a null."""
+"""The column size that means NULL in PostgreSQL's binary format."""
 
 _HEAD: Final = struct.Struct(">16si8sq8sq8sq")
 _HEAD_START: Final = _PAIR.pack(_HEAD.size - 4, 4) + _PAIR.pack(_INT4, 4)
 
 _RECORD_COLUMNS: Final = 11
 _NUMBERS: Final = struct.Struct(">16sq8sq8sq24sq8sq")
-"""The start of a record's row, up to the column ``epoch``. The column ``version`` is inside the 24 constant bytes."""
+"""The binary layout of a record's row, up to the column ``epoch``. The ``24s`` field holds the column ``version``
+between two column headers.
+"""
 _NUMBERS_WITHOUT_SEQUENCE: Final = struct.Struct(">16sq8sq8s24sq8sq")
 _pack_numbers: Final = _NUMBERS.pack
 _NULL_BIGINT: Final = _PAIR.pack(_INT8, _NULL)
@@ -38,13 +41,14 @@ _Shape: TypeAlias = tuple[bool, str, int, int, int, int, int]
 
 _LAYOUTS_MAX: Final = 4096
 _layouts: Final[dict[_Shape, tuple[bytes, ...]]] = {}
-"""The results of ``_layout``. An application's records have few shapes, so most rows need only their numbers packed."""
+"""The cache of ``_layout``. Records have few distinct types and sizes, so most rows need only their numbers packed."""
 
 
 def _layout(shape: _Shape) -> tuple[bytes, ...]:
-    """Return and cache the bytes that all rows of one shape share.
+    """Return and cache the encoded bytes that are the same in all records with this type, version and field sizes.
 
-    They are the row's start, the version, the type with the payload's header, and the headers of the last three values.
+    They are the row's start, the version, the type with the payload's header, and the headers of the metadata, the key
+    and the outcome.
     """
     is_event, type, version, *sizes_bytes = shape
     name = type.encode()
@@ -65,7 +69,7 @@ def _layout(shape: _Shape) -> tuple[bytes, ...]:
 
 
 class PackedHeads(list[tuple[int, int, int, int]]):
-    """The ``PackedArray`` of a batch's shards: each one's number, epoch, and head before and after the batch."""
+    """A ``PackedArray`` of the shards that a batch appends to: number, epoch, and last position before and after."""
 
     def packed(self) -> bytes:
         pack, start, bigint = _HEAD.pack, _HEAD_START, _BIGINT
@@ -89,7 +93,8 @@ class PackedRecords:
     def add(self, append: Append, log: int, stream_id: int, sequence: int) -> None:
         """Add one row for each event of an append, or one row without a sequence if it has no event.
 
-        The rows follow the given values of the columns ``log`` and ``sequence``. The last has the key and the outcome.
+        The rows are numbered from ``log + 1`` and ``sequence + 1``. The last row has the idempotency key and the
+        outcome.
 
         Raises:
             UnicodeEncodeError: A text is not valid Unicode.
@@ -130,7 +135,7 @@ class PackedRecords:
 
 
 def _unpacked(pieces: Sequence[bytes]) -> tuple[Any, ...]:
-    """Return the columns of the row that ``PackedRecords.add`` made these pieces of."""
+    """Decode the byte strings that ``PackedRecords.add`` made for one record back into the record's columns."""
     numbers, type, payload, _, metadata, key_header, key, outcome_header, outcome = pieces
     if len(numbers) == _NUMBERS.size:
         _, log, _, stream_id, _, sequence, version, time_us, _, epoch = _NUMBERS.unpack(numbers)

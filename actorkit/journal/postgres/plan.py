@@ -26,16 +26,17 @@ __all__ = ["Plan"]
 
 
 class Plan:
-    """The results and the rows of one batch, valid if the remembered shards and streams match the server's.
+    """The results and the rows to store for a batch of appends, computed from the cached shards and streams.
 
-    Planning advances the remembered shards and streams, so a plan that is not stored must be abandoned. ``gone`` has
-    the indexes of the appends whose message or reminder the server has reported missing.
+    A plan is valid only if that cache matches the server. Planning advances the cache, so call ``abandon`` if the plan
+    is not stored. ``gone`` has the indexes of the appends that acknowledge a message or reminder which the server has
+    reported missing.
     """
 
     def __init__(self, shards: dict[int, KnownShard], streams: dict[str, KnownStream], gone: set[int]) -> None:
         self._gone = gone
         self._heads: dict[int, int] = {}
-        """The head of each of the batch's shards before the batch. The server checks them all, even unchanged ones."""
+        """The last position of each shard before the appends. The server checks them all, even unchanged ones."""
         self._shards = shards
         self._streams = streams
         self._created: list[tuple[int, bytes]] = []
@@ -47,7 +48,7 @@ class Plan:
         self._exists: dict[tuple[bool, str, str], dict[int, bool]] = {}
         """Whether each message or reminder that the batch has sent, set or acknowledged so far still exists."""
         self._deleted: set[str] = set()
-        """The streams whose stored reminders the batch has deleted so far."""
+        """The streams that the appends planned so far have deleted, together with their stored reminders."""
 
     def add(self, batch: Sequence[Append], rejected: dict[int, str]) -> list[AppendResult]:
         """Plan each append in order, and return the results. ``rejected`` has each invalid append's error, by index."""
@@ -87,12 +88,12 @@ class Plan:
         return results
 
     def abandon(self) -> None:
-        """Forget the plan's shards, and thereby their streams, so that the next attempt looks them up again."""
+        """Drop the plan's shards from the cache, so that the next attempt reads them and their streams again."""
         for number in self._heads:
             del self._shards[number]
 
     def _acknowledge(self, n: int, append: Append) -> bool:
-        """Plan the removal of the message or reminder that the append acknowledges. Return false if it is gone."""
+        """Plan to delete the message or reminder that the append acknowledges. Return false if it no longer exists."""
         settles, stream = append.settles, append.stream
         assert settles is not None
         sender, number, name, refusal = settles.sender, settles.number, settles.name, settles.refusal
@@ -137,7 +138,7 @@ class Plan:
             changes.append((n, "wait", shard, stream, target.encode(), tries, at_us, None))
 
     def single_record(self) -> tuple[Any, ...] | None:
-        """Return the shard's row followed by the record's columns, if the plan stores one record and nothing else."""
+        """Return the arguments of ``_APPEND_ONE``, or ``None`` unless the plan stores one record and nothing else."""
         if len(self._records) != 1 or len(self._heads) != 1:
             return None
         if self._created or self._acknowledged or self._changes or self._schemas or self._runs:

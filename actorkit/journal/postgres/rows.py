@@ -22,7 +22,9 @@ class _Table(NamedTuple):
     add: str
     """The statement that adds rows. It takes one array for each column."""
     read: str = ""
-    """The query for a page of rows, if a copy reads them here. It takes the key after which to start, and a limit."""
+    """The query for a page of rows, given the key after which to start and a limit. Empty if ``journal copy`` reads the
+    rows by another store method.
+    """
     cleared: str = ""
     """The table that ``clear_rows`` empties, if any."""
 

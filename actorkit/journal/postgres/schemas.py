@@ -1,4 +1,8 @@
-"""Event schemas (table ``form``), the application releases that wrote them, and the feature marks, in PostgreSQL."""
+"""Event schemas (table ``form``) in PostgreSQL, and the application releases that wrote them.
+
+This module also marks the journal as using features that old actorkit releases would misread; see
+``actorkit.journal.features``.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ END $$;
 
 
 class PostgresSchemas:
-    """The ``Schemas`` of a PostgreSQL journal. ``marker`` writes the feature marks."""
+    """The ``Schemas`` of a PostgreSQL journal. ``marker`` records which ``Feature`` values the journal uses."""
 
     def __init__(self, connections: Connections, marker: FeatureMarker) -> None:
         self._connections = connections

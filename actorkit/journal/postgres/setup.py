@@ -25,7 +25,9 @@ _NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w
 _SERVER_OLDEST: Final = 14
 _SECRET_BYTES: Final = 32
 _REVISIONS_FOR_FEATURES: Final = 6
-"""The number of revisions that features need. A role that cannot run the later ones can still use features."""
+"""The number of ``REVISIONS`` that a journal needs before it can use any ``Feature`` but ``packing``. The later
+revisions may be missing, as when the database role cannot run them.
+"""
 _REVISIONS_FOR_PACKING: Final = 8
 _MAY_CREATE: Final = """
     SELECT CASE WHEN to_regnamespace($1) IS NULL THEN has_database_privilege(current_database(), 'CREATE')
@@ -67,7 +69,7 @@ class Setup:
         self._quoted = identifier(schema)
 
     async def open(self, shards: int | None, *, copy_of: int, read_only: bool) -> Opened:
-        """Create the journal if it is missing, check it, and run the missing revisions if the role may."""
+        """Create the journal if it is missing, check it, and run the missing ``REVISIONS`` if privileges allow."""
         connection = self._connection
         if is_new := not await self._exists():
             if read_only:
@@ -99,7 +101,7 @@ class Setup:
         await self._migrate()
 
     async def mark(self, feature: Feature, stopped: Heartbeats) -> int:
-        """Mark the journal as using a feature, after running the missing revisions. Return the journal's revision."""
+        """Run the missing ``REVISIONS``, and record that the journal uses ``feature``. Return ``meta.revision``."""
         connection = self._connection
         await self._exists()
         meta = await self._meta()
@@ -200,7 +202,7 @@ class Setup:
             await connection.execute(_SET_META, "revision", max(revision, len(REVISIONS)))
 
     async def _try_to_revise(self, revision: int) -> int:
-        """Run the missing revisions if the role may and the locks are free. Return the journal's revision."""
+        """Run the missing ``REVISIONS`` if privileges allow and the locks are free. Return how many the journal has."""
         if revision >= len(REVISIONS):
             return revision
         why = "the role does not own the tables"

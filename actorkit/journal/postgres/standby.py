@@ -21,8 +21,9 @@ from actorkit.journal.records import StandbyState
 __all__ = ["PostgresStandby"]
 
 _TABLES: Final = ("shard", "due", "run")
-"""The tables that get the trigger, in the order in which an append locks them. Every acknowledged write changes one of
-them; a command that only sets a reminder leaves ``shard`` alone."""
+"""The tables whose trigger requires a synchronous standby, in the order in which an append locks them. Every
+acknowledged write changes one of them. ``shard`` is not enough: a command that only sets a reminder does not change it.
+"""
 
 _SYNCHRONOUS: Final = "pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
 _NOT_NAMED: Final = (
@@ -86,7 +87,8 @@ CREATE OR REPLACE TRIGGER require_standby BEFORE INSERT OR UPDATE OR DELETE ON {
     EXECUTE FUNCTION {schema}.require_standby();
 ALTER TABLE {schema}.{table} ENABLE ALWAYS TRIGGER require_standby;
 """
-"""The trigger on each of ``_TABLES``. It fires once per transaction, even under ``session_replication_role = replica``.
+"""The trigger that enforces the synchronous standby on each of ``_TABLES``. It fires once per transaction, even under
+``session_replication_role = replica``.
 """
 
 _REMOVE: Final = """

@@ -56,7 +56,7 @@ class PostgresJournal(ComposedStore):
     archive: ArchiveReader
     """The reader of archived records. Each `open` replaces it."""
     pipelined = False
-    """False, because each batch is planned from the results of the previous one."""
+    """False, because each batch of appends depends on the results of the previous batch."""
 
     def __init__(
         self,
@@ -85,14 +85,17 @@ class PostgresJournal(ComposedStore):
         self.shards = 0
         self.secret = b""
         self.identity = 0
-        """The identity of the journal that this one is a copy of, or 0. Known once it is open."""
+        """The identity that ``actorkit journal copy`` took over from the source journal, or 0. Set by ``open``."""
         self.revision = 0
         """The number of ``migrations.REVISIONS`` that the journal had when it was opened."""
         self.local_host = LOOPBACK
         self._build_closed()
 
     def _build_closed(self) -> None:
-        """Build parts that reject every statement. ``find`` and ``upgrade`` work, on their own connections."""
+        """Build the store's parts on a closed pool, so that they reject every statement.
+
+        ``find`` and ``upgrade`` still work, because they open their own connections.
+        """
         self._database = Database(self._address, self._schema, self._settings, self._password)
         self._database.pool.is_closed = True
         self._build_parts(inbox_channel="")

@@ -65,12 +65,12 @@ class SqliteAppender:
         self._states = 0
         self._seen = (-1, -1)
         self._fresh: set[int] = set()
-        """The shards that were read after the last write to the file by anything but this appender."""
+        """The shards whose cached epoch and head were read after the last write by anything but this appender."""
         self.pages = 0
-        """A generous estimate of the pages that the last batch has written."""
+        """A generous estimate of the number of database pages that the last batch of appends has written."""
 
     def forget(self) -> None:
-        """Clear the caches. Call this when a transaction was rolled back."""
+        """Clear the cached shards and streams. Call this when a transaction was rolled back."""
         self._shards.clear()
         self._streams.clear()
         self._fresh.clear()
@@ -185,7 +185,7 @@ class SqliteAppender:
         return results
 
     def _load_shards(self, db: sqlite3.Connection, shards: set[int]) -> None:
-        """Read the epochs and heads of the shards in one statement, unless the cached values are still valid."""
+        """Read each shard's epoch and head (last position) in one statement, unless the cached values are valid."""
         seen = (db.execute("PRAGMA data_version").fetchone()[0], db.total_changes)
         if seen != self._seen:
             self._fresh.clear()
@@ -239,7 +239,10 @@ def _pages(rows: list[Any]) -> int:
 
 
 def _add_rows(rows: list[object], append: Append, stream: KnownStream, shard: KnownShard) -> None:
-    """Add the append's rows to ``rows``, and advance the stream and the shard. The last row has the key and outcome."""
+    """Add the append's records to ``rows``, and advance the cached sequence of its stream and head of its shard.
+
+    The last record carries the idempotency key and the command's outcome.
+    """
     log = (append.shard << POSITION_BITS) + shard.head + 1
     id, epoch, time_us, metadata = stream.id, append.epoch, append.time_us, append.metadata
     events = append.events

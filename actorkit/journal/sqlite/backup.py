@@ -99,7 +99,7 @@ def restore(journal: Path, backup: Path) -> Path | None:
 
 
 def _successors(journal: Path) -> tuple[int, int]:
-    """Return a generation and an epoch that are higher than any in the journal that a restore replaces."""
+    """Return the generation and the epoch for a restored journal, both higher than any in the replaced journal."""
     generation, epoch = int(time.time()), time.time_ns() // 1000
     # A missing or damaged journal is the usual reason for a restore. The clock must do then.
     with suppress(sqlite3.Error, TypeError), closing(_connect_untouched(journal)) as db:

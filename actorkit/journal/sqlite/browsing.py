@@ -27,7 +27,8 @@ _COUNT_STREAMS: Final = f"""
     SELECT (SELECT count(*) FROM stream WHERE name >= ?1 AND name < ?2) - (
         SELECT count(*) FROM (SELECT DISTINCT stream AS name FROM origin WHERE stream >= ?1 AND stream < ?2)
         CROSS JOIN stream USING (name) WHERE {IS_DELETED})"""  # noqa: S608
-"""Counts the live streams of a type. Only a stream with a row in ``origin`` can be deleted, so only those are examined.
+"""Counts the streams of an entity type that are not deleted. A deleted stream has a row in ``origin``, so only streams
+with such a row are checked for deletion.
 """
 _FIND_STREAMS: Final = f"""
     SELECT name, coalesce(sequence, 0), coalesce(type, ''), coalesce(time_us, 0) FROM (

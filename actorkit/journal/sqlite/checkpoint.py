@@ -20,7 +20,7 @@ _log = get_logger("actorkit.journal")
 
 
 class Checkpointer:
-    """Decides when a connection checkpoints, and runs the checkpoint."""
+    """Decides when a connection checkpoints SQLite's write-ahead log (WAL), and runs the checkpoint."""
 
     def __init__(self, file: str, settings: SqliteSettings) -> None:
         self._file = file
@@ -75,7 +75,7 @@ class Checkpointer:
             _log.warning("journal.wal_not_cut", file=self._file, bytes=self._wal_bytes(), why="a reader holds it open")
 
     def passive(self, db: sqlite3.Connection) -> None:
-        """Checkpoint as many frames as possible without waiting for readers or writers."""
+        """Move as much of the WAL into the database file as is possible without waiting for readers or writers."""
         _checkpoint(db, "PASSIVE")
 
     def _wal_bytes(self) -> int:

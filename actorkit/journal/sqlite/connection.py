@@ -59,13 +59,13 @@ class WriterConnection:
         _log.critical("journal.writer_failed", file=self._file, error=repr(error), exc_info=error)
 
     def failed_elsewhere(self, error: AppendUncertain | JournalFailed) -> None:
-        """Record a commit that failed in the append process. The same file is then in doubt for this connection."""
+        """Record a commit that failed in the append process, as if it had failed on this connection."""
         self.in_doubt = True
         if isinstance(error, JournalFailed):
             self.failed = error
 
     def open(self, shards: int | None, *, recover: bool = True) -> tuple[int, int, bytes]:
-        """Open the file, and return its number of shards, its generation and its secret.
+        """Open the file. Return the journal's number of shards, ``Store.generation`` and ``Store.secret``.
 
         With ``recover``, first sync any commits that a crashed process has left in the WAL.
         """
@@ -187,7 +187,7 @@ class WriterConnection:
         return error
 
     def checkpoint(self) -> None:
-        """Checkpoint if one is due. Call this after a transaction's result is sent, and before the lock is freed."""
+        """Checkpoint the WAL if due. Call this after sending a transaction's result, before freeing the file lock."""
         db, pages = self._db, self._pages_written
         if db is None or pages is None or self.failed is not None:
             return

@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 class SqliteDatabase:
-    """Runs reads and write transactions on one SQLite file. It may be opened again after ``closing``."""
+    """Runs reads and write transactions on one SQLite file. It may be opened again after it was closed."""
 
     def __init__(self, file: Path, settings: SqliteSettings) -> None:
         self.file = file
@@ -56,7 +56,7 @@ class SqliteDatabase:
         return inode_of(self.file) != self._inode
 
     async def open(self, shards: int | None) -> tuple[int, int, bytes]:
-        """Open both connections. Return the journal's number of shards, its generation and its secret."""
+        """Open both connections. Return the journal's number of shards, ``Store.generation`` and ``Store.secret``."""
         writer = SqliteWriter(self.file, self.settings)
         try:
             found = await writer.open(shards)
@@ -70,9 +70,9 @@ class SqliteDatabase:
 
     @asynccontextmanager
     async def closing(self) -> AsyncGenerator[None]:
-        """Reject new reads and writes at once, and close the connections after the block.
+        """Reject new reads and writes at once, and close the connections after the ``async with`` block.
 
-        The writer closes last, because the last connection to the file checkpoints.
+        The write connection closes last, because the last connection to the file checkpoints the WAL.
         """
         reader, self._reader = self._reader, None
         writer, self._writer = self._writer, None
@@ -89,8 +89,8 @@ class SqliteDatabase:
     async def read(self, statement: str, parameters: tuple[Any, ...]) -> list[Any]:
         """Return the rows of a query that sees every commit before this call.
 
-        After a failed commit, this first makes a small write. Its commit decides the fate of the failed one, which
-        could otherwise be invisible to this read and still appear after a crash.
+        A failed commit can be invisible now and still appear after a crash. So after one, this method first commits a
+        small write, which makes the failed commit's outcome final.
         """
         writer = self.require_writer()
         if writer.connection.failed is not None:

@@ -33,14 +33,13 @@ __all__ = [
 
 HEADER_BYTES: Final = 4
 ANSWER_MAX_BYTES: Final = 64 << 20
-"""The longest valid receipt. Stray text in the pipe is detected this way, because as a header it gives a larger length.
+"""The maximum size of a reply from the append process. The limit detects stray text in the pipe, whose first four bytes
+decode to a larger size.
 """
 
 
 class Setup(msgspec.Struct, frozen=True):
-    """The first frame to the append process. It names the file to open, and has the settings and the parent's
-    ``FORMAT``.
-    """
+    """The first message to the append process: the file to open, the settings, and the parent's ``FORMAT``."""
 
     file: bytes
     """The database's path in the file system's encoding, which need not be UTF-8."""
@@ -55,13 +54,15 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     results: list[Appended | tuple[int, int | str]] = []
-    """The result of each append. Any result but ``Appended`` is a pair of its kind and its detail."""
+    """The result of each append. A failure is a pair: a code such as ``_FENCED``, and its number or error text."""
     error: tuple[str, str] | None = None
     """The class name and the message of the error, if the whole batch has failed."""
 
 
 FORMAT: Final = repr([(cls.__name__, *cls.__struct_fields__) for cls in (Append, Appended, Receipt, SqliteSettings)])
-"""The field names of all frames. They differ between parent and child if actorkit was upgraded while the parent ran."""
+"""The field names of the structs that the append process and its parent exchange. The two processes have different
+values if an upgrade of actorkit has changed these fields while the parent ran.
+"""
 
 _FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(5)
 _ERRORS: dict[str, type[JournalError]] = {
@@ -73,7 +74,10 @@ _decoder = msgspec.msgpack.Decoder(list[Append | str])
 
 
 def frame(value: object) -> bytes:
-    """Encode one frame. Raises ``UnicodeEncodeError`` or ``OverflowError`` for a value that MessagePack cannot hold."""
+    """Encode a value as MessagePack, prefixed by its length.
+
+    Raises ``UnicodeEncodeError`` or ``OverflowError`` for a value that MessagePack cannot hold.
+    """
     content = msgspec.msgpack.encode(value)
     return struct.pack(">I", len(content)) + content
 
@@ -85,9 +89,7 @@ def length_of(header: bytes | bytearray) -> int:
 
 
 def frame_batch(batch: Sequence[Append]) -> bytes:
-    """Encode a batch. An append that cannot be encoded is replaced by the reason, so the other appends keep their
-    places.
-    """
+    """Encode a batch of appends. An error text takes the place of each append that cannot be encoded."""
     try:
         return frame(batch)
     except _ENCODING_ERRORS:
@@ -95,7 +97,7 @@ def frame_batch(batch: Sequence[Append]) -> bytes:
 
 
 def decode_batch(content: bytes) -> list[Append | str]:
-    """Decode a batch. An append with a field of the wrong type is replaced by the reason for rejecting it."""
+    """Decode a batch of appends. An error text takes the place of each append with a field of the wrong type."""
     try:
         return _decoder.decode(content)
     except msgspec.ValidationError:
@@ -111,7 +113,7 @@ def _as_read(append: Append | msgspec.Raw) -> Append | str:
 
 
 def receipt_of(results: Sequence[AppendResult]) -> Receipt:
-    """Return the receipt for the results of a batch."""
+    """Wrap the results of a batch of appends in the ``Receipt`` that the append process sends to its parent."""
     return Receipt([result if isinstance(result, Appended) else _described(result) for result in results])
 
 

@@ -1,4 +1,4 @@
-"""The tables of gaps in SQLite, one row for each gap or packed into pages. See ``actorkit.journal.packed_gaps``."""
+"""The tables of gaps in SQLite. A gap is a row, or part of a bitmap page. See ``actorkit.journal.packed_gaps``."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class SqliteGapTables:
 
 
 def overlaps_page(db: sqlite3.Connection, first: int, last: int) -> bool:
-    """Return True if any position from ``first`` to ``last`` lies in a packed gap."""
+    """Return True if any position from ``first`` to ``last`` lies in a gap that is stored in a bitmap page."""
     return any(any(gaps_of_page(page, first - 1, last)) for page in _pages_in(db, window_of(first), last))
 
 

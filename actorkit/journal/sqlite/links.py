@@ -17,7 +17,7 @@ from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 __all__ = ["LINKS", "READ_LINKED", "index_newest"]
 
 _WITH_ORIGIN: Final = b"\x97"
-"""The MessagePack header of metadata that has an origin. Metadata without one sorts below it."""
+"""The first byte of metadata that has an ``Origin`` (a call's context and cause). Other metadata sorts below it."""
 _HAS_LINK: Final = f"substr({{row}}.metadata, -{LINK_BYTES + len(LINK_MARK)}, {len(LINK_MARK)}) = x'{LINK_MARK.hex()}'"
 
 LINKS: Final = (
@@ -40,7 +40,7 @@ READ_LINKED: Final = f"""
 
 
 def index_newest(db: sqlite3.Connection, metadata: Sequence[bytes]) -> bool:
-    """Index the records that were just inserted, given the metadata of each. Return False if none has an origin."""
+    """Add the records just inserted to the lineage index. Return False if no item of ``metadata`` has an ``Origin``."""
     if max(metadata, default=b"") < _WITH_ORIGIN:
         return False
     db.execute(_INDEX, (len(metadata),))

@@ -64,11 +64,13 @@ if fcntl is not None:
 
 
 _FAIRNESS_S = 0.001
-"""The pause before a process bypasses the turnstile. Without it, the process would always overtake other waiters."""
+"""The pause before a process takes the file lock without queuing at a stuck ``_Turnstile``. Without the pause, that
+process would always overtake other waiters.
+"""
 
 
 class _Ticket:
-    """One request for the turnstile, shared by the requesting thread and the thread that waits in ``flock``."""
+    """One request to lock a ``_Turnstile``, shared by the requesting thread and the thread that waits in ``flock``."""
 
     __slots__ = ("_claimed", "file", "granted")
 
@@ -78,12 +80,15 @@ class _Ticket:
         self._claimed = threading.Lock()
 
     def claim(self) -> bool:
-        """Return True to the first caller only. This decides whether the request was granted or timed out."""
+        """Return True to the first caller only, so that the request is either granted or timed out, never both."""
         return self._claimed.acquire(blocking=False)
 
 
 class _Turnstile:
-    """Waits for the turnstile with a timeout. ``flock`` has no timeout, so a background thread calls it."""
+    """The file that a process locks while it waits for the main file lock, so that no other process overtakes it.
+
+    The wait for the turnstile has a timeout. ``flock`` has none, so a background thread calls it.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -159,7 +164,7 @@ class FileLock:
         self._turnstile_max_s = gate_max_s
 
     def open(self) -> None:
-        """Open the files of the lock and the turnstile. Raises ``OSError`` if they cannot be created."""
+        """Open the lock file, and the file at which waiters queue. Raises ``OSError`` if they cannot be created."""
         if fcntl is not None and self._files is None:
             lock = open_file(self._paths[0])
             try:

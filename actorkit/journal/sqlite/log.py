@@ -90,7 +90,9 @@ _READ_LOGS = f"""
         CAST(group_concat(payload || metadata || coalesce(outcome, ''), '') AS BLOB)
     FROM wanted CROSS JOIN record ON log > first AND log <= last CROSS JOIN stream ON stream.id = record.stream
     WHERE {_IS_SMALL}"""  # noqa: S608 - our own constants
-"""Reads the small records in ranges of the logs as one row. Large records could exceed SQLite's limit for a row."""
+"""Reads the records of up to 4 KiB in ranges of the shards' logs, all as one result row. Larger records are left out,
+because they could exceed SQLite's limit for a row.
+"""
 
 _RECORD = f"""SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name,
     coalesce(record.sequence, 0), record.type, record.version, record.payload, record.time_us, record.epoch,
@@ -108,7 +110,9 @@ _READ_LARGE = f"""WITH wanted(n, first, last) AS (VALUES {{wanted}}) {_RECORD} W
 _KEYED = "record.stream = (SELECT id FROM stream WHERE name = ?) AND record.key IS NOT NULL AND record.time_us >= ?"
 
 MARK = "FROM meta WHERE name = 'feature:archive'"
-"""Selects one row if the journal has an archive. Each look-up of keys includes it; see ``without_mark``."""
+"""A ``FROM`` clause that gives one row if the journal has an archive. Each look-up of idempotency keys includes it; see
+``without_mark``.
+"""
 _NULLS = ", ".join(["NULL"] * len(Recorded.__struct_fields__))
 
 _NEWEST_WITH_KEY = f"{_RECORD} WHERE {_KEYED} AND record.key = ? ORDER BY record.row DESC LIMIT 1"

@@ -22,7 +22,7 @@ __all__ = ["MemberFiles", "has_members"]
 
 
 class MemberFiles:
-    """The member files of one journal. Only the writer thread uses this object."""
+    """The lock files that show which members of a journal are alive. Only the writer thread uses this object."""
 
     def __init__(self, file: Path) -> None:
         self._file = file

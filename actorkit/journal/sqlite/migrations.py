@@ -170,7 +170,9 @@ _FEATURES: Final = tuple(
         BEGIN SELECT RAISE(ABORT, 'the journal uses features of a newer actorkit: upgrade this node'); END"""  # noqa: S608
     for change in ("insert", "update")
 )
-"""Rejects heartbeats of release 0.1.1 once the journal uses a feature. See ``actorkit.journal.features``."""
+"""Triggers that reject heartbeats of actorkit 0.1.1 once the journal uses a feature that 0.1.1 would misread. See
+``actorkit.journal.features``.
+"""
 
 _REMOVAL: Final = (
     "CREATE TABLE gap(last INTEGER PRIMARY KEY, first INTEGER NOT NULL, epoch INTEGER NOT NULL)",

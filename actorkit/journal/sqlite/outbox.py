@@ -69,7 +69,9 @@ READ_CALLS = f"""
         json_group_array(json_array(n, number)), group_concat(length(call), 's') || 's',
         CAST(group_concat(call, '') AS BLOB)
     FROM taken CROSS JOIN owed USING (row) WHERE n < (SELECT n FROM cut)"""  # noqa: S608 - our own constants
-"""Reads the calls of the lanes and reminders whose first rows are ?1: up to ?2 bytes, but at least one of them."""
+"""Reads the encoded commands of the lanes and reminders whose first rows are ?1. It stops at ?2 bytes, but always reads
+the first lane or reminder.
+"""
 
 _READ_UNACKNOWLEDGED = """
     WITH RECURSIVE wanted(n, sender, number, name) AS (VALUES {wanted}),
@@ -85,9 +87,9 @@ _READ_UNACKNOWLEDGED = """
         WHERE wanted.name IS NULL
         UNION ALL SELECT n FROM wanted CROSS JOIN owed
             ON lane = 0 AND stream = sender AND owed.name = wanted.name AND owed.number = wanted.number)"""
-"""Finds the given messages and reminders that are still in the outbox.
+"""Selects those of the given messages and reminders that are still in the outbox.
 
-A ``Settlement`` does not name the receiver of a message, so every lane of the sender is searched.
+The arguments (``Settlement`` values) do not name a message's receiver, so every lane of the sender is searched.
 """
 
 _READ_REJECTED = """SELECT id, sender, target, call, refusal, time_us FROM refused WHERE id > ? ORDER BY id LIMIT ?"""
@@ -135,7 +137,7 @@ class SqliteOutbox:
 
 
 class DueRows(NamedTuple):
-    """The rows chosen for a page, each as (row id, shard, due time), and the next due time of each shard."""
+    """The outbox rows chosen for one ``DuePage``, each as (row id, shard, due time), and each shard's next due time."""
 
     rows: list[tuple[int, int, int]]
     next_us: dict[int, int]
@@ -154,7 +156,7 @@ def _hex(text: str) -> str:
 
 
 def _choose_rows(row: Sequence[Any], limit: int) -> DueRows:
-    """Choose the oldest of the rows that ``FIND_DUE`` has found, up to ``limit`` and up to each shard's share."""
+    """Choose the oldest rows that ``FIND_DUE`` has found: at most ``limit``, divided evenly among the shards."""
     part, rows, later = row
     found = DueRows([], {})
     taken = Counter[tuple[int, int]]()

@@ -38,10 +38,10 @@ _LOAD_LANES = f"""
         CASE number WHEN settled THEN 1 ELSE (SELECT count(*) FROM owed WHERE {_SAME} AND number <= settled) END
         + EXISTS (SELECT 1 FROM owed WHERE {_SAME} AND number > settled) END))
     FROM wanted CROSS JOIN owed AS first ON row = {_FIRST}"""  # noqa: S608 - our own constants
-"""Reads the first row of each lane, and counts its messages.
+"""Reads the first row of each lane, and counts the lane's messages up to ``settled``.
 
-``settled`` is the number of the last message that the batch acknowledges. All later messages count as one, because only
-their existence matters.
+``settled`` is the number of the last message that the batch of appends acknowledges. All later messages together add
+one to the count, because only their existence matters.
 """
 _LOAD_MESSAGES = """
     WITH wanted(n, lane, stream, name, number) AS (VALUES {wanted})
@@ -54,7 +54,7 @@ _numbers = msgspec.json.Decoder(list[list[int]]).decode
 
 
 class _LaneChanges(msgspec.Struct, gc=False):
-    """The state of one lane or reminder while a batch is being applied."""
+    """The state of one lane or reminder while a batch of appends is being applied."""
 
     messages: dict[int, int | bytes]
     """The messages that the batch touches, by number. The value is the row id, or the call if it is not stored yet."""
@@ -64,11 +64,11 @@ class _LaneChanges(msgspec.Struct, gc=False):
     row: int
     """The id of the row that holds the lane's due time, or 0 if the time must be written to the lane's first row."""
     stored: int
-    """The number of the lane's stored messages that the batch has not deleted, counted as ``_LOAD_LANES`` does."""
+    """The lane's message count from ``_LOAD_LANES``, less the stored messages that the appends have deleted."""
 
 
 class OutboxChanges:
-    """The lanes and reminders that a batch touches, with the changes of the appends that were accepted so far."""
+    """The lanes and reminders that a batch of appends touches, with the changes of the appends accepted so far."""
 
     def __init__(self, db: sqlite3.Connection, batch: Sequence[Append]) -> None:
         """Read the lanes and reminders that the batch touches."""
@@ -77,7 +77,7 @@ class OutboxChanges:
         self._deleted: list[int] = []
         self._rejected: list[Any] = []
         self._reminders: dict[str, set[str]] = {}
-        """The names of all reminders that a stream may have, for the streams that the batch deletes."""
+        """For each stream that an append deletes: the names of its reminders, stored or set by an earlier append."""
         self._load(batch)
 
     def _load(self, batch: Sequence[Append]) -> None:

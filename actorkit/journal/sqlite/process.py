@@ -43,9 +43,11 @@ __all__ = ["AppendHelper", "AppendProcess"]
 _START_MAX_S = 30.0
 """The time that the append process may take to start on a busy machine. The writer thread appends meanwhile."""
 _LARGE_BATCH = 16
-"""Only batches of at least this size count towards starting the process. With smaller ones, the loop is not busy."""
+"""The smallest batch whose appends count towards ``process_after_appends``. Smaller batches mean that the event loop is
+not busy, so it needs no append process.
+"""
 _ANSWER_MAX_S = 5.0
-"""The time that the process may take for a batch, in addition to two busy timeouts for locks. Then it is killed."""
+"""The append process is killed if a batch takes longer than this plus twice ``busy_timeout_s``, which is for locks."""
 _MAIN = (
     "import sys; sys.path[:] = sys.argv[2:]; import importlib.util as util; "
     "sys.modules['actorkit'] = util.module_from_spec(util.find_spec('actorkit')); "
@@ -63,11 +65,11 @@ _log = get_logger("actorkit.journal")
 
 
 OnFailure: TypeAlias = Callable[[AppendUncertain | JournalFailed], None]
-"""Called with an error that leaves the file in doubt, before the sender of the failed batch receives the error."""
+"""Called with the error of a commit whose outcome is unknown, before the caller of ``append`` receives that error."""
 
 
 Answered: TypeAlias = Callable[[Receipt | JournalError], None]
-"""Called once for each frame that was sent, with the process's receipt, or with the reason why there is none."""
+"""Called once for each request to the append process, with its reply or with the error that prevented a reply."""
 
 
 class AppendProcess(asyncio.SubprocessProtocol):
@@ -87,7 +89,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
         self._input: asyncio.WriteTransport | None = None
         self._received = bytearray()
         self._waiting: deque[Answered] = deque()
-        """One callback for each frame that has no receipt yet, in the order in which the frames were sent."""
+        """One callback for each request that the append process has not answered yet, oldest first."""
         self._exited = asyncio.Event()
         self._output_closed = asyncio.Event()
         """Set when the process's standard output has closed."""
@@ -183,7 +185,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
             self._restart_timer()
 
     def _restart_timer(self) -> None:
-        """Restart the timer for the next receipt, or stop the timer if no receipt is expected."""
+        """Restart the timeout for the process's next reply, or stop the timeout if no reply is expected."""
         if self._timer is not None:
             self._timer.cancel()
         half_s = self._settings.busy_timeout_s + _ANSWER_MAX_S / 2
@@ -276,7 +278,7 @@ class AppendProcess(asyncio.SubprocessProtocol):
 
 
 class AppendHelper:
-    """Decides when a journal needs an append process, and starts the process in the background."""
+    """Decides when to move appends from the writer thread to a child process, and starts it in the background."""
 
     def __init__(self, file: str, settings: SqliteSettings) -> None:
         self.command: Sequence[str] | None = None
@@ -302,9 +304,9 @@ class AppendHelper:
             await self._start()
 
     def ready_for(self, appends: int) -> AppendProcess | None:
-        """Return the process that is to store a batch of this size, or ``None`` if the writer thread must store it.
+        """Return the append process if it runs, or ``None`` if the writer thread must store this batch of appends.
 
-        Large batches are counted, and the process is started once they add up to ``process_after_appends``.
+        The process is started once the appends in large batches add up to ``process_after_appends``.
         """
         if self._process is not None and not self._process.gone:
             return self._process

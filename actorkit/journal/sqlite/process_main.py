@@ -100,7 +100,7 @@ class _AppendServer:
         return Receipt(results=[])
 
     def serve(self, batch: bytes, answer: Callable[[Receipt], None]) -> None:
-        """Store a batch, send its receipt as soon as the batch is durable, and then checkpoint if one is due."""
+        """Store a batch of appends, reply as soon as it is durable, and then checkpoint the WAL if that is due."""
         try:
             with ExitStack() as lock:
                 self._alarm.wait_for(lambda: lock.enter_context(self._lock.held()))
@@ -136,7 +136,7 @@ class _AppendServer:
 
     @property
     def failure(self) -> Receipt | None:
-        """The receipt for the failure that has ended all writing, if there was one."""
+        """The reply that reports the fatal error which has stopped all writing, or ``None`` without such an error."""
         return None if self._connection.failed is None else _failed(self._connection.failed)
 
     def close(self) -> None:

@@ -24,7 +24,7 @@ class _Table(NamedTuple):
 
     add: str
     read: str = ""
-    """Selects the rows after a key, in key order. Empty if a copy reads these rows in another way."""
+    """Selects the rows after a key, in key order. Empty if ``journal copy`` reads them by another store method."""
 
 
 _FIRST = """FROM owed AS first WHERE first.lane = 1 AND first.stream = owed.stream AND first.name = owed.name
@@ -99,7 +99,7 @@ _TABLES: Final = {
     "meta": _Table(add="INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)"),
 }
 _CLEARED: Final = ("owed", "run", "refused", "form", "release", "origin")
-"""The tables that a copy empties before it fills them, by their names in SQLite."""
+"""The SQLite names of the tables that ``actorkit journal copy`` empties before it fills them."""
 
 
 class SqliteRows:

@@ -42,7 +42,8 @@ ACTIVE_RUNS: Final = """
 _AFTER = """SELECT stream FROM run WHERE type = ?1 AND phase = ?2 AND (step, begun_us, stream) > ({key})
     ORDER BY step, begun_us, stream LIMIT 1"""
 _NEXT_KEY = f"+found.step, CASE WHEN found.begun_us <= ?4 THEN found.begun_us ELSE {INT64_MAX} END, +found.stream"
-"""The index key after which the next run is searched. After a run that began too late, it skips the rest of the step.
+"""The index key (step, start time, stream) after which ``READ_RUNS`` seeks the next run. If the last run found began
+after ?4, the key skips the remaining runs at the same workflow step.
 
 The unary plus turns a column into a plain value, without which SQLite would not use the index.
 """

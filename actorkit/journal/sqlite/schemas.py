@@ -1,6 +1,7 @@
-"""Event schemas (table ``form``), the program releases that wrote them, and the feature marks, in SQLite.
+"""Event schemas (table ``form``) in SQLite, and the application releases that wrote them.
 
-``actorkit.journal.features`` explains the marks. For the journal's own tables, see ``migrations``.
+This module also marks the journal as using features that old actorkit releases would misread; see
+``actorkit.journal.features``. For the journal's own tables, see ``migrations``.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ __all__ = ["SqliteSchemas"]
 
 
 class SqliteSchemas:
-    """The ``Schemas`` of a SQLite store. ``store`` supplies the members and the generation, for feature marks."""
+    """The ``Schemas`` of a SQLite store. ``store`` is needed only to build the ``FeatureMarker``."""
 
     def __init__(self, database: SqliteDatabase, store: Store) -> None:
         self._database = database

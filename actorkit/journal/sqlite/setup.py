@@ -93,11 +93,10 @@ def check_schema(file: str | Path, schema: int) -> None:
 
 
 def prepare(db: sqlite3.Connection, file: str, shards: int | None) -> tuple[int, int, bytes]:
-    """Create or check the tables, and run missing revisions. Return the number of shards, the generation and the
-    secret.
+    """Create or check the tables, and run the missing ``REVISIONS``.
 
-    Raises ``NamespaceMismatch`` if the file has another number of shards, and ``ConfigurationError`` if a newer version
-    of actorkit wrote it.
+    Return the number of shards, ``Store.generation`` and ``Store.secret``. Raises ``NamespaceMismatch`` if the file has
+    another number of shards, and ``ConfigurationError`` if a newer version of actorkit wrote it.
     """
     mode = db.execute("PRAGMA journal_mode=WAL").fetchone()[0]
     if mode != "wal":

@@ -20,7 +20,7 @@ _READ_SNAPSHOTS = """SELECT stream, sequence, time_us, payload FROM snapshot
 
 
 class _Group:
-    """Snapshots that are stored in one transaction, each with its ``keep``, and the task that stores them."""
+    """Snapshots that share one transaction, each with how many its stream keeps, and the task that stores them."""
 
     __slots__ = ("snapshots", "task")
 
@@ -35,11 +35,11 @@ class SqliteSnapshots:
     def __init__(self, database: SqliteDatabase) -> None:
         self._database = database
         self._group: _Group | None = None
-        """The group that new snapshots join, until its transaction is next in line."""
+        """The snapshots that wait for the next transaction. New ones join until the previous transaction has ended."""
         self._saving = asyncio.Lock()
 
     async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
-        """Add the snapshot to the waiting group, and return when that group is stored."""
+        """Store the snapshot, in one transaction with any other snapshots that are waiting."""
         group = self._group
         if group is None:
             group = self._group = _Group()

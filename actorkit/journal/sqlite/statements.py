@@ -13,7 +13,9 @@ KEYS_AT_ONCE = 512
 """The maximum number of keys that one statement looks up."""
 
 _ROWS_AT_ONCE = (256, 64)
-"""The row counts of large inserts. Each smaller count has its own statement, and the connection caches them all."""
+"""The numbers of rows per statement into which a large insert is split. The remaining rows get a statement of their
+exact count, and the connection caches all these statements.
+"""
 
 
 def insert_many(

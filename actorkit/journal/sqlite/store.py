@@ -55,7 +55,7 @@ class SqliteJournal(ComposedStore):
     archive: ArchiveReader
     """The reader of archived records. Each ``open`` creates a new one."""
     pipelined = True
-    """The append process can take a batch before it has answered the previous one."""
+    """True, because the store can accept a batch of appends before it has answered the previous batch."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class SqliteJournal(ComposedStore):
         self.generation = 0
         self.secret = b""
         self.identity = 0
-        """The identity of the journal that this one is a copy of, or 0. Known once it is open."""
+        """The identity that ``actorkit journal copy`` took over from the source journal, or 0. Set by ``open``."""
         self.local_host = "127.0.0.1"
         self._database = SqliteDatabase(self._file, settings)
         self._helper = AppendHelper(str(self._file), settings)
@@ -127,7 +127,9 @@ class SqliteJournal(ComposedStore):
         return self._database.is_replaced
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
-        """Open the journal with ``shards`` shards, creating or migrating it if needed. ``copy_of`` is for copies only.
+        """Open the journal with ``shards`` shards, creating or migrating it if needed.
+
+        Only ``actorkit journal copy`` passes ``copy_of``, to open its unfinished copy.
 
         Raises:
             ConfigurationError: The file is not a journal, or a newer release wrote it.
@@ -204,7 +206,7 @@ class SqliteJournal(ComposedStore):
         return await SqliteRows(self._database).read_rows(table, after=after, limit=limit)
 
     async def add_rows(self, table: str, rows_: Sequence[Row] = (), *, rows: Sequence[Row] = ()) -> None:
-        """Add rows to a table. The protocol calls the parameter ``rows``, and ``rows_`` is its released name."""
+        """Add copied rows to a table. Pass them as ``rows``; ``rows_`` is an older name of that parameter."""
         await SqliteRows(self._database).add_rows(table, rows or rows_)
 
     async def clear_rows(self) -> None:

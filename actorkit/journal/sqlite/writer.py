@@ -40,7 +40,7 @@ class _Job(msgspec.Struct):
     claimed: threading.Lock = msgspec.field(default_factory=threading.Lock)
 
     def claim(self) -> bool:
-        """Return True to the first caller only. This decides whether the job runs or times out before it begins."""
+        """Return True to the first caller only, so that the job either runs or times out unstarted, never both."""
         return not self.future.cancelled() and self.claimed.acquire(blocking=False)
 
     def deliver(self, result: object, error: BaseException | None) -> None:
@@ -76,7 +76,7 @@ class SqliteWriter:
     # --------------------------------------------------------------------------------------------------- from the loop
 
     async def open(self, shards: int | None) -> tuple[int, int, bytes]:
-        """Start the thread and open the file. Return the number of shards, the generation and the secret."""
+        """Start the thread and open the file. Return the shard count, ``Store.generation`` and ``Store.secret``."""
         try:
             self._lock.open()
         except OSError as error:
