@@ -123,7 +123,12 @@ async def open_store(store: Store, options: NodeOptions, opened: AsyncExitStack)
 
 
 async def assemble(
-    system: Operated, settings: SystemSettings, options: NodeOptions, schemas: KnownSchemas, opened: AsyncExitStack
+    system: Operated,
+    settings: SystemSettings,
+    options: NodeOptions,
+    schemas: KnownSchemas,
+    types: Sequence[EntityType],
+    opened: AsyncExitStack,
 ) -> NodeParts:
     """Build and start the parts of a node whose store is open, and push their cleanup onto ``opened``."""
     store, clock, randomness, fatal = system.store, options.clock, options.randomness, options.fatal
@@ -211,7 +216,6 @@ async def assemble(
     )
 
     # 4. Build the parts that deliver calls to entities: the outbox relay and the host of workflow runs.
-    types = [declared for declared in declared_types(options.entities).values() if declared is not None]
     relay = _relay(region, store, writer, clock, settings)
     runner = RunHost(region, cluster, remoting, types, settings=settings.workflows, overrides=options.overrides)
 

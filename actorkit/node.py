@@ -321,10 +321,17 @@ class ActorSystem:
             with detached():
                 self._schemas = await open_store(self.store, self._options, opened)
                 if not self._read_only:
-                    self._use(await assemble(self, self.settings, self._options, self._schemas, opened))
+                    types = self._types_at_start()
+                    self._use(await assemble(self, self.settings, self._options, self._schemas, types, opened))
             self._opened, self._state = opened.pop_all(), _State.RUNNING
         for cls in self._singletons:
             start_singleton(self.region, cls)
+
+    def _types_at_start(self) -> list[EntityType]:
+        """Return the entity types whose published values and workflow versions are shared from the start."""
+        from actorkit.sharding.region import declared_types
+
+        return [declared for declared in declared_types(self._options.entities).values() if declared is not None]
 
     def _use(self, parts: NodeParts) -> None:
         """Take over the parts of a new incarnation, and start the work that calls back into this object."""

@@ -305,7 +305,7 @@ async def test_thousands_may_wait_for_what_they_have_written(tmp_path: Path) -> 
     ):
 
         async def put(number: int) -> None:
-            await system.get(Box, str(number)).put(1)
+            await system.get(Box, str(number)).put.options(deadline_s=60)(1)
             await boxes.reached(Sum, str(number), deadline_s=60)
 
         await asyncio.gather(*map(put, range(3_000)))

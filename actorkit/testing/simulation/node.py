@@ -56,7 +56,7 @@ class _System(ActorSystem):
     """One that depends on nothing else in this process: other classes, which other tests have defined, are not read."""
 
     def _types_at_start(self) -> list[EntityType]:
-        return [declared for declared in super()._types_at_start() if declared.cls in self._entities]
+        return [declared for declared in super()._types_at_start() if declared.cls in self._options.entities]
 
 
 class Node:
