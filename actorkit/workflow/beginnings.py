@@ -1,4 +1,4 @@
-"""``Beginning``: the version and the arguments that start a run, and how a repeated start is recognized. Pure.
+"""``Beginning``: the version and the arguments that start a run, and how a repeated start is recognized. Does no I/O.
 
 Another release of the user's program may have sent or stored the same ``start`` or ``replace``. That release may have
 had another version of the workflow, other defaults, or fewer parameters.
@@ -17,7 +17,7 @@ from actorkit.serialization.signatures import Signature
 __all__ = ["Beginning", "earlier_beginnings", "has_digest"]
 
 _VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
-"""How far below and above the current version of a workflow to look for the version of a stored call."""
+"""How many workflow versions below and above the current one are tried, to recognize a repeated ``start``."""
 
 
 class Beginning(msgspec.Struct, frozen=True):
@@ -29,12 +29,12 @@ class Beginning(msgspec.Struct, frozen=True):
 
 
 def has_digest(signature: Signature, beginning: Beginning, stored: bytes) -> bool:
-    """Return whether ``stored`` is the digest of the arguments in ``beginning``, under current or earlier defaults."""
+    """Return whether ``stored`` is the hash of the run's arguments, under current or earlier default values."""
     return stored == beginning.digest or stored in _earlier_digests(signature, beginning)
 
 
 def earlier_beginnings(signature: Signature, beginning: Beginning) -> Iterator[Beginning]:
-    """Yield each ``Beginning`` that the same call may have had in another release."""
+    """Yield each version and encoding of the arguments that another release may have sent for the same ``start``."""
     own = beginning.version
     versions = dict.fromkeys([*range(own, max(own - _VERSIONS_BELOW, 0), -1), 1, *range(own, own + _VERSIONS_ABOVE)])
     digests = [beginning.digest, *_earlier_digests(signature, beginning)]

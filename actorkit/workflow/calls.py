@@ -57,5 +57,5 @@ def run_call(
 def run_message(
     run: str, method: HandlerDeclaration[RunEntity, P, None], /, *args: P.args, **kwargs: P.kwargs
 ) -> Call[None]:
-    """Create a call to the run with the stream ``run``, for an entity to pass to ``self.send``."""
+    """Create a message to a run, for an entity to pass to ``self.send``. ``run`` has the form ``workflow/id``."""
     return run_call(NOWHERE, PersistenceId.parse(run), method, *args, **kwargs)

@@ -1,4 +1,4 @@
-"""Finds the values that a closure has captured, and which of them belong to the workflow function. Pure."""
+"""Finds the values that a closure has captured, and which of them belong to the workflow function. Does no I/O."""
 
 from __future__ import annotations
 
@@ -32,7 +32,11 @@ class Captures:
     """The values that a function has captured: its variables, defaults and bound arguments, recursively."""
 
     def __init__(self, memory: Memory, function: object, running: Sequence[CodeType]) -> None:
-        """``running`` is the result of ``callers`` at the point where the workflow function requests the step."""
+        """Collect the values that the closure ``function`` has captured.
+
+        ``running`` is the result of ``callers()`` at the point where the workflow function requests the closure as a
+        step.
+        """
         self.subjects: list[object] = []
         """The captured values that the workflow function has computed. A replay must give the same values."""
         self.others: list[object] = []
@@ -46,7 +50,7 @@ class Captures:
         self._add(function, is_subject=False)
 
     def request(self) -> Request:
-        """Return the digests of the captured values, which a replay compares with the stored ones."""
+        """Return the hashes of the captured values, which a replay compares with the stored hashes."""
         return request_of(self._memory, self.subjects, self.others)
 
     def _add(self, value: Any, *, is_subject: bool) -> None:

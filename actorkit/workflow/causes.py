@@ -1,4 +1,4 @@
-"""Encodes the trace and the origin of the call that starts a run. All steps of the run inherit them. Pure."""
+"""Encodes the tracing data of the call that starts a run, which all steps of the run inherit. Does no I/O."""
 
 from __future__ import annotations
 
@@ -18,5 +18,5 @@ def encode_cause(trace: Trace) -> bytes:
 
 
 def trace_of_run(stream: str, cause: bytes) -> Trace:
-    """Return the trace of a run's steps. ``cause`` is empty if an earlier release began the run."""
+    """Return the tracing data for a run's steps, from ``Began.cause``. Earlier releases left that field empty."""
     return Trace(stream, stream, *_decode(cause)) if cause else Trace(stream, stream)

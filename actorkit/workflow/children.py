@@ -1,4 +1,4 @@
-"""Awaiting a child run from a workflow function, and cancelling the child with its parent. Pure."""
+"""Awaiting a child run from a workflow function, and cancelling the child with its parent. Does no I/O."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Child:
 
     @property
     def has_returned(self) -> bool:
-        """True if the run has ended with a result. A rejected run has compensated its own steps."""
+        """True if the child run has ended with a result. A rejected child needs no compensation by its parent."""
         return self._ending is not None and not self._ending[1]
 
     def result(self) -> Any:

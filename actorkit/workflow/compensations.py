@@ -1,4 +1,4 @@
-"""Compensations: the calls that reverse steps, as ``run.do`` registers them. Pure."""
+"""Compensations: the calls that reverse steps, as ``run.do`` registers them. Does no I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["Compensation", "Compensations"]
 
 
 class Compensation:
-    """The call to make if a step may have happened and the run does not keep its result."""
+    """The call that reverses one step. It runs if the run fails, or the workflow never receives the step's result."""
 
     __slots__ = ("_call", "by", "child", "step", "taken")
 
@@ -78,12 +78,11 @@ class Compensations:
     def __init__(self) -> None:
         self.stack: list[Compensation] = []
         self._spared: list[Compensation] = []
-        """The compensations that ``run`` has skipped so far, because the workflow function keeps their steps' results.
-        """
+        """The compensations that ``run()`` has skipped so far, because the workflow got their steps' results."""
         self.pending: dict[str, str] = {}
         """The names of the compensations whose step has begun and may have happened, by step."""
         self.changed: dict[str, None] = {}
-        """The steps whose entry in ``pending`` has changed since the last save."""
+        """The keys of the steps whose entry in ``pending`` has changed since the run's progress was last saved."""
         self.called: list[tuple[str, str]] = []
         """The steps whose compensation was called, each with its name."""
         self.not_compensated: list[tuple[str, str]] = []
@@ -113,8 +112,8 @@ class Compensations:
     async def run(self, *, of_taken: bool) -> None:
         """Run the pending compensations, newest first.
 
-        Without ``of_taken``, skip the steps whose result the workflow function has received. Their compensations stay
-        on the stack, because a late cancellation needs them.
+        Unless ``of_taken`` is set, skip the steps whose result the workflow function has received. Their compensations
+        stay registered, because the run may still be cancelled.
         """
         while self.stack:
             compensation = self.stack[-1]

@@ -73,13 +73,13 @@ _TIMER_MAX_S: Final = 60.0
 _CHILDREN_MAX: Final = 1_000
 """A run that waits for more child runs than this stays in memory."""
 _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
-"""The bounds of the interval at which a waiting parent polls its children. Nodes of 0.1.1 do not wake a parent."""
+"""The bounds of the interval at which a waiting run polls its child runs, because release 0.1.1 wakes no parent."""
 _NEVER: Final = 1 << 62
 
 
 @dataclass(slots=True)
 class _Replayed:
-    """The findings of a replay that are not part of the execution. They are parked together with the execution."""
+    """Whether a run is replaying, and the steps that rewinds have dropped. It is cached with a waiting execution."""
 
     is_replaying: bool = False
     dropped: dict[str, bytes] = field(default_factory=dict[str, bytes])
@@ -87,7 +87,7 @@ class _Replayed:
 
 
 class _Parked(NamedTuple):
-    """The execution of a waiting run, which is kept after its coordinator has closed."""
+    """The suspended workflow function of a waiting run, which is cached so that waking the run needs no replay."""
 
     execution: FunctionExecution
     saver: ProgressSaver
@@ -99,7 +99,7 @@ class _Parked(NamedTuple):
 
 
 class RunCoordinator:
-    """Connects the workflow function of one run to its steps, its signals and its entity, while it is in memory."""
+    """Connects the workflow function of one run to the run's steps, signals and entity, while the run is in memory."""
 
     def __init__(
         self,
@@ -117,12 +117,9 @@ class RunCoordinator:
         self.channels = channels
         """The parts that the run has published and not yet stored."""
         self.is_wanted = False
-        """True if the run's newest committed row has the phase ``running``.
-
-        The run then continues after this closes.
-        """
+        """True if the journal last stored the run as ``running``, so a new coordinator must follow this one."""
         self.is_live = False
-        """True from the end of the replay until this coordinator sends its last save."""
+        """True from the end of the replay until the coordinator saves the run as waiting, held or ended."""
         self.last_phase = ""
         """``DONE`` or ``REFUSED`` once the workflow function has returned or was rejected. Empty until then."""
         fence = shard.number, shard.tenure
@@ -132,7 +129,7 @@ class RunCoordinator:
         self._signals = Signals()
         self._execution: FunctionExecution | None = None
         self._signals_after = _NEVER
-        """The outcome count from which signals are delivered even while the run is catching up.
+        """The number of delivered outcomes from which signals are no longer held back (see ``_is_catching_up``).
 
         It is set after the entity has rejected a save with ``CancelledBefore``, so that the next execution receives the
         cancellation just before the outcome that made the function commit or return.
@@ -140,17 +137,17 @@ class RunCoordinator:
         self._extended_at = 0
         self._replayed = _Replayed()
         self._is_woken = False
-        """True if a signal may have arrived since the last save."""
+        """True if a signal may have arrived since the run was saved as waiting, held or ended."""
         self._suspects: set[object] = set()
-        """Places in the code whose cleanup steps may be due to a bug.
+        """The places in the workflow where an ``except`` or ``finally`` block requests a step, maybe after a bug.
 
-        No step starts until ``defects`` has checked them.
+        No step starts until the module ``defects`` has checked these places.
         """
         self._checked: set[object] = set()
         self._is_checking = False
         self._timer: tuple[int, asyncio.TimerHandle] | None = None
         self._active_s = services.loop.time()
-        """The loop's time at the newest outcome, or at the creation of this coordinator."""
+        """The event loop's time when the newest outcome was delivered, or when this coordinator was created."""
         self._closed = False
 
     # ---------------------------------------------------------------------------------------------------- begin and end
@@ -181,7 +178,7 @@ class RunCoordinator:
     def close(self, *, cancel: bool = True, parks: bool = False) -> None:
         """Remove the run from memory.
 
-        ``cancel`` cancels its running step functions, and ``parks`` keeps its execution.
+        With ``cancel``, cancel its running step functions. With ``parks``, cache the suspended workflow function.
         """
         if self._closed:
             return
@@ -200,20 +197,23 @@ class RunCoordinator:
         self._services.left(self._stream)
 
     def start_over(self, signals_after: int = _NEVER) -> None:
-        """Close, and have the run replayed if this node still owns it. Its shard may have moved away and back."""
+        """Close this coordinator, and schedule a new replay of the run, which happens if this node then owns the run.
+
+        The run's shard may have moved away and back.
+        """
         if not self._closed:
             self.close()
             self._services.execute_later(self._stream, AGAIN_S, signals_after)
 
     def _leave(self, *, continues: bool, parks: bool = False) -> None:
-        """Close, and have the run executed again if it ``continues`` or may have been woken meanwhile."""
+        """Close this coordinator. Schedule a new one if the run ``continues``, or may have been woken meanwhile."""
         if not self._closed:
             self.close(parks=parks)
             if continues or self._is_woken or self.is_wanted:
                 self._services.execute_later(self._stream, 0, _NEVER)
 
     async def _recover(self) -> None:
-        """Recover the execution, from ``parking`` or by replaying the stored history, and continue it."""
+        """Restore the workflow function from the cache of waiting runs, or else by replay, and continue the run."""
         try:
             summary = await self._read_summary()
             if self._closed or self._unpark(summary):
@@ -255,9 +255,9 @@ class RunCoordinator:
         self._proceed()
 
     def _unpark(self, summary: HistorySummary) -> bool:
-        """Continue the run's parked execution.
+        """Continue the run's cached workflow function, without a replay.
 
-        Return False if there is none that matches the stored history exactly.
+        Return False if none is cached, or if it does not match the stored history exactly.
         """
         parked = cast("_Parked | None", self._services.parking.take(self._stream))
         if parked is None:
@@ -275,11 +275,10 @@ class RunCoordinator:
         return True
 
     def _overtakes(self, summary: HistorySummary) -> bool:
-        """Store a cancellation that overtakes the newest stored outcome, if that outcome makes the function commit or
-        end.
+        """Store a pending cancellation so that it takes effect before the workflow function can commit or end.
 
-        Return True in that case: the run then starts over. Raises ``NonDeterminismError`` if the function commits even
-        earlier.
+        This is needed if the newest stored outcome would make the function commit or end. Return True in that case: the
+        run is then replayed. Raises ``NonDeterminismError`` if the function commits before that outcome.
         """
         cancel = self._signals.cancel
         if (
@@ -318,7 +317,7 @@ class RunCoordinator:
         return reader
 
     def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> FunctionExecution:
-        """Create an execution and run it until it waits. Raises ``NonDeterminismError``."""
+        """Call the workflow function in a new execution, and run it until it waits. Raises ``NonDeterminismError``."""
         replayed = self._replayed
         execution, coroutine = prepare(
             self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying
@@ -345,7 +344,7 @@ class RunCoordinator:
     # -------------------------------------------------------------------------------- called by the host and the entity
 
     def receive_signal(self, signal: PendingSignal) -> None:
-        """Queue a signal that the entity is accepting. The workflow function receives it before any later outcome."""
+        """Queue a signal that the run's entity is accepting. The workflow receives it before any later outcome."""
         self._is_woken = True
         if signal.number <= self._signals.newest:
             # The entity has lost signals that this coordinator has seen.
@@ -357,7 +356,7 @@ class RunCoordinator:
         self._services.loop.call_soon(self._proceed)
 
     def verify_history(self) -> None:
-        """Start over unless the entity still has this coordinator's history. The host may have missed a commit."""
+        """Replay the run anew if its entity has ended or restarted it. The node may have missed that commit."""
         self._is_woken = True
         if self.is_live:
             self._read_summary().add_done_callback(self._compare_history)
@@ -368,7 +367,7 @@ class RunCoordinator:
             self.start_over()
 
     def poll(self) -> None:
-        """Save the run's progress for observers, and passivate an idle parent. The host calls this periodically."""
+        """Save the run's progress for display, and passivate it if it only waits for child runs. Runs periodically."""
         execution = self._execution
         if self._steps.is_lost:
             self.start_over()
@@ -465,11 +464,10 @@ class RunCoordinator:
                 execution.ending = Failed(error)
 
     def _is_catching_up(self, execution: FunctionExecution) -> bool:
-        """Return True if the next step may be a command that an earlier owner issued without storing the outcomes
-        before it.
+        """Return True if, after a fail-over, the run may still be reissuing commands that the previous owner had sent.
 
-        No signal may be delivered meanwhile: a cancelled run would not reissue that command, and so never compensate
-        it. The module's docstring has the whole argument.
+        No signal may be delivered meanwhile: a cancelled run would not reissue those commands, and so never compensate
+        them. The module's docstring has the whole argument.
         """
         if execution.outcome_count >= min(self._steps.surely_new, self._signals_after) or len(execution.open) != 1:
             return False
@@ -477,17 +475,17 @@ class RunCoordinator:
         return step.is_command and execution.loop.next_timer_us is None
 
     def _is_too_long(self, execution: FunctionExecution) -> bool:
-        """Return True if the history exceeds its limit.
+        """Return True if the run has more outcomes than ``outcomes_max`` allows.
 
-        A run that is ending gets extra room to compensate each step.
+        A run that is ending may have more, so that it can compensate each step.
         """
         counted = execution.outcome_count - max(self._extended_at, 2 * (execution.winds_up_since or 0))
         return counted > self._services.settings.outcomes_max and self._signals.cancel is None
 
     def _stay_in_memory(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
-        """Keep the run in memory: save if a save is due, and set the timer.
+        """Keep the run in memory: save its progress if that is due, and schedule the workflow's next timer.
 
-        ``is_awaited`` means that a step needs the save.
+        ``is_awaited`` means that a step or a timer waits for the progress to be stored.
         """
         if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_unsaved(execution):
             self._save()
@@ -531,7 +529,10 @@ class RunCoordinator:
     # --------------------------------------------------------------------------------------------- cleanups and defects
 
     def _check_suspects(self, execution: FunctionExecution) -> None:
-        """Start the trial replay of ``defects``, once all outcomes before the suspect cleanup steps are stored."""
+        """Start a trial replay that shows whether the steps of an ``except`` or ``finally`` block are due to a bug.
+
+        The trial starts only when all earlier outcomes are stored. See ``defects``.
+        """
         if not self._is_checking and self._saver.stored == execution.outcome_count:
             self._is_checking = True
             self._services.begin_task(self._check(execution.rules, set(self._suspects)))
@@ -556,7 +557,7 @@ class RunCoordinator:
     def _save(
         self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Unpack[ProgressFields]
     ) -> None:
-        """Send the run's progress to its entity. Any phase but ``RUNNING`` makes this the coordinator's last save."""
+        """Send the run's progress to its entity. With any phase but ``RUNNING``, the coordinator closes afterwards."""
         execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
         activity = activity or self.activity()
         if is_last:

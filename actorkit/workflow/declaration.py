@@ -91,8 +91,10 @@ class Workflow(Generic[P, R]):
         return RunReference(target, pid, self.beginning, self.signature.reply)
 
     def body(self, run: Run, arguments: bytes, digest: bytes = b"") -> Coroutine[Any, Any, R]:
-        """Call the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer
-        match. With their `digest`, unknown parameters are left out if they have their defaults.
+        """Call the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer match.
+
+        An argument that this code does not know is dropped if `digest`, the caller's hash of the arguments, shows that
+        it had its default value.
         """
         bound = self.signature.decode_sent(arguments, digest)
         invoke = self.signature.taking_bound(self.function)

@@ -22,7 +22,7 @@ _CLEANUPS_MAX: Final = 100
 
 
 class _Unknown:
-    """A stand-in for the result of a cleanup step. Code that inspects it fails with another error."""
+    """A placeholder for a step's result in a trial replay. Comparing it or testing its truth raises ``LookupError``."""
 
     def _unknown(self, *_: object) -> NoReturn:
         raise LookupError("the result is unknown")
@@ -33,7 +33,10 @@ class _Unknown:
 async def escaping_defect(
     read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution]
 ) -> BaseException | None:
-    """Return the error that will hold the run regardless of the results of its open cleanup steps, or ``None``."""
+    """Return the error that will hold the run whatever the steps in its ``except`` and ``finally`` blocks return.
+
+    Return ``None`` if trial replays find no such error.
+    """
     error: BaseException | None = None
     # No object can notice ``is None``, so that result gets a trial of its own.
     for result in (_Unknown(), None):

@@ -185,7 +185,7 @@ def overrides_by_dependency(overrides: Iterable[Override]) -> dict[Dependency[An
 
 
 class _Holder:
-    """The task that opens one dependency, keeps it open and closes it. Libraries on anyio need that to be one task."""
+    """The task that opens one dependency, keeps it open and closes it. anyio requires a single task for all three."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.opened: asyncio.Future[object] = loop.create_future()
@@ -196,7 +196,10 @@ class _Holder:
         self.task: asyncio.Task[None]
 
     def give_up_if_overdue(self) -> None:
-        """Cancel an opening that hangs, so that a later attempt can start another. A thread cannot be cancelled."""
+        """Cancel the opening of the dependency if it is overdue and no step waits, so that a later step can retry.
+
+        A dependency that opens in a thread cannot be cancelled.
+        """
         if self.is_overdue and not (self.waiters or self.is_in_thread or self.opened.done()):
             self.task.cancel()
 
@@ -213,9 +216,9 @@ class Dependencies:
         self._is_closed = False
 
     async def get(self, dependency: Dependency[Any]) -> object:
-        """Return a dependency's value, opening it first if necessary.
+        """Return a dependency's value, and open the dependency first if necessary.
 
-        The opening is shared, and outlasts its callers.
+        Concurrent callers share one task that opens it, and cancelling a caller does not cancel that task.
         """
         if dependency in self._overrides:
             return self._overrides[dependency]
@@ -305,7 +308,7 @@ class Dependencies:
 
 
 step_dependencies: Final[ContextVar[Dependencies]] = ContextVar("actorkit_step_dependencies")
-"""The dependencies of the system whose step runs here."""
+"""The dependencies of the ``ActorSystem`` that runs the current step."""
 
 
 def _yields(function: Callable[..., Any]) -> bool:

@@ -29,11 +29,14 @@ Ts = TypeVarTuple("Ts")
 
 _CALLS_UNTIL_WAITING_MAX: Final = 1_000_000
 _DROP_ROUNDS: Final = 5
-"""How often ``drop`` cancels, and then closes, a task that keeps catching its cancellation."""
+"""How many times ``DeterministicLoop.drop`` cancels, and then closes, a task that keeps catching its cancellation."""
 NEVER_US: Final = 253_370_764_800_000_000
 """The beginning of the year 9999. Timers from then on never fire."""
 _AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
-"""The functions in which ``asyncio.as_completed`` creates tasks (before and since 3.13), each with its parameter."""
+"""The functions in which ``asyncio.as_completed`` creates tasks, each with the name of its list of awaitables.
+
+The first function is used before Python 3.13, and the second since.
+"""
 
 
 class Scheduled(asyncio.TimerHandle):
@@ -90,7 +93,7 @@ class DeterministicLoop(BareLoop):
     """Runs the tasks of one workflow function until all of them wait."""
 
     def __init__(self, owner: object, name: str, rules: int) -> None:
-        """``owner`` is the execution, which tasks reach through the running loop. ``rules`` are its replay rules."""
+        """Create the loop for the execution ``owner`` of the run ``name``, under this version of the replay rules."""
         self.owner = owner
         self.now_us = 0
         self.on_clock: Callable[[], None] = _nothing
@@ -98,7 +101,7 @@ class DeterministicLoop(BareLoop):
         self.on_error: Callable[[BaseException], None] = _nothing
         """Called with each error that is seen propagating through the workflow function."""
         self.tasks: dict[asyncio.Task[Any], BaseException | None] = {}
-        """The tasks that have not ended, oldest first, each with the error that was being handled when it was made."""
+        """The unfinished tasks, oldest first, each with the exception that was being handled when it was created."""
         self.cleanups: dict[asyncio.Task[Any], None] = {}
         """The tasks that the end of the run waits for, instead of cancelling them."""
         self.generators = Generators()
@@ -164,7 +167,7 @@ class DeterministicLoop(BareLoop):
             self.on_error(error)
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> None:
-        """Start a task that the end of the run waits for."""
+        """Start a cleanup task. When the workflow function ends, the run awaits this task instead of cancelling it."""
         self.cleanups[self._make_task(work)] = None
 
     async def finish_cleanups(self) -> None:
@@ -188,7 +191,7 @@ class DeterministicLoop(BareLoop):
         return True
 
     def drop(self) -> None:
-        """End all tasks where they are. The caller must make sure that their cleanup code has no effect."""
+        """Cancel and discard all tasks. The caller must make sure that their ``finally`` blocks have no effect."""
         self.on_clock = self.on_error = _nothing
         self.generators.close = None
         # Cancelling ends each task from inside, in its own context. Libraries such as anyio insist on that.
@@ -342,7 +345,10 @@ def function_loop() -> DeterministicLoop | None:
 
 
 def _given_to_as_completed(frame: FrameType | None) -> object:
-    """Return the argument of ``asyncio.as_completed`` if that is the caller. Only the call stack reveals it."""
+    """Return the awaitables given to ``asyncio.as_completed``, if that function is creating a task, or else ``None``.
+
+    Only the call stack reveals them.
+    """
     while frame is not None and frame.f_globals.get("__name__") == "asyncio.tasks":
         argument = _AS_COMPLETED.get(frame.f_code.co_qualname)
         if argument is not None:

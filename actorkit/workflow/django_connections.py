@@ -26,7 +26,7 @@ def call_with_django(function: Callable[[], T]) -> T:
 
 
 async def recover_django(error: Exception) -> None:
-    """Drop a broken connection in the thread of Django's async ORM, after an ``async`` step has failed with it.
+    """Close a broken connection of Django's async ORM, after an ``async`` step has failed with ``error``.
 
     All async code shares that connection, so closing it after every step would break the cursors of others.
     """

@@ -33,7 +33,7 @@ __all__ = ["EndWatcher"]
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
 _FOLLOWED_MAX: Final = 100_000
-"""The most runs for which this node notifies other nodes. Callers that wait for further runs rely on polling."""
+"""The most runs whose end this node reports to other nodes. Callers that wait for further runs rely on polling."""
 
 
 class RunFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-followed"):
@@ -48,7 +48,7 @@ class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-
     stream: str
     result: bytes
     refusal: bytes
-    """The encoded rejection. The wire protocol records the field under this name."""
+    """The encoded rejection, or empty if the run has returned. The name is fixed by the wire protocol."""
 
 
 class RunSuperseded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-superseded"):
@@ -63,7 +63,7 @@ class SupersededRunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False,
     stream: str
     result: bytes
     refusal: bytes
-    """The encoded rejection. The wire protocol records the field under this name."""
+    """The encoded rejection, or empty if the run has returned. The name is fixed by the wire protocol."""
 
 
 class _Waiter:
@@ -83,7 +83,7 @@ class _Waiter:
 
 
 class EndWatcher(Follower):
-    """Waits for the ends of runs. It is also the target of the run references that ``system.get`` returns."""
+    """Waits for runs to end, on any node. The run references from ``system.get`` make all their calls through it."""
 
     def __init__(self, region: Region, remoting: Remoting, streamer: PartStreamer) -> None:
         self._region = region
@@ -95,7 +95,7 @@ class EndWatcher(Follower):
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers on this node that wait for a run's end, by the run's stream."""
         self._followed: dict[str, dict[str, int]] = {}
-        """The addresses of nodes with waiting callers, each with its protocol version, by stream."""
+        """For each run, the other nodes that wait for its end: their addresses, each with its protocol version."""
         remoting.register(RunFollowed, self._on_followed)
         remoting.register(RunEnded, lambda _, message: self._deliver(message.stream, message.result, message.refusal))
         remoting.register(RunSuperseded, lambda _, message: self._mark(message.stream))
@@ -108,7 +108,7 @@ class EndWatcher(Follower):
         return self._region.begin(call)
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
-        """Implement ``RunReference.rewind``."""
+        """Rewind a held run to the point before ``step``, and return the dropped steps. See ``RunReference.rewind``."""
         return await rewind(self._region, self._journal, pid, step, force=force)
 
     async def follow(
@@ -139,9 +139,9 @@ class EndWatcher(Follower):
                 del self._waiting[stream]
 
     def ask(self, pid: PersistenceId) -> asyncio.Future[tuple[bytes, bytes] | None]:
-        """Query the run's entity once.
+        """Ask the run's entity once whether the run has ended.
 
-        The future gets its result and rejection, or ``None`` if the run has not ended.
+        The future gets the run's encoded result and rejection, or ``None`` if the run has not ended.
         """
         return self._region.begin(run_call(self._region, pid, RunEntity.ending))
 
@@ -157,7 +157,7 @@ class EndWatcher(Follower):
             timer.cancel()
 
     def superseded(self, stream: str) -> None:
-        """Notify the callers that wait for a run that this node has stored a request to replace it."""
+        """Notify the callers that wait for the run ``stream`` that ``replace`` was called on that run."""
         self._mark(stream)
         self._notify_of_replacement(stream, RunSuperseded(stream))
 
@@ -171,7 +171,10 @@ class EndWatcher(Follower):
             self._remoting.send(address, RunEnded(stream, result, rejection))
 
     def _notify_of_replacement(self, stream: str, message: RunSuperseded | SupersededRunEnded) -> None:
-        """Send ``message`` to the waiting nodes. Those of protocol version 1 get none, and wait for the replacement."""
+        """Send ``message`` to the nodes that wait for a run that is being replaced.
+
+        Nodes of protocol version 1 get no message, and wait for the end of the new run instead.
+        """
         for address, version in self._followed.get(stream, {}).items():
             if version > 1:
                 self._remoting.send(address, message)

@@ -82,12 +82,15 @@ P = ParamSpec("P")
 _SIGNALS_MAX: Final = 1_000
 _SIGNAL_EXTRA_BYTES: Final = 100
 _WATCHERS_MAX: Final = 1_000
-"""The most parent runs, and the most observers, that a run notifies of its end. Further parents poll it."""
+"""The most parent runs, and the most schedules and limits, that a run notifies of its end. Other parents poll."""
 _LISTED_MAX: Final = 1_000
 _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
 _CHECKPOINTS_PER_KEEP: Final = 16
-"""A run that restarts more often than this per ``keep`` keeps its earlier histories for up to a sixteenth longer."""
+"""The most checkpoints that a restarting run writes per ``keep`` period.
+
+A run that restarts more often keeps its earlier histories for up to a sixteenth of ``keep`` longer.
+"""
 
 
 class RunEntity(
@@ -108,12 +111,15 @@ class RunEntity(
     ],
     name="RunHistory",
 ):
-    """The stored side of one run. Each workflow has its own subclass, whose entity type has the workflow's name."""
+    """The entity that stores one run. Each workflow has its own subclass, whose entity type has the workflow's name."""
 
     workflow: ClassVar[Any] = None
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
     removals: int | None = 0
-    """For a run that has not begun: how often retention has removed its id. ``None`` if the journal keeps no count."""
+    """The number of earlier runs with this id that retention has removed, or ``None`` if the journal keeps no count.
+
+    It is only valid until the run has begun.
+    """
 
     def __needs_preload__(self, state: RunState) -> bool:
         """Return True for a run that has not begun, if retention may have removed an earlier run of its id."""
@@ -121,7 +127,7 @@ class RunEntity(
 
     @classmethod
     async def __preload__(cls, actors: Sequence[Self]) -> None:
-        """Read how often retention has removed the id of each run."""
+        """Read, for each of the ``actors``, how many earlier runs with its id retention has removed."""
         services = entity_of(actors[0]).services
         streams = [entity_of(actor).stream for actor in actors]
         counts = await services.provided(RunEnvironment).removals(services.store, streams)
@@ -224,10 +230,10 @@ class RunEntity(
         cuts: tuple[Cut, ...] = (),
         returns_permits: bool = False,
     ) -> None:
-        """Drop all but the first ``keep`` outcomes of a held run, as planned by ``rewinding``.
+        """Drop all but the first ``keep`` outcomes of a held run, as the module ``rewinding`` has planned.
 
-        ``began_at`` and ``after`` identify the history for which the plan was made. Raises ``Rejected`` if it has
-        changed.
+        ``began_at`` and ``after`` identify the history for which the plan was made. Raises ``Rejected`` if the history
+        has changed since.
         """
         state = self.state
         self._check_under_way()
@@ -270,10 +276,10 @@ class RunEntity(
 
     @command
     def observe(self, observer: str, seed: int, probe: int, cancel: bool) -> None:
-        """Send ``run_ended`` to a schedule or a limit when the run ends, or when its history with ``seed`` does.
+        """Register a schedule or a limit as ``observer``, to be sent ``run_ended`` when the run ends.
 
-        If the run is still going, a ``probe`` is answered with ``run_continues``, and ``cancel`` cancels it if
-        possible.
+        With a ``seed``, it is also sent when the history with that seed ends. If the run has not ended, a nonzero
+        ``probe`` is echoed in a ``run_continues`` message, and ``cancel`` cancels the run if possible.
         """
         if not self._is_observed(observer, seed):
             return
@@ -292,14 +298,14 @@ class RunEntity(
 
     @command
     def revoke(self, name: str, value: bytes) -> None:
-        """Drop a limit's grant that arrived after the workflow function had stopped waiting for it."""
+        """Drop the pending signal that grants a permit, after the workflow function has stopped waiting for it."""
         for signal in self.state.signals:
             if (signal.name, signal.value) == (name, value):
                 self.emit(SignalConsumed(signal.number))
 
     @query
     def expirable(self, ended_us: int) -> Expiry | None:
-        """Return what retention must check before it deletes the run that ended at ``ended_us``.
+        """Return the facts that retention checks before it deletes the run, which ended at ``ended_us``.
 
         Return ``None`` if the run has restarted since, or is gone.
         """
@@ -308,9 +314,9 @@ class RunEntity(
 
     @command
     def expire(self, ended_us: int, ended_parents: tuple[str, ...], removals: int | None = None) -> Expiry:
-        """Delete the run that ended at ``ended_us``, unless it has restarted or has parents beyond ``ended_parents``.
+        """Delete the run that ended at ``ended_us``, unless it has restarted or has a parent not in ``ended_parents``.
 
-        ``removals`` is the journal's count of removals for this id, which includes this run.
+        ``removals`` is the number of runs with this id that retention has removed, including this one.
         """
         if not self._has_ended_by(ended_us) or not set(self.state.parents).issubset(ended_parents):
             return Expiry()
@@ -347,9 +353,10 @@ class RunEntity(
 
     @command
     def advance(self, to: RunProgress) -> bool:
-        """Store the progress of the run. Return True if the run must be executed again after this last save.
+        """Store the run's progress. Return True if the run was saved as waiting or ended, but must continue at once.
 
-        Raises ``StaleExecution`` if another node has stored progress first.
+        That happens when it restarts, or an awaited signal has arrived. Raises ``StaleExecution`` if another node has
+        stored progress first.
         """
         # The name of the parameter is part of the stored schema.
         state, progress, now = self.state, to, to.activity
@@ -389,10 +396,10 @@ class RunEntity(
         return self.state.phase in (Phase.DONE, Phase.REFUSED) and self.state.began_us <= ended_us
 
     def _check_signals(self, progress: RunProgress) -> None:
-        """Check the progress against the pending signals.
+        """Check that the progress to be stored agrees with the run's pending signals.
 
-        Raises ``StaleExecution`` if the function has consumed a signal that was never stored. Raises
-        ``CancelledBefore`` if it would commit, return or restart although a cancellation is pending.
+        Raises ``StaleExecution`` if the workflow function has consumed a signal that was never stored. Raises
+        ``CancelledBefore`` if the function would commit, return or restart although a cancellation is pending.
         """
         state = self.state
         pending = {signal.number: signal for signal in state.signals}
@@ -430,7 +437,7 @@ class RunEntity(
                     self.emit(PartsPublished(state.published, parts, from_function, marks=marks))
 
     def _end(self, progress: RunProgress) -> bool:
-        """Emit the end of the run. Return True if a replacement was waiting and has begun."""
+        """Emit the event that ends the run. Return True if a pending ``replace`` has restarted the run."""
         for step, why in progress.not_compensated:
             self.emit(NotCompensated(step, why))
         replacement = self.state.next
@@ -488,7 +495,7 @@ class RunEntity(
         self._wake()
 
     def _void_tickets(self) -> None:
-        """Notify the limits that observe the current history that it has ended, so that they void its tickets."""
+        """Notify limits that the run's current history has ended, so that they drop its permits and its requests."""
         for observer, observed in self.state.observers.items():
             if observed:
                 self.send(run_ended(observer, self._entity.stream, observed))
@@ -503,9 +510,9 @@ class RunEntity(
             coordinator.receive_signal(self.state.signals[-1])
 
     def _prepare_retention(self) -> str:
-        """Prepare a new history for retention, and return the stream of the run that starts it, if there is one.
+        """Enable retention for a history that is beginning. Return the parent run as ``workflow/id``, or ``""``.
 
-        This may write a checkpoint, before which retention can remove the earlier histories.
+        This may write a checkpoint, before which retention can remove the run's earlier histories.
         """
         decision, keep, features = current_decision(), self.__keep__, self._features
         if keep is None or not features.may_try("retention"):
@@ -519,7 +526,7 @@ class RunEntity(
         return trace.causation if decision.call.key is not None and decision.call.fence is not None else ""
 
     def _delete_if_removed(self) -> None:
-        """Delete the entity again if its run does not exist, so that retention removes the record of this command."""
+        """Delete the entity if its run does not exist, so that retention removes the record of the current command."""
         if not self.state.phase and self.__keep__ is not None:
             delete_if_possible(self)
 
@@ -537,7 +544,10 @@ class RunEntity(
             self.send(run_ended(observer, self._entity.stream, seed))
 
     def _is_observed(self, observer: str, seed: int) -> bool:
-        """Register an observer and return True. If the observed history has ended, notify it and return False."""
+        """Register a schedule or a limit to be notified of the run's end, and return True.
+
+        If the run, or its history with ``seed``, has already ended, notify the observer at once and return False.
+        """
         state = self.state
         if not state.phase or state.is_over or seed not in (0, state.seed):
             self.send(run_ended(observer, self._entity.stream, seed))
@@ -574,7 +584,7 @@ class RunEntity(
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
 
     def _check_not_ending(self, *phases: str) -> None:
-        """Raise ``Rejected`` if the workflow function has ended in one of ``phases``, even if that is not stored."""
+        """Raise ``Rejected`` if the workflow function has ended in one of ``phases``, even if its end is not stored."""
         coordinator = self._coordinator()
         if coordinator is not None and coordinator.last_phase in phases and self.state.next is None:
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {coordinator.last_phase}).")

@@ -1,4 +1,4 @@
-"""The two links between a run's entity and its node: the services that it uses, and its row in the table of runs."""
+"""The links between a run's entity and its node: the services that the entity uses, and its row in the run table."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ class RunRow(Attachment, frozen=True):
 
 
 class LiveRun(Protocol):
-    """The view that a run's entity has of the run's coordinator, which is ahead of the stored history."""
+    """The interface through which a run's entity reaches the run in memory, which is ahead of the stored history."""
 
     is_live: bool
-    """False while the run is being replayed, and after the coordinator's last save."""
+    """False while the run is being replayed, and once it is being saved as waiting, held or ended."""
     last_phase: str
     """``DONE`` or ``REFUSED`` once the workflow function and its compensations have ended. Empty until then."""
 
@@ -52,18 +52,18 @@ class LiveRun(Protocol):
 
 @dataclass(slots=True)
 class RunEnvironment:
-    """The services that the entities of runs need from their node. The node gives it to ``Region.provide``."""
+    """The services that the entities of runs need from their node, which registers them with ``Region.provide``."""
 
     live_run: Callable[[str], LiveRun | None]
     """Returns the coordinator of the run with this stream, or ``None`` if this node is not executing the run."""
     run_version: Callable[[str, int, int], int]
-    """Returns the version for a new run, given the workflow's name, its version here and the caller's version."""
+    """Returns the version for a new run, given the workflow's name, this node's version of it and the caller's."""
     has_old_owners: Callable[[], bool]
     """Returns True if a node of 0.2.0 or earlier may take over a run."""
     _has_warned: bool = False
 
     async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:
-        """Return how often retention has removed each of these runs, or ``None`` if the journal keeps no counts."""
+        """Return, for each run id, how many runs with that id retention has removed, or ``None`` if that is unknown."""
         counts = await removal_counts(store, streams)
         if counts is None and not self._has_warned:
             self._has_warned = True

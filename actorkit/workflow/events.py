@@ -1,4 +1,4 @@
-"""The events in which a run is stored. ``state`` adds them up.
+"""The events in which a run is stored. The module ``state`` applies them.
 
 Nodes of the previous release must be able to read a run that this release has written. They ignore unknown fields but
 reject unknown events, so new facts are ``added`` fields of existing events. Only ``Rewound`` is an event of its own: a
@@ -78,17 +78,20 @@ class Began(Event):
     now_us: int
     rules: int = added(default=1)
     cause: bytes = added(default=b"")
-    """The trace and the origin of the call that started the run, as ``causes.encode_cause`` encodes them."""
+    """The tracing data of the call that started the run, as ``causes.encode_cause`` encodes it."""
     salted: bool = added(default=False)
-    """True if the run's step keys include ``seed``, so that they differ from those of a removed run of this id."""
+    """True if the steps' idempotency keys include ``seed``, so that they differ from a removed run's with this id."""
     parent: str = added(default="")
     """The stream of the run that started this one. It is only stored if the workflow has ``keep``."""
     sent_digest: bytes = added(default=b"")
-    """The caller's digest of ``arguments``, if its workflow has a higher version and so may have more parameters."""
+    """The caller's hash of ``arguments``, if the caller's workflow version is newer and may have more parameters."""
     removals: int | None = added(default=None)
     """The number of runs of this id that retention had removed before, if that is known."""
     key_scope: str = added(default="")
-    """If not empty, ``step_key()`` derives keys from this text instead of ``at`` and the seed. See ``identity``."""
+    """A text that keeps the results of ``step_key()`` unique to this history. If empty, ``at`` and ``seed`` do that.
+
+    See ``identity``.
+    """
 
 
 class Progressed(Event, name="Told"):
@@ -98,7 +101,7 @@ class Progressed(Event, name="Told"):
     """The number of outcomes. It is 0 if the event has none, or if their bytes continue in the next event."""
     outcomes: bytes
     rules: int = added(default=1)
-    """The newest replay rules that the writing node knows."""
+    """The newest version of the replay rules (``RULES``) that the node that wrote this event knows."""
     attempts: tuple[Attempts, ...] = added(default=())
     compensations: tuple[tuple[str, str], ...] = added(default=())
     """Pairs of a step's key and the name of its pending compensation. An empty name removes the compensation."""
@@ -114,9 +117,9 @@ class Rewound(Event):
     signals: tuple[PendingSignal, ...]
     """Signals among the dropped outcomes. They are pending again, under new numbers."""
     cuts: tuple[Cut, ...] = added(default=())
-    """The offset at which each affected channel loses its parts."""
+    """For each affected channel, the offset from which the rewind drops the stored parts."""
     seed: int = added(default=0)
-    """The seed under which the run requests permits from here on, or 0 if the rewind returns no permits."""
+    """The new number that identifies the run's history to limits, or 0 if the rewind gives back no permits."""
 
 
 class Committed(Event):
@@ -133,9 +136,9 @@ class Superseded(Event):
     arguments: bytes
     digest: bytes
     repeated: bool = added(default=False)
-    """True if this request overrides an earlier replacement that has not begun."""
+    """True if this call of ``replace`` overrides an earlier one whose new run has not begun."""
     cause: bytes = added(default=b"")
-    """The value of ``Began.cause`` for the replacement."""
+    """The tracing data of the ``replace`` call, which becomes ``Began.cause`` of the new run."""
 
 
 class Signalled(Event):
@@ -150,14 +153,17 @@ class Signalled(Event):
 
 
 class SignalConsumed(Event, name="Heard"):
-    """The workflow function has consumed a signal. With ``number`` 0, the event registers a watcher or an observer."""
+    """The workflow function has consumed a signal.
+
+    With ``number`` 0, the event instead registers a parent run, a schedule or a limit to be notified of the run's end.
+    """
 
     number: int
     watcher: str = added(default="")
     observer: str = added(default="")
     """The stream of a schedule or a limit that is to be notified of the run's end."""
     seed: int = added(default=0)
-    """If not 0, the observer is also notified when the history with this seed ends and the run restarts."""
+    """If not 0, ``observer`` is also notified when the run restarts, which ends the history that has this seed."""
 
 
 class Waits(Event):
@@ -189,9 +195,9 @@ class PartsPublished(Event, name="Published"):
     channel_parts: tuple[bytes, ...] = added(default=())
     channel_from_function: int = added(default=0, name="channel_said")
     marks: tuple[Mark, ...] = added(default=())
-    """The outcomes on which the parts depend, for rewinds.
+    """For each group of parts, the number of outcomes that it depends on, so that a rewind knows which parts to drop.
 
-    If the parts span several events, the first has all marks.
+    If the parts span several events, the first event has the marks of all.
     """
 
 
@@ -216,5 +222,5 @@ class Ended(Event):
 
     result: bytes
     refusal: bytes
-    """The encoded rejection, or empty if the run has returned. The field's name is released."""
+    """The encoded rejection, or empty if the run has returned. The name is fixed, because journals store it."""
     terminated: bool = added(default=False)

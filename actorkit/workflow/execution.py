@@ -11,7 +11,7 @@ need not be stored first, provided that no other outcome could have come in its 
 clock since. A run that is a sequence of commands therefore stores them all at its end. ``coordinator`` explains how a
 new owner catches up with such commands after a fail-over.
 
-This module is pure: it receives the time, and starts no step itself.
+This module does no I/O: it receives the time, and starts no step itself.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ _NONE: Final = Encoding(None, "the end of forwarding")
 
 
 class Follower(ABC):
-    """A call target that can wait for the end of a run: a node, a client, or the execution of another run."""
+    """Base class of the objects that can wait for a run's end: a node, a client, or the execution of another run."""
 
     @abstractmethod
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
@@ -88,7 +88,7 @@ class NonDeterminismError(Exception):
 
 
 class Closed(BaseException):
-    """Raised when cleanup code requests a step after its execution has left memory, so that it has no effect."""
+    """Raised when a ``finally`` or ``except`` block requests a step in a discarded execution. The step does not run."""
 
 
 class Returned(msgspec.Struct, frozen=True):
@@ -119,7 +119,7 @@ Ending: TypeAlias = Returned | FunctionRejected | Failed | Replaced
 
 
 class Again(BaseException):
-    """Ends the workflow function so that the run can restart."""
+    """Raised by ``run.again`` to end the workflow function, so that the run can restart."""
 
     def __init__(self, again: Any) -> None:
         super().__init__()
@@ -138,7 +138,10 @@ class FunctionExecution(Follower):
         trace: Trace = NO_TRACE,
         is_replaying: Callable[[], bool] = lambda: True,
     ) -> None:
-        """``name`` is the run's stream, ``now_us`` the time at which it began, and ``rules`` are its replay rules."""
+        """Create an execution of the run ``name`` (``workflow/id``), which began at ``now_us``.
+
+        ``rules`` is the version of the run's replay rules.
+        """
         self.name = name
         self.rules = rules
         self.loop = DeterministicLoop(self, name, rules)
@@ -157,11 +160,11 @@ class FunctionExecution(Follower):
         self.winds_up_since: int | None = None
         """The outcome count at which the function was first cancelled or ended, or ``None`` before that."""
         self.last_step: Step[Any] | None = None
-        """The step that the function last received or waited for, to show in its status. It is never a compensation."""
+        """The step whose outcome the workflow last received or awaited, for the run's status. Never a compensation."""
         self.open: dict[tuple[str, int], Step[Any]] = {}
-        """The steps that have no outcome, except for abandoned waits."""
+        """The requested steps that have no outcome yet, except for waits for signals that the workflow has given up."""
         self.waits: dict[tuple[str, bytes], dict[Step[Any], int]] = {}
-        """The open waits by signal name and ``about``. Each has a number that orders all waits by age."""
+        """The steps that wait for a signal, by its name and ``about``. Each has a number that orders them by age."""
         self.waits_changes = 0
         """A counter that grows whenever ``waits`` changes."""
         self.started: dict[PersistenceId, Step[Any]] = {}
@@ -177,22 +180,19 @@ class FunctionExecution(Follower):
         self.handle: object = None
         """The ``Run`` that the function was given."""
         self.seed = 0
-        """The seed of the run's current history. ``again``, ``replace`` and some rewinds change it."""
+        """The number that identifies the run's current history. ``again``, ``replace`` and some rewinds change it."""
         self.attached: dict[object, object] = {}
         """State that limits and agents keep for this execution."""
         self.on_rewind: list[Callable[[], None]] = []
-        """Called on the function's loop when a rewind has returned all permits and changed ``seed``."""
+        """Callbacks to run on the workflow's event loop when a rewind has given back all the run's permits."""
         self.suspended: set[object] = set()
-        """The blocks under a limit (see ``scopes``) that wait for a new permit after a rewind.
-
-        Their steps must wait.
-        """
+        """The blocks of code under a limit that wait for a new permit after a rewind. Their steps must wait."""
         self._asked: list[Step[Any]] = []
         self._abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
-        """The digests of abandoned waits.
+        """The hashes of ``about`` of the waits for signals that the workflow function has given up, by step.
 
-        An earlier release gave signals to such waits, and its histories must replay.
+        An earlier release delivered signals to such waits, and its histories must still replay.
         """
         self._counts: dict[str, int] = {}
         self._claim: Compensation | None = None
@@ -211,7 +211,7 @@ class FunctionExecution(Follower):
 
     @cached_property
     def memory(self) -> Memory:
-        """The inspector of the workflow function's data, for steps that get live objects instead of copies."""
+        """The object that finds the workflow function's variables, to check closures and tools that can change them."""
         return Memory(self.function)
 
     @cached_property
@@ -266,18 +266,21 @@ class FunctionExecution(Follower):
             self._run_until_waiting()
 
     def suppose(self, step: Step[Any], value: object) -> None:
-        """Give a step a made-up result. Only the throw-away executions of ``defects`` use this."""
+        """Give a step a made-up result, and continue the workflow function. Only for the trials in ``defects``."""
         del self.open[step.name, step.number]
         step.future.set_result(value)
         self._run_until_waiting()
 
     def asked(self) -> list[Step[Any]]:
-        """Return the steps that the function has requested since the last call, and that have no outcome."""
+        """Return the unfinished steps that the workflow function has requested since this method was last called."""
         asked, self._asked = self._asked, []
         return [step for step in asked if step.outcome is None]
 
     def abandoned(self) -> list[Step[Any]]:
-        """Return the unfinished steps that the function has abandoned since the last call, except waits for signals."""
+        """Return the unfinished steps that the workflow has stopped awaiting since this method was last called.
+
+        Waits for signals are left out.
+        """
         abandoned, self._abandoned = self._abandoned, []
         return [step for step in abandoned if step.outcome is None]
 
@@ -293,7 +296,7 @@ class FunctionExecution(Follower):
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 
     def _waits_for_more(self) -> bool:
-        """Return True if another step or a timer could have ended in place of the newest outcome."""
+        """Return True if another step or a timer is pending, and so could have ended before the newest outcome."""
         return bool(self.open) or self.loop.next_timer_us is not None
 
     def _complete(self, step: Step[Any], outcome: StepOutcome) -> None:
@@ -337,7 +340,7 @@ class FunctionExecution(Follower):
         self.waits_changes += 1
 
     def mismatch(self, difference: str) -> NonDeterminismError:
-        """Return the error for a history that the function does not follow. It names a bug that may be the cause."""
+        """Return the error for a history that the code does not match. It names any exception that may be the cause."""
         if isinstance(self.ending, Failed):
             return NonDeterminismError(
                 f"The replay failed before the end of the history: {located_error_text(self.ending.error)}"
@@ -364,7 +367,7 @@ class FunctionExecution(Follower):
     # ---------------------------------------------------------------------------------- called by the workflow function
 
     def look_at_clock(self) -> None:
-        """Note that the function has read the time, so its next steps may depend on it."""
+        """Record that the workflow function has read the time, so all outcomes must be stored before its next step."""
         self.depends_on = self.outcome_count
 
     def check_place(self, call: str) -> None:
@@ -491,7 +494,7 @@ class FunctionExecution(Follower):
     # ----------------------------------------------------------------------------------------------------------- ending
 
     def _returned(self, main: asyncio.Task[Any]) -> None:
-        """Record how the workflow function has ended, and wind up the tasks and compensations that it leaves behind."""
+        """Record how the workflow function has ended, cancel its remaining tasks, and run the due compensations."""
         if self.is_closed:
             return
         error = CancelledError() if main.cancelled() else main.exception()

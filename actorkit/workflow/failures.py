@@ -1,4 +1,4 @@
-"""Distinguishes the errors of a step that no retry can cure from transient ones. Pure."""
+"""Distinguishes the errors of a step that no retry can cure from transient ones. Does no I/O."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from actorkit.errors import (
 __all__ = ["KEEPS_INTERRUPTING", "mark_permanent", "permanent_cause"]
 
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
-"""The prefix of the reason why a run with such a step is held.
+"""The start of the reason that is stored when a run is held because a step keeps crashing or stalling its node.
 
-A node that acquires the run's shard does not retry it.
+A node that acquires the run's shard does not retry such a run.
 """
 
 _PERMANENT: Final = (HoldRun, SubjectErased, SealedValueInvalid, ValueTooLarge, DeclarationError, InvalidId)
@@ -32,7 +32,7 @@ _CAUSES_MAX: Final = 1_000
 
 
 def mark_permanent(error: BaseException) -> None:
-    """Mark an error as incurable although its class is not, such as the ``TypeError`` for a part that is too large."""
+    """Mark one error as not worth a retry, whatever its class, such as the ``TypeError`` for an oversized part."""
     setattr(error, _MARK, True)
 
 

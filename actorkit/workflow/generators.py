@@ -1,7 +1,7 @@
-"""Async generators of one workflow function.
+"""Tracks the async generators of one workflow function, so that they are closed inside the run.
 
-Python hands a generator that is dropped before its end to the hooks of the thread. The hooks of the process's own loop
-would run its ``finally`` block outside of the run, where a step is a plain function call.
+Python hands an unfinished generator that is dropped to the thread's async generator hooks. The hooks of the process's
+own event loop would run its ``finally`` block outside of the run, where a step is a plain function call.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ class Generators:
 
     def __init__(self) -> None:
         self.close: Callable[[AnyGenerator], bool] | None = None
-        """Starts closing a generator, and returns False if the workflow's loop is not running.
+        """A callback that starts closing a generator, and returns False if the workflow's loop is not running.
 
-        ``None`` closes nothing.
+        While it is ``None``, dropped generators are not closed.
         """
         self._started: dict[int, Callable[[], AnyGenerator | None]] = {}
 

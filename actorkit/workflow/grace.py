@@ -18,18 +18,18 @@ __all__ = ["Grace", "RunSteps"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _STORE_S: Final = 2.0
-"""How long a leaving shard waits for results to be stored, after its last step has stopped."""
+"""The time that a shard's hand-off or stop waits for step results to be stored, after the last step has stopped."""
 _POLL_S: Final = 0.005
 _SHOWN_MAX: Final = 20
 
 
 class RunSteps(Protocol):
-    """The view that ``Grace`` has of one run's ``StepDispatcher``."""
+    """The interface through which ``Grace`` waits for, and then cancels, the running steps of one run."""
 
     running: int
     """The number of the run's step functions that are running."""
     flushes: int
-    """The number of unfinished saves that the shard must wait for before it leaves."""
+    """The number of saves of step results that are in flight. The run's shard stays on this node until they end."""
 
     def flush(self) -> None:
         """Store the results of finished step functions, if there are any."""
@@ -39,7 +39,7 @@ class RunSteps(Protocol):
         ...
 
     def start_deferred(self) -> None:
-        """Start the step functions that were deferred because the shard was leaving."""
+        """Start the step functions that were deferred because the run's shard was about to leave this node."""
 
 
 @dataclass(slots=True)
@@ -51,17 +51,20 @@ class _Departure:
 
 
 class Grace:
-    """Tracks the grace periods of this node's leaving shards."""
+    """Tracks the grace periods of the shards that this node is handing off, or of all shards when it stops."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, period_s: float) -> None:
         self._loop = loop
         self._period_s = period_s
         self.runs: dict[int, dict[RunSteps, None]] = {}
-        """The dispatchers of the runs in memory, by shard. Each dispatcher adds and removes itself."""
+        """The ``StepDispatcher`` of each run in memory, by shard. Each dispatcher adds and removes itself."""
         self.leaving: dict[int, _Departure] = {}
 
     def is_over(self, shard: int) -> bool:
-        """Return True if the shard may leave. The first call begins its grace period."""
+        """Return True if the shard's running steps no longer keep it on this node.
+
+        The first call starts the shard's grace period.
+        """
         runs, now_s = self.runs.get(shard), self._loop.time()
         if not runs:
             return True

@@ -33,12 +33,12 @@ class StepHook:
     """A function marked with `@step_hook`."""
 
     def remove(self) -> None:
-        """Remove the hook, for example at the end of a test. Attempts that have begun still leave through it."""
+        """Remove the hook, for example at the end of a test. Running attempts still execute its code after `yield`."""
         hooks.pop(self, None)
 
 
 hooks: Final[dict[StepHook, tuple[bool, Callable[[StepAttempt], Any]]]] = {}
-"""The hooks of this process in the order of their declaration: whether each is async, and its context manager."""
+"""This process's step hooks in order of declaration, each with whether it is async, and its context manager."""
 
 
 def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[None]], /) -> StepHook:
@@ -96,7 +96,7 @@ def call_with_hooks(attempt: Attempt, function: Callable[[], T]) -> T:
 
 
 async def await_with_hooks(attempt: Attempt, begin: Callable[[], Awaitable[T]], *, has_thread: bool) -> T:
-    """Await an attempt inside the ``async`` hooks, and inside the ``def`` hooks unless its thread runs those."""
+    """Await a step's attempt inside the step hooks. With ``has_thread``, the step's thread runs the ``def`` hooks."""
     async with AsyncExitStack() as stack:
         for manager in _managers(attempt, are_async=True):
             await stack.enter_async_context(manager)

@@ -45,9 +45,9 @@ _log = structlog.get_logger("actorkit.workflow")
 
 _PAGE: Final = 1_000
 _POLL_S: Final = 1.0
-"""The interval at which runs save progress that no step waits for, so that observers see how far they are."""
+"""The interval at which runs save progress that no step waits for, so that listings and the console show it."""
 _THREADS_END_S: Final = 2.0
-"""How long the threads of cancelled steps get to end before their dependencies close."""
+"""The time that the threads of cancelled steps get to end, before a stopping node closes the dependencies."""
 
 
 class RunHost:
@@ -63,7 +63,7 @@ class RunHost:
         settings: WorkflowSettings,
         overrides: dict[Dependency[Any], object],
     ) -> None:
-        """Build the parts that runs share, and subscribe to the events of ``region``.
+        """Build the services that runs share, and subscribe to the shard changes and commits of ``region``.
 
         ``types`` are the entity types that the node knows at its start. The cluster learns their workflows' versions.
         """
@@ -71,7 +71,7 @@ class RunHost:
         self._store = store = region.services.store
         self._streamer = PartStreamer(region, store, remoting, self._tail)
         self.ends = EndWatcher(region, remoting, self._streamer)
-        """The target of references to runs. It waits for their results and reads their parts."""
+        """The object through which run references make calls, wait for results and read streamed output."""
         self.begun = 0
         """The number of coordinators that this host has created."""
         self.settings = settings
@@ -107,7 +107,7 @@ class RunHost:
         self._has_room = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_polling = False
-        """True while ``_poll`` is scheduled, which it is as long as any run is in memory."""
+        """True while the periodic ``_poll`` is scheduled, which is as long as any run is in memory."""
         self._closed = False
         versions = Versions(cluster, types)
         region.provide(RunEnvironment(self.live_run, versions.of_new_run, versions.has_old_owners))
@@ -232,7 +232,7 @@ class RunHost:
             coordinator.is_wanted = note.phase == Phase.RUNNING
 
     def _note_waiting(self, stream: str) -> None:
-        """Record that a run has begun to wait. If too many wait in memory, passivate the entity of the oldest."""
+        """Record that a run has begun to wait. Beyond ``waiting_in_memory_max``, passivate the longest waiting run."""
         if len(self._waiting) >= max(self.settings.waiting_in_memory_max, 1):
             oldest, _ = self._waiting.popitem(last=False)
             entity = self.region.memory.here.get(PersistenceId.parse(oldest))

@@ -1,4 +1,4 @@
-"""The dispatcher's record of one step, with the count of its attempts."""
+"""``Job``: the state of one unfinished step in the ``StepDispatcher``, with the count of its attempts."""
 
 from __future__ import annotations
 
@@ -42,26 +42,26 @@ class Job:
         self.step = step
         self.limit = step.work.attempts if isinstance(step.work, FunctionCall) else None
         self.is_replayed = is_replayed
-        """True if an earlier execution of the run has requested the step too."""
+        """True if the step was already pending when the run was replayed or woken, so it may have started before."""
         self.failed = 0
         self.interrupted = 0
-        """The number of attempts that were cut off. Without a ``limit``, only possible crashes and stalls count."""
+        """The number of attempts that were cut off. With unlimited attempts, only possible crashes and stalls count."""
         self.has_crashed_alone = False
-        """True if a crash or a stall cut off the last attempt while no other suspect step was running on the node."""
+        """True if a crash or a stall cut off the last attempt while the node ran no other quarantined step."""
         self.is_recorded = False
         """True if each attempt is stored before it starts, so that one that kills its process is counted."""
         self.standing: Standing | None = None
-        """The job's standing in the quarantine, while the quarantine lets it run."""
+        """The step's state in the ``Quarantine`` for steps that may crash their node, while the step runs there."""
         self.attempt = 1
         self.began_s: float | None = None
-        """The loop's time when the newest attempt began, or ``None`` if it began under an earlier coordinator."""
+        """The event loop's time when the newest attempt began, or ``None`` if it began before the run was loaded."""
         self.error = ""
         self.is_stopped = False
         """True once the step may start no further attempt."""
         self.is_interrupted = False
         """True if the running attempt was cancelled because it outlasted the grace period of its shard."""
         self.slots: Slots | None = None
-        """The pool of which the job holds a slot, or ``None`` if it holds none."""
+        """The concurrency limit (``functions_max`` or ``threads_max``) in which the step holds a slot, or ``None``."""
         self.task: asyncio.Task[None] | None = None
         self.current: Attempt | None = None
         self.timer: asyncio.TimerHandle | None = None
@@ -74,9 +74,9 @@ class Job:
         return self.failed + (0 if self.limit is None else max(self.interrupted - 1, 0))
 
     def resume(self, record: Attempts | None, *, after_crash: bool) -> None:
-        """Restore the counts of a step that may have begun before.
+        """Restore the counts of failed and interrupted attempts for a step that may have begun before.
 
-        ``after_crash`` means that its node may have died.
+        ``after_crash`` means that the node that ran the step may have died.
         """
         counts = self.limit is not None or (after_crash and isinstance(self.step.work, FunctionCall))
         if record is None:

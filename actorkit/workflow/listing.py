@@ -30,7 +30,7 @@ class ListedRun(msgspec.Struct, frozen=True):
     tries: int
     """The number of failed attempts of the current step."""
     why: str
-    """What the run waits for, or why it is held or was rejected. It may quote an exception, so it is for operators."""
+    """The run's pending waits, or its reason for being held or rejected. For operators: it may quote an exception."""
     started_at: datetime
     changed_at: datetime
 

@@ -1,4 +1,4 @@
-"""Finds the objects that are a workflow function's data, and detects changes that a step makes to them. Pure.
+"""Finds the objects that are a workflow function's data, and detects changes that a step makes to them. Does no I/O.
 
 Closures and an agent's tools get live objects, whereas a ``@step`` function gets copies. *Data* is what this module can
 inspect: collections and records. An *atom* is an immutable value without parts, such as a number or a string.
@@ -37,7 +37,7 @@ __all__ = [
 ]
 
 Contents: TypeAlias = list[Any] | set[Any] | dict[Any, Any]
-"""A shallow copy of a sequence, of a set, or of the items of a dict or the attributes of a record."""
+"""A shallow copy of a sequence, a set or a dict, or the attributes of a dataclass or similar object as a dict."""
 
 ATOMS: Final = (str, int, float, bytes, NoneType, Decimal, date, time, timedelta, UUID, enum.Enum, PurePath)
 _COMMON: Final = frozenset({str, int, float, bool, bytes, NoneType})
@@ -50,14 +50,14 @@ _SHARED_MAX: Final = 10_000
 
 
 class Memory:
-    """Distinguishes the data of one call of a workflow function from opaque objects and from longer-lived state."""
+    """Decides which objects are a workflow function's own data, and which are opaque (a client) or global state."""
 
     def __init__(self, function: Callable[..., Any] | None) -> None:
         self.function: Any = function and inspect.unwrap(function)
         self._package = str(getattr(self.function, "__module__", "")).partition(".")[0]
 
     def is_shared(self, value: object) -> bool:
-        """Return True for a global or enclosing variable of the workflow function, its value, or its attributes."""
+        """Return True for a value that outlives the run: a global or enclosing variable, its value, or an attribute."""
         return id(value) in self._shared
 
     @cached_property
@@ -80,13 +80,14 @@ class Memory:
         return not issubclass(type(value), (type, FunctionType))
 
     def is_object(self, cls: Any) -> bool:
-        """Return True for a class whose instances consist of their attributes: a record, or a user's class."""
+        """Return True for a class whose instances consist of attributes: a dataclass or similar, or a user's class."""
         return _is_record(cls) or _is_own(cls.__module__, self._package)
 
     def contents(self, value: Any, *, objects: bool = False) -> Contents | None:
-        """Return a shallow copy of a collection or a record, or ``None`` for an atom, an opaque object or shared state.
+        """Return a shallow copy of a collection, or of the public attributes of a dataclass or similar object.
 
-        With ``objects``, instances of all the user's own classes count too, with their private attributes.
+        Return ``None`` for a scalar, an opaque object such as a client, or global state. With ``objects``, instances of
+        all the user's own classes are copied too, with their private attributes.
         """
         cls = class_of(value)
         if cls in _COMMON or issubclass(cls, (*ATOMS, type)):
@@ -107,13 +108,13 @@ class Place(NamedTuple):
     value: Any
     parent: Place | None
     key: Any
-    """The attribute, key or index in the parent; without a parent, the name of the variable."""
+    """The object's attribute name, key or index in ``parent``. Without a parent, the name of the variable."""
 
     def __str__(self) -> str:
         return str(self.key) if self.parent is None else self.parent.name_of(self.key)
 
     def name_of(self, key: object) -> str:
-        """Return the source expression for a part of the object.
+        """Return the Python expression for the attribute or item ``key`` of this object, such as ``order.total``.
 
         Keys of dicts are hidden, because they may be secrets.
         """
@@ -123,7 +124,7 @@ class Place(NamedTuple):
 
 
 class Snapshot:
-    """A shallow copy of every collection and record that is reachable from some variables."""
+    """Shallow copies of the collections and data objects that some variables reach, to detect and revert changes."""
 
     def __init__(
         self,
@@ -133,10 +134,13 @@ class Snapshot:
         objects: bool = False,
         places_max: int = sys.maxsize,
     ) -> None:
-        """``objects`` is passed to ``Memory.contents``. Only the ``places_max`` nearest objects are copied."""
+        """Copy the objects that ``variables`` reach, nearest first and at most ``places_max``.
+
+        With ``objects``, instances of all the user's own classes are copied too.
+        """
         self._memory, self._objects = memory, objects
         self.places: dict[int, Place] = {}
-        """The shortest path to each reachable object other than an atom, by the object's ``id``."""
+        """The shortest path from a variable to each reachable object other than a scalar, by the object's ``id``."""
         self._copies: list[tuple[Place, Contents]] = []
         left = deque(Place(value, None, name) for name, value in variables)
         while left and len(self.places) < places_max:
@@ -185,12 +189,12 @@ def is_constant(value: object) -> bool:
 
 
 def is_same(one: Any, other: Any) -> bool:
-    """Return True for one and the same object, or for equal atoms."""
+    """Return True for one and the same object, or for equal scalars of the same type, such as numbers or strings."""
     return one is other or (type(one) is type(other) and issubclass(type(one), ATOMS) and bool(one == other))
 
 
 def overwrite(target: Any, old: Any, new: Contents) -> None:
-    """Replace the contents of a collection or a record in place. No validator or property of a record runs."""
+    """Replace the items of a collection or the attributes of an object in place. No validator or property runs."""
     if isinstance(target, (list, deque, bytearray)):
         target.clear()
         target.extend(new)  # pyright: ignore[reportUnknownMemberType]

@@ -31,11 +31,11 @@ TOO_LONG: Final = "its history has grown too long"
 
 
 class StaleExecution(Rejected, code="actorkit.run-late", remembered=False):
-    """Rejects a save whose history is out of date, because another node is executing the run."""
+    """Rejects a run's progress that builds on an outdated history, because another node is executing the run."""
 
 
 class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered=False):
-    """Rejects a save that would commit, finish or restart a run whose cancellation was accepted first."""
+    """Rejects progress that would commit, finish or restart a run whose cancellation was accepted first."""
 
 
 class Activity(msgspec.Struct, frozen=True):
@@ -55,9 +55,9 @@ class RunProgress(msgspec.Struct, frozen=True):
 
     began_at: int
     after: bytes
-    """The digest of all outcomes before these, as ``chained`` computes it."""
+    """The hash of all the run's earlier outcomes (see ``chained``). The entity rejects the save if its own differs."""
     phase: str
-    """The run's phase after this save. Every kind of end is sent as ``DONE``."""
+    """The run's phase after this save. A run that returns, is rejected or restarts is sent as ``DONE``."""
     activity: Activity
     count: int = 0
     outcomes: bytes = b""
@@ -66,7 +66,7 @@ class RunProgress(msgspec.Struct, frozen=True):
     """The numbers of the signals that the new outcomes consume."""
     committed_after: int | None = None
     waits: tuple[tuple[str, bytes], ...] = ()
-    """The signals that the run waits for: pairs of a name and the digest of ``about``."""
+    """The signals that the run waits for: pairs of a name and the hash of ``about``."""
     attempts: tuple[Attempts, ...] = ()
     compensations: tuple[tuple[str, str], ...] = ()
     channels: tuple[ChannelParts, ...] = ()
@@ -92,7 +92,7 @@ class HistorySummary(msgspec.Struct, frozen=True):
     """The version of the run's entity, which is the sequence number of its newest record."""
     outcome_count: int = msgspec.field(name="told")
     chain: bytes
-    """The digest of all outcomes in the history, as ``chained`` computes it."""
+    """The hash of all outcomes in the history, as ``chained`` computes it."""
     committed: bool
     waits: tuple[tuple[str, bytes], ...]
     published: int
@@ -117,9 +117,9 @@ class RunStatus(msgspec.Struct, frozen=True):
     phase: str
     """`running`, `waiting`, `held`, `done`, `refused` or `stuck`; empty if it was never started, or was removed."""
     why: str
-    """Why the run is not progressing, or why it was rejected, in words."""
+    """The reason that the run is not progressing or was rejected, in words."""
     waits: dict[str, str]
-    """The signals that the run waits for, each with the digest of its `about` value, which may be empty."""
+    """The names of the signals that the run waits for, each with the hash of its `about` value, or `""` for none."""
     step: str = ""
     """The current step, such as `charge` or `Wallet.hold`. Among concurrent steps, a failing one is shown."""
     attempt: int = 0
@@ -127,7 +127,7 @@ class RunStatus(msgspec.Struct, frozen=True):
     error: str = ""
     """The last error of that step."""
     waiting_for: tuple[str, ...] = ()
-    """The signals, runs and timer that the run waits for, for people: ``signal Approval about 'o-17'``."""
+    """Descriptions of the signals, runs and timer that the run waits for, such as ``signal Approval about 'o-17'``."""
 
 
 class Expiry(msgspec.Struct, frozen=True):

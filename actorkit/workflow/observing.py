@@ -14,13 +14,13 @@ __all__ = ["Observer", "run_continues", "run_ended"]
 
 
 class Observer(Protocol):
-    """The commands that a schedule or a limit must have in order to send ``observe`` to runs."""
+    """The commands through which a run notifies a schedule or a limit that has registered with ``observe``."""
 
     def run_ended(self, run: str, seed: int) -> None:
-        """Handle the end of a run. If ``seed`` is not 0, only the run's history with that seed has surely ended."""
+        """Handle the end of a run. A nonzero ``seed`` names one history that has ended: the run may have restarted."""
 
     def run_continues(self, run: str, probe: int) -> None:
-        """Handle the reply that the run had not ended when it received ``probe``."""
+        """Handle a run's reply that it had not ended when it received the ``observe`` message with this ``probe``."""
 
 
 def _handler(method: Callable[..., None]) -> Handler:

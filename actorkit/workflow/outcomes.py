@@ -1,6 +1,6 @@
 """Outcomes: the end of a step, a signal, or a timer. A workflow function receives them one at a time.
 
-A run's history is the list of its outcomes. Pure.
+A run's history is the list of its outcomes. Does no I/O.
 """
 
 from __future__ import annotations
@@ -33,24 +33,24 @@ TIME: Final = "time"
 CANCELLED: Final = "cancelled"
 """The name of the outcome that cancels the workflow function."""
 OVERTAKING: Final = 2
-"""The ``number`` of a cancellation that the workflow function receives together with the outcome before it."""
+"""The ``number`` of a cancellation that is delivered with the previous outcome, before the workflow reacts to it."""
 REWOUND: Final = "rewound"
-"""The name of the outcome that reports that a rewind has returned the run's permits. Its reply is the new seed."""
+"""The name of the outcome that a rewind adds when it gives back the run's permits. It holds the history's new seed."""
 GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 """The size limit of a run's arguments, signals, result and rejection. It leaves room for the event's other fields."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Digests of the inputs of a step that has no declared arguments, such as a closure or a model request."""
+    """Hashes of the inputs of a step that has no declared arguments, such as a closure or a request to an LLM."""
 
     subjects: tuple[bytes, ...]
-    """One digest for each input that must be the same on replay."""
+    """One hash for each input that must be the same on replay."""
     exact: bytes
-    """One digest of all inputs, including those that may differ on replay."""
+    """One hash of all inputs, including those that may differ on replay."""
 
 
 class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One outcome that the workflow function has received."""
+    """One entry of a run's history: the end of a step, a signal, a timer or a cancellation."""
 
     name: str
     """The step's name, such as ``Wallet/ann.hold``, ``charge`` or ``signal Approval``.
@@ -60,15 +60,18 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     number: int
     """The step's position among the run's steps of the same name, from 1."""
     digest: bytes
-    """The digest of the step's arguments."""
+    """The hash of the step's arguments, which a replay compares."""
     at_us: int
     """The time that the workflow function sees from this outcome on, in microseconds since 1970 UTC."""
     reply: bytes = b""
-    """The step's result as MessagePack. For ``TIME``, the time of the last timer to fire, or empty for ``at_us``."""
+    """The step's result as MessagePack.
+
+    In a ``TIME`` outcome, the time up to which timers fire. If that is empty, they fire up to ``at_us``.
+    """
     rejection: bytes = b""
     """The encoded rejection if the step was rejected, or else empty."""
     request: Request | None = None
-    """The digests of the step's undeclared inputs. They are apart from ``digest`` because 0.2.0 does not know them."""
+    """The hashes of the inputs of a closure or an agent's step. ``digest`` omits them, for release 0.2.0 to match."""
     took_us: int | None = None
     """The duration of the last attempt, if it is known.
 
@@ -118,7 +121,7 @@ def encode_checked_rejection(rejection: Rejected) -> bytes:
 
 
 def decode_rejection(stored: bytes) -> Rejected:
-    """Decode a new instance of the rejection, because raising an exception changes it."""
+    """Decode a stored rejection. Each call returns a new instance, because raising an exception changes it."""
     rejection = decode_outcome(stored).rejection()
     assert rejection is not None
     return rejection

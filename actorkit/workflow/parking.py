@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 __all__ = ["Parking"]
 
 _OUTCOMES_MIN: Final = 32
-"""A run with fewer outcomes is not parked, because it replays in less than a millisecond."""
+"""The fewest outcomes for which a waiting run is cached. A shorter history replays in less than a millisecond."""
 _OUTCOMES_MAX: Final = 200_000
-"""The limit on the outcomes of all parked runs together. It bounds their memory, since each task has outcomes."""
+"""The most outcomes of all cached runs together. It bounds their memory, which grows with their outcomes."""
 _RUNS_MAX: Final = 1_000
 _PARKED_MAX_S: Final = 3_600.0
 _PROTECTED_S: Final = 60.0
-"""How long a parked run is safe from eviction. Runs that wake in rotation would otherwise evict each other."""
+"""The time for which a cached run cannot be evicted. Runs that wake in rotation would otherwise evict each other."""
 
 
 class _Entry(NamedTuple):
@@ -31,7 +31,7 @@ class _Entry(NamedTuple):
 
 
 class Parking:
-    """The parked runs of one node, oldest first."""
+    """One node's cache of the suspended workflow functions of waiting runs, oldest first. It saves their replay."""
 
     def __init__(self) -> None:
         self.outcomes_min = _OUTCOMES_MIN
@@ -42,9 +42,9 @@ class Parking:
         return len(self._entries)
 
     def park(self, stream: str, value: object, outcomes: int, drop: Callable[[], None]) -> bool:
-        """Keep ``value`` for a run with this many outcomes, and call ``drop`` on eviction.
+        """Cache ``value``, the execution of a waiting run that has this many ``outcomes``. Eviction calls ``drop``.
 
-        Return False if it is not kept.
+        Return False if the value is not cached.
         """
         if not self.outcomes_min <= outcomes <= _OUTCOMES_MAX:
             return False
@@ -61,7 +61,7 @@ class Parking:
         return True
 
     def take(self, stream: str) -> object:
-        """Remove and return the parked value of a run, or return ``None`` if it has none."""
+        """Remove and return the cached execution of a waiting run, or return ``None`` if there is none."""
         entry = self._entries.pop(stream, None)
         if entry is None:
             return None

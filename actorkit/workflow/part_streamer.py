@@ -3,9 +3,9 @@
 A reader long-polls the run's owner for the parts after an offset. The owner replies as soon as there are any, or after
 a timeout. So it keeps no state for readers that have gone.
 
-Each reply has a *revision*, which the reader sends back. It names the newest cut of the channel and the attempt that is
-publishing, so the owner can work out which of the reader's parts may have been replaced. After a restore, or if the
-run's id is reused, any part may have been replaced. The revision's *era* shows that.
+Each reply has a *revision*, which the reader sends back. It names the channel's newest rewind and the attempt that is
+publishing, so the owner can work out which of the reader's parts may have been replaced. After a backup is restored, or
+if the run's id is reused, any part may have been replaced. The revision's last component, its *era*, then changes.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ __all__ = ["PartStreamer"]
 
 _LISTENERS_MAX: Final = 10_000
 _WAIT_S: Final = 10.0
-"""How long the owner waits for new parts before it sends an empty reply."""
+"""The time that a run's node waits for new parts before it sends an empty reply to a reader."""
 _AGAIN_S: Final = 0.1
 _NO_RUN: Final = "none"
-"""The revision of a run that has not started, or that retention has removed."""
+"""The value of ``PartsReply.life`` for a run that has not started, or that retention has removed."""
 
 
 class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
@@ -46,10 +46,10 @@ class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     stream: str
     offset: int
     life: str
-    """The revision that the reader has read. The wire protocol records the field under this name."""
+    """The ``life`` of the last reply that the reader got. It shows which of the reader's parts may be replaced."""
     channel: str = ""
     confirmed: int = -1
-    """The offset from which the reader's parts may have been replaced in a later revision, or -1 if unknown."""
+    """The offset up to which the reader's parts are known to be stored, or -1 if unknown. Later ones may change."""
 
 
 class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts"):
@@ -59,7 +59,7 @@ class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
     first: int
     parts: tuple[bytes, ...]
     life: str
-    """The channel's current revision. The wire protocol records the field under this name."""
+    """A text that changes when the channel's parts may have been replaced. The wire protocol fixes the name."""
     ended: bool = False
     channel: str = ""
     stored: int = -1
@@ -72,7 +72,10 @@ class PartStreamer:
     def __init__(
         self, region: Region, journal: Journal, remoting: Remoting, tail: Callable[[str, str], Tail | None]
     ) -> None:
-        """``tail(stream, channel)`` returns the unstored parts of a run that executes on this node, if it has any."""
+        """Register the handlers for other nodes' requests for parts, and for their replies.
+
+        ``tail(stream, channel)`` returns the unstored parts of a run that executes on this node, if it has any.
+        """
         self._region = region
         self.journal = journal
         self._remoting = remoting
@@ -88,8 +91,9 @@ class PartStreamer:
     async def listen(self, pid: PersistenceId, start: Position, channel: str) -> AsyncIterator[Part]:
         """Yield the parts of a channel from ``start`` on, until the run has ended. This waits for the run to start.
 
-        Only a part can make the reader drop others. So if parts are withdrawn and no new ones come, the last remaining
-        part is delivered again, or a placeholder if there is none. Raises ``Rejected`` if the run is removed meanwhile.
+        A reader learns that parts were withdrawn only by receiving a part with an earlier offset. So if no new parts
+        come, the last remaining part is delivered again, or a placeholder if there is none. Raises ``Rejected`` if the
+        run is removed meanwhile.
         """
         stream, cursor, revision, delivered = (
             str(pid),
@@ -128,7 +132,10 @@ class PartStreamer:
                 return
 
     async def pages(self, pid: PersistenceId, offset: int, channel: str) -> AsyncIterator[tuple[int, Sequence[bytes]]]:
-        """Yield encoded parts until the run has ended, each page with the number of earlier parts that remain."""
+        """Yield pages of encoded parts until the run has ended.
+
+        Each page comes with the number of previously yielded parts that are still valid. The page replaces the rest.
+        """
         cursor, revision, delivered, skipped = Cursor(offset), "", 0, 0
         while True:
             reply, first, parts = await self._next(str(pid), channel, cursor, revision)
@@ -142,9 +149,9 @@ class PartStreamer:
     async def _next(
         self, stream: str, channel: str, cursor: Cursor, revision: str
     ) -> tuple[PartsReply, int, Sequence[bytes]]:
-        """Wait for the owner's next reply.
+        """Ask the run's node for more parts, and retry until it replies.
 
-        Return it with an offset and the parts that replace all from that offset on.
+        Return the reply, an offset, and the parts that replace all the reader's parts from that offset on.
         """
         while True:
             self._number += 1
@@ -197,7 +204,7 @@ class PartStreamer:
                 future.set_result(None)
 
     async def _answer(self, request: PartsRequest) -> PartsReply | None:
-        """Reply as soon as there are parts, or after ``_WAIT_S``.
+        """Return the reply to a reader as soon as there are new parts, or after ``_WAIT_S``.
 
         Return ``None`` if the run cannot be read at present.
         """
@@ -253,7 +260,10 @@ def _revision(cuts: Sequence[Cut], tail: Tail | None, era: str) -> str:
 
 
 def _era(journal: Journal, removals: int) -> str:
-    """Return a text that changes when the journal may have lost commits, or the id has a new run. It starts empty."""
+    """Return a text that changes when all parts may have been replaced: after lost commits, or when the id is reused.
+
+    The text is empty until either happens.
+    """
     # The first copy of a journal raises its generation, but loses nothing.
     losses = journal.generation - 1 - bool(parts_of(journal).identity)
     return f"{losses}.{removals}" if losses or removals else ""
@@ -265,7 +275,10 @@ def _is_of_another_era(revision: str, era: str) -> bool:
 
 
 def _cuts_since(revision: str, cuts: Sequence[Cut]) -> list[Cut]:
-    """Return the cuts that are newer than ``revision``. A new reader, or one served by an earlier release, has none."""
+    """Return the ``cuts`` of the rewinds that happened after a reader got its last reply, which had ``revision``.
+
+    There are none for a new reader, or for one that an earlier release has served.
+    """
     at, found, _ = revision.partition("_")
     return [cut for cut in cuts if cut.at > int(at)] if found and at.isdecimal() else []
 

@@ -1,4 +1,4 @@
-"""The output that a run streams before it has ended: *parts*, in named channels. Pure.
+"""The output that a run streams before it has ended: *parts*, in named channels. Does no I/O.
 
 A part is shown at once, and stored when the step that published it has ended. An interrupted step starts again and may
 publish something else. Its parts then come from an earlier offset on, and replace those that came before. That is why
@@ -42,7 +42,7 @@ _STEP_MAX_BYTES: Final = 1 << 24
 _CHANNELS_MAX: Final = 256
 _CHANNEL_MAX_CHARS: Final = 128
 _MARKS_MAX: Final = 10_000
-"""The most marks that fit into one event beside its parts."""
+"""The most ``Mark`` tuples that are stored in one event, so that the event also has room for its parts."""
 _OFFSET_MAX: Final = 1 << 62
 _REVISION_MAX_CHARS: Final = 100
 _OFFSET: Final = re.compile(r"-?[0-9]{1,19}")
@@ -52,7 +52,7 @@ decode_part: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 
 
 Mark: TypeAlias = tuple[int, int, int]
-"""Describes a group of consecutive parts by three numbers.
+"""Three numbers that describe a group of consecutive parts, so that a rewind knows whether to drop them.
 
 They are the number of outcomes on which the parts depend, the number of parts, and how many of those the workflow
 function itself has published.
@@ -88,7 +88,7 @@ class Position(NamedTuple):
     confirmed: int = 0
     """The offset up to which the reader's parts are known to be stored."""
     revision: str = ""
-    """The revision of the channel that the reader has read, or an empty string if it is unknown."""
+    """A text from the last reply that shows whether the reader's parts were replaced since. Empty if unknown."""
 
     @property
     def token(self) -> str:
@@ -114,13 +114,13 @@ class Cut(msgspec.Struct, frozen=True):
     channel: str
     offset: int
     from_function: int = msgspec.field(name="said")
-    """How many of the remaining parts the workflow function itself has published in the current history."""
+    """The number of parts before ``offset`` that the workflow function, not a step, has published in this history."""
     at: int = 0
-    """The sequence of the last event before the rewind."""
+    """The sequence number of the run's last event before the rewind."""
 
 
 def with_cut(cuts: tuple[Cut, ...], cut: Cut) -> tuple[Cut, ...]:
-    """Return ``cuts`` with ``cut`` added and the cuts that it covers removed, so that a channel's offsets ascend."""
+    """Return ``cuts`` with ``cut`` added, and without its channel's cuts at the same or a later offset."""
     return (*(each for each in cuts if each.channel != cut.channel or each.offset < cut.offset), cut)
 
 
@@ -177,7 +177,10 @@ class Tail:
     )
 
     def __init__(self, first: int, from_function: int, prefix: str, changed: Callable[[], None]) -> None:
-        """``first`` parts are stored. A replay of the workflow function publishes ``from_function`` of them again."""
+        """Create the empty buffer of a channel that has ``first`` stored parts.
+
+        A replay of the workflow function publishes ``from_function`` of those again, and they are skipped.
+        """
         self.first = first
         """The offset of the first unstored part. The parts before it are stored, or on their way to the journal."""
         self.parts: list[bytes] = []
@@ -187,7 +190,7 @@ class Tail:
         self._replayed = from_function
         """The number of stored parts that the function will publish again during its replay."""
         self._marks: list[Mark] = []
-        """The marks of the storable parts."""
+        """For each group of parts that is ready to be stored, the number of outcomes it depends on. See ``Mark``."""
         self._source = ""
         """The key of the step that is publishing in this channel, or an empty string."""
         self._size = 0
@@ -195,9 +198,7 @@ class Tail:
         self._begun = 0
         """The index in ``parts`` of the publishing step's first part."""
         self._later: list[tuple[bytes, int]] = []
-        """The workflow function's parts that wait for the publishing step to end, each with the outcome count before
-        it.
-        """
+        """The workflow function's parts that wait while a step publishes here, each with its number of outcomes."""
 
     @property
     def revision(self) -> str:
@@ -245,9 +246,9 @@ class Tail:
             self._changed()
 
     def ended(self, source: str, outcome_count: int, *, again: bool) -> None:
-        """Finish the parts of the step ``source``, whose outcome follows ``outcome_count`` others.
+        """Release the channel after the step ``source`` has ended, so that the step's parts can be stored.
 
-        If the step will run ``again``, its parts are withdrawn.
+        If the step will run ``again``, its parts are withdrawn instead. ``outcome_count`` outcomes precede the step's.
         """
         if source != self._source:
             return
@@ -262,7 +263,7 @@ class Tail:
 
     @property
     def storable(self) -> int:
-        """The number of parts that no running step can take back."""
+        """The number of buffered parts that can be stored, because no running step can withdraw them."""
         return self._begun if self._source else len(self.parts)
 
     def store(self, channel: str) -> ChannelParts:
@@ -286,15 +287,13 @@ class Channels:
         self.changed = changed
         """Wakes the readers of one channel, or of all channels if it is called with ``None``."""
         self.stored: Mapping[str, tuple[int, int]] = {}
-        """The arguments ``first`` and ``from_function`` for each channel's ``Tail``, as stored when the coordinator
-        began.
-        """
+        """For each channel, the number of parts stored when the run was loaded, and how many a replay repeats."""
         self.tails: dict[str, Tail] = {}
         self.outcome_count: Callable[[], int] = int
         """Returns the number of outcomes that the workflow function has received."""
 
     def tail(self, channel: str) -> Tail:
-        """Return the tail to publish in. Raises ``TooManyParts`` if the run has too many channels."""
+        """Return the buffer of a channel's unstored parts. Raises ``TooManyParts`` if the run has too many channels."""
         tail = self.tails.get(channel)
         if tail is None:
             if channel and len({*self.stored, *self.tails, channel} - {""}) > _CHANNELS_MAX:
@@ -313,7 +312,7 @@ class Channels:
             tail.take_back(source, 0)
 
     def ended(self, source: str, *, again: bool) -> None:
-        """Finish the parts of the step ``source`` in all channels. If it will run ``again``, withdraw them."""
+        """Make the parts of the step ``source`` storable in all channels, or withdraw them if it runs ``again``."""
         for tail in self.tails.values():
             tail.ended(source, self.outcome_count(), again=again)
 
@@ -345,7 +344,7 @@ class Cursor:
         self.confirmed = offset if confirmed is None else confirmed
         """The offset up to which the delivered parts are known to be stored."""
         self._known: list[bytes] = []
-        """The parts that this cursor has delivered and that are not confirmed."""
+        """The parts that this cursor has delivered and that are not known to be stored."""
         self._known_from = offset
 
     def step_back(self) -> None:
@@ -355,9 +354,9 @@ class Cursor:
         del self._known[self.offset - self._known_from :]
 
     def advance(self, first: int, parts: Sequence[bytes], stored: int) -> tuple[int, Sequence[bytes]]:
-        """Accept ``parts`` that begin at offset ``first``, from a channel that has ``stored`` durable parts.
+        """Move the cursor past ``parts``, which begin at offset ``first`` in a channel with ``stored`` durable parts.
 
-        Return the parts that the reader has not seen in this form, with the offset of the first one.
+        Return the parts that are new to the reader or have changed, with the offset of the first one.
         """
         # A later offset than was asked for means that retention has removed the parts before it.
         if not self._known_from <= first <= self._known_from + len(self._known):

@@ -1,4 +1,4 @@
-"""Reads the commands for runs that other programs post as JSON, through the SQL inbox. Pure.
+"""Reads the commands for runs that other programs post as JSON, through the SQL inbox. Does no I/O.
 
 A run's own commands take serialized values. A row of the inbox has the workflow's arguments by name, or a signal with
 the name of its class, and is converted into the call that a Python caller would have made.
@@ -53,9 +53,9 @@ class PostedCommands:
         """The signal classes that were looked up so far, each with its encoding, by name."""
 
     def __call__(self, command: str, arguments: str) -> tuple[Any, ...] | None:
-        """Return the arguments for the run's command, or ``None`` if the JSON has that command's own parameters.
+        """Convert the JSON of an inbox row into the arguments of a run's command.
 
-        Raises ``TypeError`` if the command or the JSON is unsuitable.
+        Return ``None`` if the JSON needs no conversion. Raises ``TypeError`` if the command or the JSON is unsuitable.
         """
         if command not in _handlers():
             raise TypeError(f"A run of {self._name} has no command {command!r}. Post one of {', '.join(_COMMANDS)}.")
@@ -86,9 +86,9 @@ class PostedCommands:
         return signal.name, value, b"" if signal.about is None else digest_of(signal.about)
 
     def _class_named(self, name: str) -> type[Any]:
-        """Find a signal's class in the workflow's module, or else in the modules that it imports.
+        """Find a signal's class in the workflow's module, or else in the modules that this module has imported.
 
-        Nothing is imported.
+        The search itself never imports a module.
         """
         function = inspect.unwrap(self._function)
         visible = [*_enclosed(function), *function.__globals__.values(), str, int, float, bool, list, dict]
@@ -106,7 +106,7 @@ def _handlers() -> dict[str, Handler]:
 
 
 def _is_serialized(command: str, arguments: str) -> bool:
-    """Return True if the JSON has the command's own parameters, in base64 MessagePack as in earlier releases."""
+    """Return True if an inbox row's JSON has its values as base64 MessagePack, the format of earlier releases."""
     try:
         args = _handlers()[command].signature.from_json(arguments)
         value, digest = args[1:] if command == "signal" else (args[0].arguments, args[0].digest)
@@ -123,7 +123,7 @@ def _enclosed(function: FunctionType) -> Iterator[object]:
 
 
 def _imported(values: Iterable[object]) -> Iterator[object]:
-    """Yield the contents of the modules among the values, and of the modules that define the functions among them."""
+    """Yield the globals of each module in ``values``, and of the module of each function in ``values``."""
     namespaces: dict[int, dict[str, Any]] = {}
     for value in values:
         # ``isinstance`` would evaluate lazy proxies, such as Flask's ``request``.

@@ -26,7 +26,7 @@ __all__ = ["UNSAVED_MAX", "ProgressFields", "ProgressSaver"]
 _log = structlog.get_logger("actorkit.workflow")
 
 UNSAVED_MAX: Final = 64
-"""A save is due at this many unsaved outcomes. That bounds the steps that are reissued after a crash."""
+"""The number of unsaved outcomes at which a run saves its progress. It bounds the steps reissued after a crash."""
 _UNSAVED_MAX_BYTES: Final = 1 << 16
 _IN_FLIGHT_MAX: Final = 4
 """The most saves of one run in flight. Further progress waits for one of them, and is then sent as one save."""
@@ -35,7 +35,7 @@ _ADVANCE: Final = RunEntity.advance
 
 
 class ProgressFields(TypedDict, total=False):
-    """The optional fields of ``RunProgress``. A coordinator's last save sets the first six, and the saver the rest."""
+    """The optional fields of ``RunProgress``. The first six are set only when a run begins to wait, or ends."""
 
     wake_us: int
     children: tuple[str, ...]
@@ -61,7 +61,7 @@ class ProgressSaver:
         self._channels = channels
         self.began_at = 0
         self.key_scopes: tuple[str, str] = "", ""
-        """The texts that make the run's keys unique, for entity commands and for step functions. See ``scopes_of``."""
+        """The texts that keep the run's idempotency keys unique: one for entity commands, one for step functions."""
         self.trace = NO_TRACE
         self.stored = 0
         """The number of outcomes that the entity has confirmed as stored."""
@@ -76,7 +76,7 @@ class ProgressSaver:
         self._after_stored: list[Callable[[], None]] = []
         self._sent = 0
         self._chain = b""
-        """The digest of the ``_sent`` outcomes that were sent to the entity."""
+        """The hash of all outcomes that were sent to the run's entity so far."""
         self._commit_is_sent = False
         self._waits: tuple[tuple[str, bytes], ...] = ()
         self._waits_changes = -1
@@ -84,7 +84,7 @@ class ProgressSaver:
         """The keys of the steps that have a pending compensation according to the stored history."""
 
     def resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
-        """Continue from a stored history. ``parked`` is the saver of a parked execution, which needs no replay."""
+        """Continue from a stored history. If the run is woken from the cache, ``parked`` is its previous saver."""
         self.began_at, self._chain, self._waits = summary.began_at, summary.chain, summary.waits
         self._sent = self.stored = summary.outcome_count
         self._commit_is_sent = self.commit_is_stored = summary.committed
@@ -99,7 +99,7 @@ class ProgressSaver:
         return own == (summary.began_at, summary.chain, summary.committed)
 
     def compare_compensations(self, execution: FunctionExecution, stored: dict[str, str]) -> None:
-        """After a replay, make the next save correct the ``stored`` compensations that differ from the execution's."""
+        """After a replay, make the next save drop the ``stored`` compensations that are no longer pending."""
         self.compensated = {step for step, name in stored.items() if name}
         execution.compensations.changed.update(dict.fromkeys(sorted(self.compensated)))
 
@@ -121,9 +121,9 @@ class ProgressSaver:
         self.is_wanted = True
 
     def is_due(self, execution: FunctionExecution, *, is_awaited: bool) -> bool:
-        """Return True if a running run should save at once.
+        """Return True if the run's progress should be saved at once.
 
-        ``is_awaited`` means that a step needs the save to start.
+        ``is_awaited`` means that a step or a timer waits for the progress to be stored.
         """
         if self._outcomes_bytes >= _UNSAVED_MAX_BYTES:
             return True
@@ -148,9 +148,9 @@ class ProgressSaver:
         phase: str = Phase.RUNNING,
         **more: Unpack[ProgressFields],
     ) -> None:
-        """Send all buffered progress to the entity, and call ``saved`` with the future of its reply.
+        """Send all buffered progress to the run's entity, and call ``saved`` with the future of the reply.
 
-        Without ``execution``, its commit, waits, attempts, compensations and parts are left out.
+        If ``execution`` is ``None``, leave out the run's commit and its new waits, attempts, compensations and parts.
         """
         outcomes = self._outcomes
         if self._sent < _MANY_OUTCOMES <= self._sent + len(outcomes):

@@ -17,27 +17,30 @@ from typing import Final
 __all__ = ["Quarantine", "Standing"]
 
 _GATHER_S: Final = 1.0
-"""The time that a node gets to replay the other suspects, before the first one starts."""
+"""The delay before the first step that is suspected of crashes starts, so that other suspects can be replayed."""
 _ROUND_FIRST_S: Final = 10.0
 _DOUBLINGS_MAX: Final = 12
 
 
 class Standing(IntEnum):
-    """A running suspect's place in the quarantine.
+    """The state of a running step that is suspected of crashing its node: alone, past its turn, or in its turn.
 
-    The value is the number of interruptions stored in advance for it.
+    The value is the number of interruptions that are stored in advance, and count against the step if the node crashes.
     """
 
     ALONE = 0
-    """No other suspect is running. The attempt is stored as running, instead of as interrupted in advance."""
+    """No other step that is suspected of crashes is running, so a crash is blamed on this one.
+
+    The attempt is stored as running, instead of as interrupted in advance.
+    """
     PAST_TURN = 1
     IN_TURN = 2
 
 
 class Quarantine:
-    """Schedules the suspect steps of one node.
+    """Starts the steps that are suspected of crashing this node one after the other, to find the guilty one.
 
-    A suspect's callback gets its ``Standing`` at its start and on changes.
+    Each step's callback gets its ``Standing`` when the step may start, and whenever the standing changes.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -52,7 +55,7 @@ class Quarantine:
         self._timer: asyncio.TimerHandle | None = None
 
     def enter(self, suspect: object, suspicion: int, notify: Callable[[Standing], None]) -> None:
-        """Queue a suspect. ``suspicion`` counts its interruptions since it became one."""
+        """Queue a step that is suspected of crashes. ``suspicion`` counts its interruptions as a suspect."""
         self._entered += 1
         self._waiting[suspect] = notify
         heappush(self._queue, (-suspicion, self._entered, suspect))
@@ -62,7 +65,7 @@ class Quarantine:
             self._timer = self._loop.call_later(_GATHER_S, self._next_turn)
 
     def leave(self, suspect: object) -> None:
-        """Remove a suspect whose attempt has ended, or will not start."""
+        """Remove a step from the quarantine, because its attempt has ended or will not start."""
         self._waiting.pop(suspect, None)
         self._running.pop(suspect, None)
         if suspect is self._in_turn:

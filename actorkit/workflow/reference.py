@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 @runtime_checkable
 class Listener(Protocol):
-    """A call target that can read the parts of runs: a node or a client."""
+    """The interface through which a run reference reads streamed output. Nodes and clients implement it."""
 
     def listen(self, pid: PersistenceId, start: Position, channel: str) -> AsyncIterator[Part]:
         """Yield a run's parts from that position on, until the run has ended."""
@@ -41,13 +41,13 @@ class Listener(Protocol):
 
 @runtime_checkable
 class Rewinder(Protocol):
-    """A call target that can rewind runs: a node or a client."""
+    """The interface through which a run reference rewinds its run. Nodes and clients implement it."""
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]: ...
 
 
 class _RunCommand:
-    """A command of one run, which takes options as the command of an entity does."""
+    """A callable that sends one command to a run, and has ``options`` like the command of an entity."""
 
     __slots__ = ("_arguments", "_method")
 

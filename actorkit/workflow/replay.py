@@ -36,11 +36,11 @@ class HistoryReader:
         """The history's first event. It is set once ``outcomes`` has yielded its first item or ended."""
         self.attempts: dict[str, Attempts] = {}
         self.compensations: dict[str, str] = {}
-        """Each step that ever had a compensation, with the compensation's name if it is still pending."""
+        """The key of each step that ever had a compensation, with the compensation's name if it is still pending."""
         self.dropped: dict[str, bytes] = {}
-        """The steps that a rewind has dropped, with the digests of their first arguments and request."""
+        """The keys of the steps that a rewind has dropped, each with the hash of the inputs that it first had."""
         self.dropped_ends: dict[str, bytes] = {}
-        """The stored ends of child runs among the outcomes that a rewind has dropped, by the name of the step."""
+        """The results of child runs that a rewind has dropped from the history, by the name of the awaiting step."""
         self.committed_after: int | None = None
 
     async def outcomes(self) -> AsyncGenerator[StepOutcome]:
@@ -115,7 +115,7 @@ def prepare(
 
 
 async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution]) -> None:
-    """Deliver the whole history to a new execution, unless it is closed meanwhile. Raises ``NonDeterminismError``.
+    """Deliver the stored history to a new execution, and stop if that is closed. Raises ``NonDeterminismError``.
 
     ``start`` creates and runs the execution. Its second argument is True if the run was cancelled before it began.
     """

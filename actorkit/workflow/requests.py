@@ -1,10 +1,10 @@
-"""Checks on replay that a step without declared arguments, such as a closure or a model request, has the same inputs.
+"""Checks on replay that a step without declared arguments, such as a closure or an LLM request, has the same inputs.
 
-A ``Request`` has two kinds of digests. Its *subjects* leave out what may differ on replay, such as timestamps,
-generated ids and an agent's instructions; a replay that replaces a subject does not match. Its *exact* digest leaves
-nothing out and may differ, unless the history has it at another place: then the steps have changed places.
+A ``Request`` has two kinds of hashes. Its *subjects* leave out what may differ on replay, such as timestamps, generated
+ids and an agent's instructions; a replay that replaces a subject does not match. Its *exact* hash leaves nothing out
+and may differ, unless the history has that hash for another step: then the two steps have changed places.
 
-The digests of subjects are stored, so what they cover must never change. Pure.
+The hashes of subjects are stored, so what they cover must never change. Does no I/O.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ _GENERATED: Final = re.compile(
 _EPOCH_MIN_S: Final = 1e9
 _DEPTH_MAX: Final = 50
 VALUES_MAX: Final = 1_000
-"""A variable that holds more values than this is not compared, because each step of a loop over it would read all."""
+"""The most values in a captured variable that a replay compares. Each step of a loop over it reads them all."""
 
 
 def request_of(
     memory: Memory, subjects: Iterable[object], others: Iterable[object] = (), *, values_max: int = VALUES_MAX
 ) -> Request:
-    """Return the digests of a step's inputs: ``subjects``, which a replay must keep, and ``others``, which may differ.
+    """Return the hashes of a step's inputs: ``subjects`` must be the same on replay, and ``others`` may differ.
 
-    ``values_max`` applies to each subject.
+    A subject that holds more than ``values_max`` values is not compared.
     """
     subjects = list(subjects)
     exact = [fingerprint(memory, each, exact=True, values_max=values_max) for each in subjects]
@@ -54,9 +54,10 @@ def request_of(
 
 
 def fingerprint(memory: Memory, value: object, *, exact: bool = False, values_max: int = VALUES_MAX) -> bytes:
-    """Return a digest of the data in any value, which is the same in every process and on every version of Python.
+    """Return a hash of the data in any value. It is the same in every process and on every version of Python.
 
-    Unless ``exact``, all timestamps, durations, UUIDs and measured floats are alike, also within text.
+    Unless ``exact`` is set, the hash ignores timestamps and UUIDs (also within text), durations, and floats that look
+    like measurements.
     """
     try:
         plain = _Reducer(memory, exact, values_max).plain(value, ())
@@ -66,7 +67,7 @@ def fingerprint(memory: Memory, value: object, *, exact: bool = False, values_ma
 
 
 class _Reducer:
-    """Turns a value into JSON. Raises ``OverflowError`` if it is too large to compare."""
+    """Turns a value into JSON data for hashing. Raises ``OverflowError`` if the value is too large to compare."""
 
     def __init__(self, memory: Memory, exact: bool, values_max: int) -> None:
         self._memory = memory
@@ -126,7 +127,7 @@ def _is_usual(value: Any, default: object) -> bool:
 
 @lru_cache(maxsize=1024)
 def _defaults(record: Any) -> dict[str, Any]:
-    """Return the constant defaults of a record's fields. Factories are not called: they may have effects."""
+    """Return the constant field defaults of a dataclass or similar class. Factories may have effects, so none runs."""
     if dataclasses.is_dataclass(record):
         return {field.name: field.default for field in dataclasses.fields(record)}
     if hasattr(record, "__struct_defaults__"):
@@ -137,14 +138,13 @@ def _defaults(record: Any) -> dict[str, Any]:
 
 
 class Matcher:
-    """Compares the requests of one replay with those in the history."""
+    """Compares the inputs of closures and agents' steps during one replay with the hashes in the history."""
 
     def __init__(self) -> None:
         self._asked: dict[tuple[str, bytes], str] = {}
-        """The replay's exact digests that differed from the stored ones, by step name, each with its first step's key.
-        """
+        """The inputs in this replay that differed from the history: the first step's key, by step name and hash."""
         self._stored: dict[tuple[str, bytes], str] = {}
-        """The stored exact digests that differed from the replay's, in the same form as ``_asked``."""
+        """The stored inputs that differed from this replay: the first step's key, by step name and hash."""
 
     def difference(self, outcome: StepOutcome, asked: Request) -> str | None:
         """Describe how a step's inputs differ from those of its stored outcome, or return ``None`` if they match."""

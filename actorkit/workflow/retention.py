@@ -48,7 +48,7 @@ _INTERVAL_MAX_S: Final = 3600.0
 _FIRST_SWEEP_MAX_S: Final = 30.0
 """The longest delay of the first sweep, so that a node that restarts often still sweeps."""
 _LEFTOVERS_INTERVAL_S: Final = 6 * 3600.0
-"""The interval of ``_LeftoverSweeper``. It is long because that reads every stream's name, and keys last over a day."""
+"""The interval of ``_LeftoverSweeper``. It is long because a sweep lists every entity, and keys last over a day."""
 _LISTED_AT_ONCE: Final = 1_000
 _STREAMS_AT_ONCE: Final = 32
 _POSTPONED_MAX: Final = 100_000
@@ -56,7 +56,7 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 
 
 class Retention:
-    """Runs the sweeps of the entity types that are in use."""
+    """Periodically removes expired runs and records from the journal, for each entity type that is in use."""
 
     def __init__(self, region: Region, services: EntityServices) -> None:
         self._region = region
@@ -67,7 +67,7 @@ class Retention:
         self._is_closed = False
 
     def add(self, entity_type: EntityType) -> None:
-        """Start to sweep the entities of this type."""
+        """Start to remove the expired records of this entity type periodically."""
         keep: timedelta | None = entity_type.cls.__keep__
         removing = parts_of(self._services.store).removals
         if removing is None or entity_type.name in self._types or self._is_closed:
@@ -86,7 +86,7 @@ class Retention:
 
     @property
     def failing(self) -> int:
-        """The number of types whose last sweep failed, or has postponed an entity because of an error."""
+        """The number of entity types whose last retention pass failed, or skipped an entity because of an error."""
         return len({sweeper.type for sweeper in list(self._sweepers) if sweeper.has_failed or sweeper.faulty})
 
     async def close(self) -> None:
@@ -97,7 +97,7 @@ class Retention:
 
 
 class _Sweeper(ABC):
-    """Repeats one kind of sweep for one entity type."""
+    """Periodically removes one kind of expired record, for one entity type."""
 
     _first_s = _postponed_s = _INTERVAL_MAX_S
     _interval_s = _LEFTOVERS_INTERVAL_S
@@ -109,9 +109,9 @@ class _Sweeper(ABC):
         self.type = entity_type.name
         self._lock = asyncio.Lock()
         self._postponed: dict[str, int] = {}
-        """The streams that are still needed or could not be read, each with the time at which it is checked again."""
+        """The entities whose records are still needed or could not be read, each with the time of the next check."""
         self.faulty: set[str] = set()
-        """The streams that are postponed because of an error."""
+        """The entities whose removal is postponed because of an error."""
         self.has_failed = False
 
     async def run(self) -> None:
@@ -146,7 +146,7 @@ class _Sweeper(ABC):
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None: ...
 
     async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
-        """Carry out the removals that ``plan`` returns for each stream, until no stream has more."""
+        """Remove the records that ``plan`` selects for each entity, in rounds, until it selects no more."""
         while removals := list((await self._each(streams, plan)).values()):
             results = await self._removing.remove_records(removals)
             done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
@@ -157,7 +157,10 @@ class _Sweeper(ABC):
             streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
 
     def _passivate(self, stream: str) -> None:
-        """Passivate an idle entity whose stream was removed. A busy one recovers when its next append conflicts."""
+        """Passivate an entity whose records were all removed, if it is idle.
+
+        A busy entity stays: its next append conflicts with the journal, which makes it recover.
+        """
         entity = self._region.memory.here.get(PersistenceId.parse(stream))
         if entity is not None and entity.idle:
             self._region.memory.remove(entity)
@@ -167,9 +170,9 @@ class _Sweeper(ABC):
         return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
 
     async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
-        """Run ``work`` on the streams concurrently.
+        """Run ``work`` for each entity concurrently, and return the results.
 
-        A stream that fails or has no result is postponed, and stops no other.
+        An entity for which ``work`` fails or returns ``None`` is postponed, and does not stop the others.
         """
         results = await asyncio.gather(*map(work, streams), return_exceptions=True)
         found: dict[str, T] = {}
@@ -190,7 +193,7 @@ class _Sweeper(ABC):
 
 
 class _HistorySweeper(_Sweeper):
-    """Removes the runs and the histories that are older than the type's ``__keep__``."""
+    """Removes finished runs, and records before a deletion or checkpoint, once they are older than ``__keep__``."""
 
     def __init__(
         self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType, keep: timedelta
@@ -258,7 +261,7 @@ class _HistorySweeper(_Sweeper):
         return await self._each(list(needless), expire)
 
     async def _trim(self, trimmer: Trimmer, starts: Mapping[str, int]) -> None:
-        """Remove the unneeded records before each stream's start, which is given as a sequence number."""
+        """Remove each entity's unneeded records before the deletion or checkpoint whose sequence is in ``starts``."""
 
         async def plan(stream: str) -> Removal | None:
             shard = self._region.shard_of(stream)
@@ -270,7 +273,10 @@ class _HistorySweeper(_Sweeper):
 
 
 class _LeftoverSweeper(_Sweeper):
-    """Removes the expired outcomes of ids that are deleted or have no events, such as late calls to removed runs."""
+    """Removes the expired command outcomes of entities that are deleted or have no events.
+
+    Late calls to removed runs leave such outcomes, for example.
+    """
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         store, after = self._services.store, ""

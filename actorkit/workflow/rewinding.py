@@ -62,12 +62,12 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
 
 
 def _is_step(outcome: StepOutcome) -> bool:
-    """Return True for the outcome of a step that the workflow's own code has asked for."""
+    """Return True for the outcome of a user's step, and False for a timer, a cancellation, a rewind or a permit."""
     return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(_OF_LIMITS))
 
 
 async def _check_forwarding(region: Region, dropped: list[StepOutcome]) -> None:
-    """Raise ``Rejected`` if the run would forward the parts of a removed run, and so wait for ever."""
+    """Raise ``Rejected`` if a dropped step relays the parts of a removed run. Repeating it would wait for ever."""
     for name in dict.fromkeys(each.name for each in dropped if each.name.endswith(_RELAYED) and "/" in each.name):
         other = PersistenceId.parse(name.removesuffix(_RELAYED))
         if not (await run_call(region, other, RunEntity.status)).phase:

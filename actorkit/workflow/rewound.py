@@ -1,4 +1,4 @@
-"""The special handling of steps and outcomes in a run whose history was rewound. Pure."""
+"""The special handling of steps and outcomes in a run whose history was rewound. Does no I/O."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ __all__ = ["AfterRewind"]
 
 
 class AfterRewind:
-    """Filters the steps and outcomes that pass between the execution of a rewound run and its dispatcher."""
+    """Adapts a rewound run: holds back steps that need a new permit, and restores results of removed child runs."""
 
     def __init__(self, dropped_ends: dict[str, bytes]) -> None:
         self._dropped_ends = dropped_ends
         self._withheld: list[Step[Any]] = []
 
     def admit(self, execution: FunctionExecution, asked: list[Step[Any]]) -> list[Step[Any]]:
-        """Return the steps that may start.
+        """Return those of the ``asked`` steps, and of the steps held back earlier, that may start.
 
-        A step in a block that waits for a new permit is returned by a later call.
+        A step is held back while its block under a limit waits for a new permit after the rewind.
         """
         steps, self._withheld = self._withheld + asked, []
         admitted: list[Step[Any]] = []
@@ -35,10 +35,10 @@ class AfterRewind:
         return admitted
 
     def forget_steps(self) -> None:
-        """Forget the withheld steps, before all open steps are given to ``admit`` again."""
+        """Forget the steps that wait for a permit, before the caller passes all unfinished steps to ``admit``."""
         self._withheld = []
 
     def restored(self, outcome: StepOutcome) -> StepOutcome:
-        """Return ``outcome``, or the child's end from before the rewind if retention has since removed the child."""
+        """Return ``outcome``. If it reports a removed child run, return that child's result from before the rewind."""
         reply = self._dropped_ends.get(outcome.name) if outcome.rejection and not outcome.digest else None
         return outcome if reply is None else msgspec.structs.replace(outcome, reply=reply, rejection=b"")

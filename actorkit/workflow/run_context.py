@@ -206,7 +206,7 @@ class Run:
         return cast("T", await step.future)
 
     def publish(self, part: object, *, channel: str = "") -> None:
-        """Stream a chunk of output to the readers of `RunReference.parts`. In a step it is `actorkit.publish`.
+        """Stream a chunk of output to the readers of `RunReference.parts`. In a step, it equals `actorkit.publish`.
 
         Args:
             part: A number, text, bytes, a date, or a list or dict of these. At most 64 KiB.
@@ -265,7 +265,7 @@ def _earlier_digests(value: object) -> Iterator[bytes]:
 
 
 def digest_of(value: object, defaults: Mapping[int, Any] | None = None) -> bytes:
-    """Return a digest that differs for unequal values. Raises ``DeclarationError`` if ``value`` is not serializable."""
+    """Return the hash of an ``about=`` value. Raises ``DeclarationError`` if the value is not serializable."""
     try:
         return blake2b(msgspec.msgpack.encode(canonical(value, defaults)), digest_size=16).digest()
     except RecursionError:

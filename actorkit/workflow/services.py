@@ -24,7 +24,7 @@ from actorkit.workflow.work import FunctionCall, Slot
 __all__ = ["RunServices", "Slots"]
 
 _SEEN_ALIVE_MAX: Final = 50_000
-"""The most entries in ``seen_alive``. A run without an entry only costs one more commit when it is replayed."""
+"""The most runs that are remembered as not interrupted by a crash. Forgetting one only costs an extra commit."""
 
 
 class Slots:
@@ -68,18 +68,17 @@ class RunServices:
     grace: Grace
     quarantine: Quarantine
     begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
-    """Creates the coroutine of one attempt, given the step's name and work.
+    """Creates the coroutine of one attempt, given the step's name and its ``FunctionCall``.
 
-    The testing kit replaces it to watch steps.
+    The testing kit replaces this callback to watch steps.
     """
     begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
     execute_later: Callable[[str, float, int], None]
-    """Schedules the replay of a run, given its stream, the delay in seconds, and the coordinator's ``signals_after``.
-    """
+    """Schedules the replay of a run, given the run, the delay in seconds, and ``RunCoordinator._signals_after``."""
     set_idle: Callable[[str, bool], None]
     """Records whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
     left: Callable[[str], None]
-    """Called with the stream of a run whose coordinator has closed."""
+    """Called with a run's ``workflow/id`` when this node has stopped executing the run."""
     parking: Parking = field(default_factory=Parking)
     step_seconds: Histogram = field(default_factory=lambda: Histogram(LONG_BOUNDS_S))
     """The duration of each attempt of a step function."""
@@ -87,9 +86,9 @@ class RunServices:
     """Runs that are about to be replayed although no crash has interrupted them, each with its shard's tenure."""
 
     def note_alive(self, stream: str, tenure: int) -> None:
-        """Record that the run's next replay follows no crash.
+        """Record that no crash has interrupted the run, so its next replay counts no crash against its steps.
 
-        That holds only while its shard has the same ``tenure``.
+        The record is void once the run's shard has another ``tenure``.
         """
         if len(self.seen_alive) >= _SEEN_ALIVE_MAX:
             self.seen_alive.clear()

@@ -18,15 +18,17 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     waiting_in_memory_max: int = 2_000
-    """Waiting runs whose entity stays in memory until `ShardingSettings.passivate_after_s`, at about 2 KiB each. Beyond
-    that, the longest waiting ones are passivated at once, and waking them takes one more read."""
+    """The maximum number of waiting runs whose entity stays in memory until `ShardingSettings.passivate_after_s`, at
+    about 2 KiB each. Beyond that, the longest waiting ones are passivated at once, and waking them takes one more read.
+    """
 
     functions_max: int = 1_000
     """The maximum number of `@step` functions that execute concurrently on this node. Further ones wait."""
 
     threads_max: int = 32
-    """Plain ``def`` steps that run on this node at the same time, each in a thread. Further ones wait, and do not count
-    against ``functions_max``."""
+    """The maximum number of plain `def` steps that run concurrently on this node, each in a thread. Further ones wait.
+    These steps do not count against `functions_max`.
+    """
 
     stop_timeout_s: float = 10.0
     """The grace period of running steps when their node stops or hands off their shard. Results that arrive in time are
@@ -34,17 +36,18 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     open_timeout_s: float = 300.0
-    """How long a step with `timeout_s` waits for an injected dependency to open. This wait does not count against its
-    `timeout_s`. An `async` opening that takes longer is cancelled as soon as no step waits for it.
+    """The time that a step with `timeout_s` waits for an injected dependency to open. This wait does not count against
+    its `timeout_s`. An `async` dependency that takes longer to open is cancelled as soon as no step waits for it.
     """
 
     interruptions_max: int = 5
-    """A run is held when this many crashes or stalls of a node have interrupted one of its steps, the last one while no
-    other suspect step ran on that node. Clean stops and hand-offs do not count. At least 3.
+    """A run is held when this many crashes or stalls of a node have interrupted one of its steps. At the last one, no
+    other step that is suspected of crashes may have been running on that node. Clean stops and hand-offs do not count.
+    At least 3.
     """
 
     call_deadline_s: float = 10.0
-    """How long a step waits for an entity's reply before it calls again with the same idempotency key."""
+    """The time that a step waits for an entity's reply before it calls again with the same idempotency key."""
 
     retry_first_s: float = 0.02
     """The wait before the first retry of a failed step. It doubles with each failure."""
@@ -53,8 +56,8 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The longest wait between two attempts of a step."""
 
     linger_s: float = 5.0
-    """A run that sleeps for longer than this is passivated until it is due. A run that waits for other runs is
-    passivated after this time for each of them.
+    """A run that sleeps for longer than this is passivated until it is due. A run that waits for n other runs is
+    passivated after it has been idle for n times this long.
     """
 
     outcomes_max: int = 100_000

@@ -1,4 +1,4 @@
-"""Decides which signal or timer a run receives next. Pure.
+"""Decides which signal or timer a run receives next. Does no I/O.
 
 Signals and timers take effect in the order in which they happened, however late the run is executed. A signal counts
 from the time when it was accepted, and a timer from the time when it was due.
@@ -24,7 +24,7 @@ __all__ = ["Signals", "waiting_for"]
 
 _SHOWN_MAX: Final = 20
 _WAKE_US: Final = 100_000
-"""The time that a timer may take to wake a run. A signal that is accepted meanwhile still finds the run waiting."""
+"""The margin by which a signal may be later than a timer and still be delivered first, as waking a run takes time."""
 
 
 class Signals:
@@ -45,9 +45,9 @@ class Signals:
         return next((signal for signal in self.pending if not signal.name), None)
 
     def resume(self, stored: Iterable[PendingSignal], newest: int) -> None:
-        """Load the pending signals of a stored history.
+        """Load the pending signals that the run's entity has stored.
 
-        ``newest`` is the number of the last signal that it accepted.
+        ``newest`` is the number of the last signal that the entity has accepted.
         """
         self.pending = [*stored, *(signal for signal in self.pending if signal.number > newest)]
         self.newest, self._unmatched_at = max(self.newest, newest), -1
@@ -59,10 +59,10 @@ class Signals:
     def next_outcome(
         self, execution: FunctionExecution, now_us: int, *, timers_only: bool, cancel_first: bool, step_has_ended: bool
     ) -> tuple[StepOutcome, PendingSignal | None] | None:
-        """Return the next signal or due timer as an outcome, with the signal that it consumes, or ``None``.
+        """Return the next signal or due timer as an outcome, together with the consumed signal, or else ``None``.
 
-        The outcome of a step goes before a timer. It goes after a signal, because it might end the wait for that
-        signal.
+        ``step_has_ended`` means that a step's outcome is ready too. That outcome goes before a timer, but after a
+        signal, because it might end the wait for that signal.
         """
         signal, step = (None, None) if timers_only or not self.pending else self._first_awaited(execution)
         if signal is None and step_has_ended:
@@ -81,7 +81,7 @@ class Signals:
         return StepOutcome(step.name, step.number, step.digest, now_us, signal.value), signal
 
     def _first_awaited(self, execution: FunctionExecution) -> tuple[PendingSignal | None, Step[Any] | None]:
-        """Return the oldest signal that is a cancellation or is awaited, with the oldest step that waits for it."""
+        """Return the oldest pending cancellation or awaited signal, with the step that has waited longest for it."""
         if self._unmatched_at == execution.waits_changes:
             return None, None
         for signal in self.pending:

@@ -1,4 +1,4 @@
-"""The state of a run: the sum of the events in ``events``. Snapshots and checkpoints store it.
+"""The state of a run, which results from applying its events. Snapshots and checkpoints store it.
 
 A field that has ``name=`` is stored under that name.
 """
@@ -72,7 +72,7 @@ class RunState(State):
     """The number of outcomes that do not count against ``outcomes_max``."""
     chain: bytes = b""
     rewinds: tuple[int, ...] = ()
-    """For each rewind of this history, the number of outcomes that it kept."""
+    """For each rewind of the current history, the number of outcomes that the rewind kept."""
     committed: bool = False
     signalled: int = 0
     signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
@@ -83,20 +83,20 @@ class RunState(State):
     watchers: list[str] = field(default_factory=list[str])
     """The streams of the passivated parent runs to wake when this run ends."""
     observers: dict[str, int] = field(default_factory=dict[str, int])
-    """The schedules and limits to notify of the end, each with the seed of the history that it observes, or 0."""
+    """The schedules and limits to notify of the run's end, each with the seed of one history to observe, or 0."""
     seed: int = 0
     began_seed: int = 0
-    """The seed with which the history began. A rewind changes ``seed`` only."""
+    """The random seed with which the current history began. Unlike ``seed``, it is not changed by a rewind."""
     removals: int | None = None
     parents: list[str] = field(default_factory=list[str])
-    """The run that started this one, and the watchers at its end. Retention keeps the result until they have ended."""
+    """The runs that started or awaited this one. Retention keeps this run's result until they have ended."""
     not_compensated: int = field(default=0, name="not_undone")
     published: int = 0
     from_function: int = field(default=0, name="said")
     channels: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
     """For each named channel, the number of its stored parts, and how many the workflow function itself published."""
     cuts: tuple[Cut, ...] = ()
-    """The cuts that rewinds have made in the channels, also in earlier histories."""
+    """The offsets from which rewinds have dropped parts of the channels, also before the run last restarted."""
     next: Beginning | None = None
     """The arguments of the replacement that begins when the current history ends, if ``replace`` was called."""
     next_cause: bytes = b""
@@ -245,9 +245,9 @@ class RunState(State):
 
 
 def chained(chain: bytes, outcomes: bytes) -> bytes:
-    """Return the digest ``chain`` extended by these encoded outcomes.
+    """Return the running hash ``chain`` extended by these encoded outcomes. The hash identifies a history.
 
-    A count would not identify a history: two nodes may have delivered equally many outcomes, but different ones.
+    A count would not: two nodes may have delivered equally many outcomes, but different ones.
     """
     for start in range(0, len(outcomes), PIECE_BYTES):
         chain = blake2b(chain + outcomes[start : start + PIECE_BYTES], digest_size=8).digest()

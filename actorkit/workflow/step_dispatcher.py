@@ -34,13 +34,13 @@ __all__ = ["StepDispatcher"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _UNSTORED_MAX: Final = 128
-"""No step starts while the run has more unconfirmed outcomes than this, whether or not they have been sent."""
+"""No step starts while more than this many of the run's outcomes are not yet known to be stored."""
 _SHOWN_FAILURES: Final = 3
 """From this many failures on, a step is logged and shown in the table of runs."""
 _RECORDED_FAILURES: Final = 100
 """A step with unlimited attempts stores each failure up to this count, and after that only every hundredth."""
 _SUSPECT_ROUNDS: Final = 2
-"""The number of interruptions that a step spends in the quarantine before its run is held."""
+"""The number of interruptions before ``interruptions_max`` from which a step runs in the ``Quarantine``."""
 _ABANDONED: Final = rejection_as_stored(StepFailed("the run has abandoned this step, which may have happened"))
 
 
@@ -61,28 +61,28 @@ class StepDispatcher:
         """The outcomes of finished steps that have not been delivered to the workflow function."""
         self.why_held = ""
         self.surely_new = 0
-        """The outcome count from which requested steps cannot have been started by an earlier owner of the run.
+        """The number of outcomes from which on a requested step cannot have been started by the run's previous owner.
 
-        It is the stored count plus the most that an owner runs ahead. Commands before it are sent as possible
-        repetitions.
+        It is the number of stored outcomes plus the most that an owner can leave unstored. Commands that are requested
+        earlier are sent as retries, so that their entity looks for their idempotency key.
         """
         self.children: dict[Step[Any], str] = {}
         """The steps that only wait for a child run, each with the child's stream."""
         self._jobs: dict[Step[Any], Job] = {}
         self._forwarding: set[Job] = set()
         self._notable: dict[Job, None] = {}
-        """The jobs to show in the run's status first: those that have failed, or keep running although abandoned."""
+        """The steps to show first in the run's status: those that have failed, or run on with nothing awaiting them."""
         self._blocked: deque[Job] = deque()
-        """The jobs that wait for earlier outcomes to be stored, in the order in which they can start."""
+        """The steps that wait for earlier outcomes to be stored, in the order in which they can start."""
         self._dropped: dict[str, bytes] = {}
         self._is_halted = False
         self._resumed_at = -1
-        """The number of stored outcomes after a possible crash, or -1.
+        """The number of stored outcomes when the run was replayed after a possible crash, or else -1.
 
-        A step that depends on no more may have begun.
+        A step that needs no later outcome to be stored may have begun before the crash.
         """
         self._deferred: list[Job] = []
-        """The jobs that do not start because their shard is leaving this node."""
+        """The steps that do not start because the run's shard is leaving this node."""
         self._has_results = False
         self.running = 0
         self.flushes = 0
@@ -149,7 +149,7 @@ class StepDispatcher:
                 yield job
 
     def begin(self, outcome_count: int) -> None:
-        """Start the steps that depend on no outcome that could still be lost."""
+        """Start the queued steps, in order, as far as the outcomes that they depend on are stored."""
         saver, blocked = self._saver, self._blocked
         while blocked:
             job = blocked[0]
@@ -164,7 +164,7 @@ class StepDispatcher:
             self._start(job)
 
     def abandon(self, step: Step[Any]) -> None:
-        """Stop a step that the function does not wait for any more, unless a cleanup needs its outcome."""
+        """Stop a step that the workflow no longer awaits, unless a compensation or other cleanup needs its outcome."""
         job = self._jobs.get(step)
         if job is None:
             return
@@ -180,7 +180,7 @@ class StepDispatcher:
         return not self._jobs
 
     def halt(self) -> None:
-        """Start no further attempt, because the run is held. That does not count against the attempts of its steps."""
+        """Start no further attempt, because the run is held. Attempts that are cut off by this are not counted."""
         self._is_halted = True
         for job in self._jobs.values():
             if job.limit is not None or job.is_recorded:

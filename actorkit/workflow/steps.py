@@ -85,9 +85,9 @@ class StepFunction(Generic[P, R]):
         return begun
 
     async def _invoke(self, attempt: Attempt | None, /, *args: Any, **kwargs: Any) -> R:
-        """Call the step's function, or its fake, and inject the dependencies that the caller has not passed.
+        """Call the step's function, or a test's fake, and inject the dependencies that the caller has not passed.
 
-        ``attempt`` is ``None`` in a direct call, also in one that another step makes.
+        ``attempt`` is ``None`` if the function is called directly, outside of a workflow or from another step.
         """
         function: Callable[..., Any] = self.function
         if self._needs:
@@ -127,7 +127,7 @@ def _without(function: Callable[..., Any], names: set[str]) -> Callable[..., Any
 
 
 class StepDecorator(Protocol):
-    """The result of ``step(...)`` with options."""
+    """The decorator that ``step(...)`` returns when it is called with options."""
 
     @overload
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> StepFunction[P, R]: ...

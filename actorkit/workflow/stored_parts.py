@@ -1,4 +1,4 @@
-"""Reads the stored parts of a run from the journal: a page for a reader, and the cuts for a rewind."""
+"""Reads the stored parts of a run from the journal, to serve readers and to find the parts that a rewind drops."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ _FIRST_SPAN_EVENTS: Final = 64
 async def stored_page(
     journal: Journal, stream: str, channel: str, offset: int, version: int, cuts: Sequence[Cut]
 ) -> tuple[int, list[bytes]]:
-    """Return a page of a channel's parts from ``offset`` on, as of the entity's ``version``, with its first offset.
+    """Return a page of a channel's stored parts from ``offset`` on, with the offset of the page's first part.
 
-    That offset is later than the requested one if retention has removed parts. ``cuts`` are those of the channel.
+    The page begins later if retention has removed parts. It reads the run's events up to ``version``, and leaves out
+    the parts that rewinds have dropped, which ``cuts`` describes.
     """
     span = _FIRST_SPAN_EVENTS
     while True:
@@ -60,7 +61,7 @@ def _remaining(event: PartsPublished, sequence: int, cuts: Sequence[Cut]) -> tup
 
 
 async def planned_cuts(journal: Journal, stream: str, summary: HistorySummary, keep: int) -> tuple[Cut, ...]:
-    """Return the cuts that remove all parts that depend on more than the first ``keep`` outcomes of the history."""
+    """Return the offset in each channel from which a rewind to the first ``keep`` outcomes must drop the parts."""
     cuts: dict[str, Cut] = {}
     from_function, marked_until, outcome_count = Counter[str](), Counter[str](), 0
     names = PartsPublished.event_name, Progressed.event_name, Rewound.event_name
@@ -94,7 +95,7 @@ async def planned_cuts(journal: Journal, stream: str, summary: HistorySummary, k
 async def _events(
     journal: Journal, stream: str, after: int, until: int, *names: str
 ) -> AsyncGenerator[tuple[int, Any]]:
-    """Yield the events of these names between two sequences, each with its sequence."""
+    """Yield the run's events with these ``names`` in the range ``(after, until]``, each with its sequence number."""
     while after < until:
         page = await journal.read_events(stream, after=after, limit=min(_PAGE_EVENTS, until - after))
         if not page.sequences:

@@ -79,7 +79,7 @@ class StepThreads:
 
 
 step_threads: Final[ContextVar[StepThreads]] = ContextVar("actorkit_step_threads")
-"""The pool of the system whose step runs here."""
+"""The thread pool of the ``ActorSystem`` that runs the current step."""
 
 
 async def in_thread(function: Callable[[], T]) -> T:

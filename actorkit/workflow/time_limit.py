@@ -14,7 +14,7 @@ _CLEANUP_S: Final = 10.0
 
 
 class TimeLimit:
-    """Cancels an attempt when its time is up. Unlike with ``asyncio.timeout``, the attempt cannot ignore that."""
+    """Cancels a step's attempt when its time is up. The attempt then fails even if it catches the cancellation."""
 
     def __init__(self, timeout_s: float, opening_s: float, cancel: Callable[[], object]) -> None:
         self._timeout_s = timeout_s
@@ -29,7 +29,7 @@ class TimeLimit:
         self._set(self._timeout_s, f"the attempt took longer than timeout_s={self._timeout_s:g}")
 
     def wait_for(self, dependency: str) -> None:
-        """Switch the timer to the time limit for opening a dependency. ``start`` must be called afterwards."""
+        """Switch to the time limit for opening a dependency. Call ``start`` afterwards to time the attempt itself."""
         why = f"the dependency {dependency} did not open within {self._opening_s:g} s (WorkflowSettings.open_timeout_s)"
         self._set(self._opening_s, why)
 

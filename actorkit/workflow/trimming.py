@@ -24,7 +24,7 @@ from actorkit.workflow.stored_state import stored_state
 __all__ = ["Trimmer"]
 
 _RECORDS_AT_ONCE: Final = 100
-"""The most records in one removal. It is one transaction, which commands of other entities may wait for."""
+"""The most records that retention removes in one transaction, which commands of other entities may wait for."""
 _SMALL_BYTES: Final = 1 << 16
 _STEP_KEY_CHARS: Final = 32
 _KEYS_MAX: Final = 1_000
@@ -38,7 +38,7 @@ class _Run(NamedTuple):
 
 
 class Trimmer:
-    """Plans the removals of one sweep, and caches the states of the runs that it has read."""
+    """Selects the records that one retention pass may remove, and caches the states of the runs that it has read."""
 
     def __init__(self, store: Store, removing: Removals, settings: PersistenceSettings, now_us: int) -> None:
         self._store = store
@@ -48,7 +48,7 @@ class Trimmer:
         self._runs: dict[str, _Run | None] = {}
 
     async def has_live_keys(self, stream: str) -> bool:
-        """Return True if a caller or an open run may still repeat a keyed command to the run ``stream``."""
+        """Return True if a caller or an unfinished run may still repeat an idempotency key that this run has stored."""
         for record in await self._store.recent_keys(stream, since_us=0, limit=_KEYS_MAX):
             if await self._is_needed(record, by_waiting_runs=True):
                 return True
@@ -64,11 +64,11 @@ class Trimmer:
     async def next_removal(
         self, shard: int, epoch: int, stream: str, start: int, *, keeps_deletion: bool = False
     ) -> Removal | None:
-        """Plan the next removal of records before a stream start, or of a whole stream that ends with a removable
-        deletion.
+        """Select the next records to remove before the deletion or checkpoint with the sequence number ``start``.
 
-        The work is done after a removal that ``completes`` or is ``whole``. Return ``None`` if the next record is still
-        needed.
+        If the entity's events end with that deletion, remove it too, unless ``keeps_deletion`` is set. The work
+        is done when the returned ``Removal`` has ``completes`` or ``whole``. Return ``None`` if the next record is
+        still needed.
         """
         events = await self._store.read_stream(stream, after=0, limit=_RECORDS_AT_ONCE + 1)
         found = [event for event in events if event.sequence == start]
@@ -100,10 +100,10 @@ class Trimmer:
         return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
 
     async def next_leftovers(self, shard: int, epoch: int, stream: str, *, is_deleted: bool) -> Removal | None:
-        """Plan the removal of the next expired outcomes of a stream that is deleted or has no events.
+        """Select the next expired command outcomes to remove, for an entity that is deleted or has no events.
 
-        A stream without events is removed with its last outcomes. Outcomes go oldest first, because an activation
-        learns from the newest that there may be keys in the archive.
+        An entity without events is removed with its last outcomes. The oldest go first, because an entity that is
+        activated learns from its newest outcome that the archive may hold more idempotency keys.
         """
         outcomes = await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=_RECORDS_AT_ONCE + 1)
         free: list[Recorded] = []
@@ -117,7 +117,7 @@ class Trimmer:
         return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole)
 
     async def _has_expired(self, record: Recorded) -> bool:
-        """Return True if no retry can look for this stored outcome any more.
+        """Return True if no retry can look for this stored command outcome any more.
 
         A rewind may repeat a step of a finished run, so a step's outcome stays as long as that run's history.
         """
@@ -135,10 +135,10 @@ class Trimmer:
         return len(events)
 
     async def _is_needed(self, record: Recorded, *, by_waiting_runs: bool = False) -> bool:
-        """Return True if a caller or an open run may still repeat the keyed command that wrote ``record``.
+        """Return True if a caller or an unfinished run may still repeat the idempotency key of ``record``.
 
-        A waiting run has stored the outcomes of all its steps, so it repeats none. It may still await a result, which
-        counts if ``by_waiting_runs`` is set.
+        A waiting run has stored the outcomes of all its steps, so it repeats none. It may still await another run's
+        result, so it counts if ``by_waiting_runs`` is set.
         """
         if record.key is None:
             return False
@@ -167,7 +167,10 @@ class Trimmer:
 
 
 def _cut(events: Sequence[Recorded], needless: int) -> int:
-    """Return how many events to remove. The rest begins at a stream start, unless one removal cannot reach that far."""
+    """Return how many of the oldest ``events`` to remove, at most ``needless``.
+
+    The remaining events begin with a deletion or a checkpoint, unless that is too far away for one transaction.
+    """
     most = min(needless, len(events) - 1)
     at_start = max((n for n in range(most + 1) if events[n].type in STREAM_START_NAMES), default=0)
     return at_start or (most if most == len(events) - 1 else 0)

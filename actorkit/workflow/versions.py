@@ -57,7 +57,7 @@ class Versions:
         return version
 
     def has_old_owners(self) -> bool:
-        """Return True if a node of 0.2.0 or earlier owns shards. Such nodes are recognized by sharing no versions."""
+        """Return True if a node of 0.2.0 or earlier owns shards. Such a node publishes no versions of its workflows."""
         cluster = self._cluster
         others = (member for member in cluster.members if member.node != cluster.myself.node)
         owners = sum(member.owns and member.status is not Status.LEAVING for member in others)

@@ -40,17 +40,17 @@ Slot: TypeAlias = Literal["task", "thread"]
 
 
 class Wait(msgspec.Struct, frozen=True, gc=False):
-    """A step that ends with a signal."""
+    """A step that waits for a signal."""
 
     signal: str
     about: bytes
-    """The digest that the signal's ``about`` must have, or empty to accept any."""
+    """The hash of the ``about`` value that the signal must have, or empty to accept any."""
     shown: str = ""
     """A readable form of the ``about`` value, for the run's status."""
 
 
 class FunctionCall(msgspec.Struct, frozen=True):
-    """A step that runs a function outside of the workflow function."""
+    """A step that calls a ``@step`` function or a closure, on the process's event loop or in a thread."""
 
     begin: Callable[[], Coroutine[Any, Any, Any]]
     attempts: int | None = None
@@ -131,9 +131,9 @@ class Step(Generic[T]):
         self.number = number
         self.digest = digest
         self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
-        """Returns the digests that the arguments had under earlier defaults. For a command, its signature does that."""
+        """Returns the hashes that the arguments had under earlier default values. Entity calls do not use it."""
         self.request: Request | None = None
-        """The digests of the undeclared inputs of a closure or of an agent's operation."""
+        """The hashes of the undeclared inputs of a closure or of an agent's operation, which a replay compares."""
         self.work = work
         self.reply = reply
         """The encoding of the step's result."""
@@ -144,25 +144,25 @@ class Step(Generic[T]):
         self.asked_at = 0
         """The number of outcomes that had been delivered when the workflow function requested the step."""
         self.committed = False
-        """True if the step begins only once the run's commit is stored."""
+        """True if the step was requested after ``run.commit()``, and so starts only once that commit is stored."""
         self.is_needed = False
-        """True if the step keeps running when it is abandoned, because a cleanup needs its outcome."""
+        """True if the step runs on when nothing awaits it, because a compensation or cleanup needs its outcome."""
         self.is_idempotent = False
-        """True for a command that is safe to repeat, and is sent without a key."""
+        """True for an entity command that is safe to repeat, and so is sent without an idempotency key."""
         self.scopes = scopes.get()
         self.compensates = compensating.get()
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
         self.suspect: object = None
-        """A key for the place in the code, if the error being handled may be a bug.
+        """The step's place in the code, if it was requested while handling an error that may be a bug.
 
-        ``defects`` then checks the step.
+        The module ``defects`` then checks whether the step may run.
         """
         self.trace = NO_TRACE
         self.outcome: StepOutcome | None = None
         self.value: T | None = None
         self.outcome_future: asyncio.Future[None] | None = None
-        """The future behind ``wait_for_outcome``, which also completes if the step was abandoned."""
+        """The future that ``wait_for_outcome`` awaits. It completes even if ``future`` was cancelled."""
 
     @property
     def key(self) -> str:
@@ -182,7 +182,7 @@ class Step(Generic[T]):
         return self.future.cancelled()
 
     def has_digest(self, stored: bytes) -> bool:
-        """Return True if a stored digest is that of this step's arguments."""
+        """Return True if ``stored`` is the hash of this step's arguments, under current or earlier default values."""
         if stored == self.digest:
             return True
         if isinstance(work := self.work, Call):
@@ -190,7 +190,7 @@ class Step(Generic[T]):
         return self.earlier_digests is not None and stored in self.earlier_digests()
 
     async def wait_for_outcome(self) -> StepOutcome:
-        """Wait for the outcome of a step that may have been abandoned."""
+        """Wait for the step's outcome, even if the workflow function has stopped awaiting the step."""
         if self.outcome is None:
             self.outcome_future = self.outcome_future or self.future.get_loop().create_future()
             await self.outcome_future
@@ -203,7 +203,7 @@ class Step(Generic[T]):
 
     @property
     def surely_rejected(self) -> bool:
-        """True if the step certainly had no effect. A step that has used up its attempts may have had one."""
+        """True if the step was rejected, and so had no effect. False after ``StepFailed``, which may have had one."""
         outcome = self.outcome
         return (
             outcome is not None
