@@ -23,7 +23,7 @@ _DUE_MAX: Final = 100_000
 
 
 def browser_of(store: Store) -> Browser:
-    """Return the store's own browser, or else one that pages through the store."""
+    """Return the store's own ``Browser`` (searches for operators), or a ``PagingBrowser`` if it has none."""
     own = parts_of(store).browser
     return PagingBrowser(store) if own is None else own
 
@@ -49,7 +49,10 @@ async def last_sequence(store: Store, stream: str, *, until_us: int = INT64_MAX)
 
 
 class PagingBrowser:
-    """A ``Browser`` for any store. Its cost grows with the journal, and it sees 64 messages of each channel."""
+    """A ``Browser`` that searches any store by reading it page by page, so its cost grows with the journal.
+
+    It sees at most the first 64 undelivered messages from one sender to one receiver.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store

@@ -27,7 +27,7 @@ __all__ = [
 NUMBER_BITS: Final = 12
 """The number of bits for a message's index in its append. A message's number is ``position << 12 | index``."""
 CHANNEL_MAX_CALLS: Final = 64
-"""The maximum number of a channel's messages in one delivery."""
+"""The maximum number of messages from one sender to one receiver that are delivered together."""
 CHANNEL_MAX_BYTES: Final = 1 << 20
 STARTS_MAX_BYTES: Final = 4 << 20
 """The maximum total size of the payloads that one ``read_starts`` returns."""
@@ -40,7 +40,10 @@ _RUN_WHY_MAX_CHARS = 4096
 
 
 def check_finished(place: str, generation: int, copy_of: int) -> None:
-    """Raise ``ConfigurationError`` if the journal is an unfinished copy, unless ``copy_of`` is that copy's mark."""
+    """Raise ``ConfigurationError`` if the journal is an unfinished copy, unless the caller is resuming that copy.
+
+    An unfinished copy has a negative ``generation``. The caller that resumes it passes the same number as ``copy_of``.
+    """
     if generation < 0 and generation != copy_of:
         raise ConfigurationError(
             f"{place} is an unfinished copy of another journal. Run the same `actorkit journal copy` again to finish "
@@ -54,7 +57,7 @@ def leaves_record(append: Append) -> bool:
 
 
 def first_calls(calls: Iterable[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
-    """Return as many of a channel's first messages as one delivery may hold."""
+    """Return the leading ``(number, call)`` messages, up to the count and size limits of one delivery."""
     taken: list[tuple[int, bytes]] = []
     size = 0
     for call in calls:
@@ -66,9 +69,10 @@ def first_calls(calls: Iterable[tuple[int, bytes]]) -> tuple[tuple[int, bytes], 
 
 
 def note_run(rows: dict[str, Row], append: Append) -> None:
-    """Apply an append to ``rows``, the rows that its batch writes to the table of runs, by stream.
+    """Update ``rows`` with the append's change to its workflow run, if any.
 
-    A row has stream, type, phase, step, begun_us, changed_us, tries, why, and the shard if the run is active.
+    ``rows`` holds, by stream, what a batch of appends will write to the table of runs. A row has stream, type, phase,
+    step, begun_us, changed_us, tries, why, and the shard if the run is active.
     """
     run, stream, time_us = append.run, append.stream, append.time_us
     if append.origin is not None and append.origin.deletes:
@@ -89,7 +93,7 @@ def runs_after(step: str | None, after: tuple[str, int, str] | None) -> tuple[st
 
 
 def shards_of_new(wanted: int | None) -> int:
-    """Return the number of shards for a new journal. Raises ``ConfigurationError``."""
+    """Return a new journal's shard count: ``wanted`` or the default. Raises ``ConfigurationError`` if out of range."""
     if wanted is None:
         return SHARDS_DEFAULT
     if not 1 <= wanted <= _SHARDS_MAX:
@@ -131,7 +135,7 @@ def _too_large(append: Append, payload_max_bytes: int) -> str | None:
 
 
 def _outbox_or_run_problem(append: Append, payload_max_bytes: int) -> str | None:
-    """Return why the append's messages, reminders, settlement or run row cannot be stored, or ``None``."""
+    """Return why the append's messages, reminders, acknowledgement or workflow run cannot be stored, or ``None``."""
     sends, settles, run = append.sends, append.settles, append.run
     if append.key is not None and not leaves_record(append):
         return "a key needs a record: give an outcome with it"

@@ -3,9 +3,9 @@
 A shard's log only grows, and every record carries its epoch, its time and the id of its command. So two logs agree up
 to some position and differ everywhere after it, and a binary search finds that position.
 
-Retention leaves only the epoch of a removed record. A fail-over or a restore raises the epoch, so that still tells the
-logs apart. Other ways back, such as a file system's snapshot, reuse epochs. So equal epochs prove nothing, and the
-search goes on backwards to a record that both logs have.
+Retention leaves only the epoch of a removed record. A fail-over or a restore raises the epoch, so different epochs
+still tell the logs apart. Other rollbacks, such as to a file system's snapshot, reuse epochs. So equal epochs prove
+nothing, and the search goes on backwards to a record that both logs have.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _RECORDS_AT_ONCE: Final = 256
 
 
 class Lag(msgspec.Struct, frozen=True):
-    """How far a replica is behind: the records that the primary had, and that the replica lacked just afterwards."""
+    """A replica's lag: the number of records that the primary had and the replica, read just afterwards, lacked."""
 
     records: int
     shards: int
@@ -77,14 +77,18 @@ async def lost_records(
 
 
 class _Tails:
-    """Compares the ends of logs that agree only by the epochs of their gaps."""
+    """Compares two logs backwards from a position where a record was removed, so that only the epochs match."""
 
     def __init__(self, old: Store, new: Store) -> None:
         self._old, self._new = old, new
         self._workflows: set[str] | None = None
 
     async def check(self, shard: int, end: int) -> tuple[int, int]:
-        """Return the last position where the logs may agree, and the number of uncompared records before it."""
+        """Search backwards from ``end`` for a record that both logs have.
+
+        Return the last position at which the logs may agree, and the number of records up to there that could not be
+        compared, because the new journal has removed them.
+        """
         common, count, position = end, 0, end
         while position > 0:
             ranges = {shard: (after := max(position - _RECORDS_AT_ONCE, 0), position)}

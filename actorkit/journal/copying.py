@@ -40,9 +40,11 @@ _TABLES: Final[dict[str, Row]] = {
 """The tables that every copy includes besides the logs, each with a key that sorts before all of its rows."""
 _ORIGINS: Final[dict[str, Row]] = {"origin": (b"", 0)}
 _GAPS: Final[dict[str, Row]] = {"gap": (0,)}
-"""``origin`` and ``gap`` are copied only from a journal that has used deletion or retention. Others may lack them."""
+"""The table of gaps. It and ``_ORIGINS`` are copied only if the source has used deletion or retention, because
+other journals may lack these tables.
+"""
 _REMOVED_IDS: Final[dict[str, Row]] = {"removed_id": (-1,)}
-"""``removed_id`` is copied only if the source has it. A PostgreSQL journal that has not been upgraded does not."""
+"""The table that counts removed run ids. It is copied only if it exists: PostgreSQL adds it in an upgrade."""
 _HEARTBEAT_WITHIN_S: Final = 3.0
 _ROWS_FIRST: Final = 64
 _ROWS_MAX: Final = 2_000
@@ -175,7 +177,10 @@ async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) ->
 
 
 async def _pages(read: _Read, after: Row, keys: int) -> AsyncIterator[tuple[Row, Sequence[Row]]]:
-    """Yield all rows in pages of similar size in bytes, each with the key before it. A key has ``keys`` columns."""
+    """Yield all rows in pages of similar size in bytes, as pairs of the key that a page starts after and its rows.
+
+    A row's key is its first ``keys`` columns.
+    """
     limit = _ROWS_FIRST
     while rows := await read(after, limit):
         yield after, rows

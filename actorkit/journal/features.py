@@ -30,12 +30,16 @@ Heartbeats: TypeAlias = Mapping[str, int]
 
 _PREFIX: Final = "feature:"
 _RECORD_0_1_1: Final = b"\x92\x98"
-"""The first bytes of a member record of 0.1.1: a pair whose first item has eight fields. Later ones have more."""
+"""The first bytes of a 0.1.1 node's heartbeat record: a MessagePack pair whose first item has eight fields.
+Later releases write more fields.
+"""
 _PROTOCOL_FIELD, _PROTOCOL_0_2_0 = 8, 2
-"""The place of ``Member.protocol`` in a member record, and its value in 0.2.0."""
+"""The index of ``Member.protocol`` among the fields of a heartbeat record, and its value in release 0.2.0."""
 _SILENT_POLLS: Final = 12
 _POLL_S: Final = 0.25
-"""The pause between polls. All polls last as long as the default lease; a member silent for that long has stopped."""
+"""The pause between checks for heartbeats of older nodes. ``_SILENT_POLLS`` pauses add up to the default lease, so
+a node that is silent throughout has stopped.
+"""
 
 
 def meta_name(feature: Feature) -> str:
@@ -66,7 +70,10 @@ def _is_of_0_2_0(record: bytes) -> bool:
 
 
 def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], stopped: Heartbeats) -> None:
-    """Raise ``ConfigurationError`` if an older node has joined or sent a heartbeat since ``stopped`` was read."""
+    """Raise ``ConfigurationError`` if a node whose release would misread ``feature`` is still running.
+
+    A node counts as running if its number of heartbeats differs from the earlier reading in ``stopped``.
+    """
     live = [name for name, beats, record in members if _misreads(record, feature) and stopped.get(name) != beats]
     if live:
         raise ConfigurationError(
@@ -76,9 +83,9 @@ def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], s
 
 
 class FeatureMarker:
-    """Implements ``use_feature`` for a store. Concurrent callers share one attempt.
+    """Implements a store's ``use_feature``, which locks out older releases. Concurrent callers share one attempt.
 
-    ``mark`` writes the mark in one transaction, in which it calls ``check_stopped``.
+    The store supplies ``mark``: a function that calls ``check_stopped`` and records the feature, in one transaction.
     """
 
     def __init__(self, store: MemberStore, mark: Callable[[Feature, Heartbeats], Awaitable[None]]) -> None:
@@ -88,7 +95,7 @@ class FeatureMarker:
         self._attempts: dict[Feature, asyncio.Task[None]] = {}
 
     async def use(self, feature: Feature, generation: int) -> None:
-        """Write the feature's mark once in each ``generation``: a fail-over or restore may lose the mark."""
+        """Record that the journal uses ``feature``, once per ``generation``: a fail-over or restore may undo that."""
         if (feature, generation) in self._marked:
             return
         if feature not in get_args(Feature):

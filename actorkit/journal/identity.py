@@ -14,17 +14,17 @@ __all__ = ["has_lost_nothing", "identity_of", "is_journal", "journal_id"]
 
 
 def identity_of(store: Store) -> int:
-    """Return the journal's identity as a copy stores it in ``meta``: a signed number of 64 bits."""
+    """Return the id that a journal shares with its backups, replicas and copies, as a signed 64-bit number."""
     return parts_of(store).identity or int.from_bytes(_of_secret(store), signed=True)
 
 
 def journal_id(store: Store) -> str:
-    """Return the journal's identity as hexadecimal text."""
+    """Return the id that a journal shares with its backups, replicas and copies, as hexadecimal text."""
     return identity_of(store).to_bytes(8, signed=True).hex()
 
 
 def is_journal(store: Store, id: str) -> bool:
-    """Return whether ``id`` names this journal. Release 0.2.0 derives a copy's id from the copy's own secret."""
+    """Return whether ``id`` is this journal's ``journal_id``, or the different id that release 0.2.0 gives a copy."""
     return id in (journal_id(store), _of_secret(store).hex())
 
 

@@ -27,7 +27,7 @@ async def all_streams(store: Journal, type: str, *, after: str, limit: int) -> l
 
 
 async def live_streams(scan: StreamScan, type: str, *, after: str, limit: int) -> list[str]:
-    """Implement ``Journal.streams`` with a scan. Each read is short, however many deleted streams it must skip."""
+    """List a type's streams that are not deleted, for ``Journal.streams``. Many deleted ones take several reads."""
     names: list[str] = []
     wanted = limit
     while len(names) < limit:

@@ -70,7 +70,7 @@ __all__ = ["MemoryJournal"]
 
 
 _Name: TypeAlias = tuple[str, str, bool]
-"""The key of a reminder or channel: the stream, the reminder's name or the receiver, and whether it is a channel."""
+"""The key of an outbox entry: ``(stream, reminder name, False)``, or ``(sender, receiver, True)`` for messages."""
 
 
 class _StoredShard:
@@ -84,7 +84,7 @@ class _StoredShard:
         self.head = 0
         self.log: list[Recorded] = []
         self.due: list[tuple[int, _Name]] = []
-        """The due time and key of each of the shard's reminders and channels, sorted."""
+        """The due time and key of each of the shard's outbox entries (reminders and message channels), sorted."""
         self.active: set[str] = set()
 
     def index_after(self, position: int) -> int:
@@ -93,7 +93,10 @@ class _StoredShard:
 
 
 class _DueRow:
-    """A channel with its messages by ascending number, or a reminder with its one call under the key ``at_us``."""
+    """An outbox entry: a reminder, or the messages from one sender to one receiver.
+
+    ``calls`` has the messages by ascending number, or the reminder's one call under its due time.
+    """
 
     __slots__ = ("at_us", "calls", "shard", "tries")
 
@@ -105,7 +108,7 @@ class _DueRow:
 
 
 class _Stream:
-    """One stream's events, its records without a sequence, and its records that have a key."""
+    """The stored records of one stream: its events, its records without an event, and those with an idempotency key."""
 
     __slots__ = ("events", "keyed", "newest", "outcomes", "removed")
 
@@ -115,7 +118,7 @@ class _Stream:
         self.events: list[Recorded] = []
         self.outcomes: list[Recorded] = []
         self.keyed: list[Recorded] = []
-        """The records with a key, by time and then in the order of appending."""
+        """The records with an idempotency key, by time and then in the order of appending."""
         self.newest: dict[str, Recorded] = {}
 
 
@@ -152,7 +155,7 @@ class MemoryJournal:
         """The members, in the order in which they have joined."""
         self._joined = 0
         self._due: dict[tuple[str, bool], dict[str, _DueRow]] = {}
-        """The channels and reminders, first by stream and whether they are channels, then by receiver or name."""
+        """The outbox: messages by ``(sender, True)`` and receiver, and reminders by ``(stream, False)`` and name."""
         self._refused: dict[int, tuple[RefusedCall, int, int]] = {}
         """The rejected calls by id, each with the sender's shard and the message's number."""
         self._refused_last = 0
@@ -163,7 +166,7 @@ class MemoryJournal:
         self._id_pages = MemoryIdPages()
         self._gaps = Gaps()
         self._origins: dict[str, dict[int, tuple[int, bool]]] = {}
-        """The time of each stream start and whether it is pending, by stream and sequence."""
+        """The time of each stream start, and whether earlier records await removal, by stream and sequence."""
 
     @property
     def capabilities(self) -> Capabilities:

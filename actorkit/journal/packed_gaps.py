@@ -38,18 +38,18 @@ _log = structlog.get_logger("actorkit.journal")
 
 WINDOW: Final = 8_192
 _ROWS_MIN: Final = 32
-"""The minimum number of gap rows that are worth packing. Fewer take less space than a page."""
+"""The minimum number of gap rows that are worth packing into a bitmap page. Fewer take less space than the page."""
 _PAGES_AT_ONCE: Final = 8
 _ONES: Final = re.compile("1+")
 
 
 def window_of(position: int) -> int:
-    """Return the first position of the window that contains a position."""
+    """Round a position down to the start of its window: the ``WINDOW`` positions that one bitmap page can cover."""
     return position - position % WINDOW
 
 
 def gaps_of_page(page: GapPage, after: int = -1, until: int | None = None) -> Iterator[GapRow]:
-    """Yield the page's gaps that overlap the positions after ``after`` up to ``until``, ascending."""
+    """Decode a bitmap page into gaps, and yield those that overlap the range ``(after, until]``, ascending."""
     text = f"{int.from_bytes(page.bits, 'little'):b}"[::-1]
     start = max(after + 1 - page.first, 0)
     if text[start : start + 1] == "1":
@@ -61,7 +61,7 @@ def gaps_of_page(page: GapPage, after: int = -1, until: int | None = None) -> It
 
 
 def _page_of(rows: Sequence[GapRow], pages: Sequence[GapPage]) -> GapPage:
-    """Merge gap rows and pages of the same window and epoch into one page."""
+    """Merge gap rows and existing bitmap pages, all of one epoch and one window of positions, into one page."""
     first, bits = min([row.first for row in rows] + [page.first for page in pages]), 0
     for row in rows:
         bits |= ((1 << row.last - row.first + 1) - 1) << row.first - first
@@ -71,7 +71,7 @@ def _page_of(rows: Sequence[GapRow], pages: Sequence[GapPage]) -> GapPage:
 
 
 async def with_packed(tables: GapTables, found: list[Gap], ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
-    """Add the packed gaps in ``ranges`` to the gap rows that ``read_gaps`` has just ``found``."""
+    """Return ``found``, the gaps just read from the table ``gap``, plus the gaps in ``ranges`` from bitmap pages."""
     wanted = log_ranges(ranges)
     pages = await tables.pages([(window_of(after + 1), until) for after, until in wanted], limit=POSITION_MASK)
     by_shard = {after >> POSITION_BITS: (after, until) for after, until in wanted}
@@ -84,7 +84,7 @@ async def with_packed(tables: GapTables, found: list[Gap], ranges: Mapping[int, 
 
 
 def _merged(gaps: Iterable[Gap]) -> list[Gap]:
-    """Sort gaps and merge the ones that touch. A gap that was packed between the two reads appears twice."""
+    """Sort gaps, and merge those of one epoch that touch or overlap. A gap that is packed during a read comes twice."""
     merged: list[Gap] = []
     for gap in sorted(gaps):
         if merged and (merged[-1].shard, merged[-1].epoch) == (gap.shard, gap.epoch) and gap[1] <= merged[-1].last + 1:
@@ -95,7 +95,7 @@ def _merged(gaps: Iterable[Gap]) -> list[Gap]:
 
 
 async def all_rows(tables: GapTables, *, after: int, limit: int) -> list[Row]:
-    """Read the gaps that end after a position, all as plain rows, which is the layout that a copy needs."""
+    """Read the gaps that end after a position, from rows and bitmap pages, all as rows for a journal copy."""
     rows, packed, start = await tables.rows(after=after, limit=limit), list[GapRow](), window_of(after)
     while len(packed) < limit and (pages := await tables.pages([(start, 1 << 62)], limit=_PAGES_AT_ONCE)):
         packed += (gap for page in pages for gap in gaps_of_page(page, after))
@@ -104,7 +104,7 @@ async def all_rows(tables: GapTables, *, after: int, limit: int) -> list[Row]:
 
 
 async def pack_gaps(store: Store, boundaries: Mapping[int, int], *, turn_on: bool = False) -> int:
-    """Pack the gaps up to these positions, by shard. Return the number of rows that pages have replaced.
+    """Replace gap rows by bitmap pages, up to each shard's position in ``boundaries``. Return the number of rows.
 
     Nodes may run meanwhile. The first page locks release 0.2.0 out of the journal. So a journal that an earlier release
     has created is left alone until a call with ``turn_on``, which raises ``ConfigurationError`` while one of that

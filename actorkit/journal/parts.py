@@ -89,7 +89,7 @@ __all__ = [
 
 
 class Appender(Protocol):
-    """The only way to add records to the logs. A store is always its own appender, so no call is delegated."""
+    """The part of a store that writes records. Every store implements it directly, to save a call per commit."""
 
     def append(self, batch: Sequence[Append]) -> Awaitable[list[AppendResult]]:
         """Store a batch in one commit. Each append succeeds or fails separately, in the given order.
@@ -199,7 +199,7 @@ class Outbox(Protocol):
     async def read_due(
         self, shards: Sequence[int], *, until_us: int, limit: int, skip: Collection[tuple[str, str, bool]]
     ) -> DuePage:
-        """Read the reminders and channels that are due, roughly oldest first.
+        """Read the due reminders and channels (the messages from one sender to one receiver), roughly oldest first.
 
         Each shard with anything due gets a share of the page. So a page may be short although more is due, which
         ``next_us`` shows. The cost must depend only on ``limit`` and ``skip``, not on the size of the outbox.
@@ -221,10 +221,11 @@ class Outbox(Protocol):
         ...
 
     async def retry_rejected(self, id: int) -> bool:
-        """Move the rejected call with this ``id`` back into its channel, and return whether there was such a call.
+        """Move the rejected message or reminder with this ``id`` back into the outbox. Return whether it existed.
 
-        The channel becomes due at once. A message keeps its number, and so comes before newer ones. A reminder becomes
-        a message from the stream to itself, ahead of all others, because its name may be in use again.
+        All messages from its sender to its receiver become due at once. A message keeps its number, and so comes before
+        newer ones. A reminder becomes a message from the stream to itself, ahead of all others, because its name may be
+        in use again.
         """
         ...
 
@@ -294,7 +295,10 @@ class Snapshots(Protocol):
 
 
 class Leases(Protocol):
-    """The owner and the epoch of each shard. An uncertain ``acquire`` may have raised the epoch, so acquire again."""
+    """The owner and the epoch of each shard.
+
+    An ``acquire`` that raises ``AppendUncertain`` may have raised the epoch all the same, so call it again.
+    """
 
     async def acquire(self, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:
         """Give ``owner`` each of the ``shards`` that is free or already its own, and raise the shard's epoch.
@@ -352,7 +356,7 @@ class Members(Protocol):
 
 
 class Features(Protocol):
-    """The marks that keep earlier releases away from a journal that they would misread."""
+    """Records which newer features a journal uses, to lock out the releases of actorkit that would misread them."""
 
     async def use_feature(self, feature: Feature) -> None:
         """Mark the journal, permanently, as using a ``feature``.
@@ -369,14 +373,14 @@ class Features(Protocol):
 
 
 class Schemas(Features, Protocol):
-    """The event schemas and the feature marks, by which a starting program checks that it can read the journal."""
+    """The recorded event schemas and features, by which a starting program checks that it can read the journal."""
 
     async def read_schemas(self) -> StoredForms:
         """Return all recorded event schemas, and the releases of the program that recorded them."""
         ...
 
     async def register_release(self, digest: str) -> int:
-        """Return the release number for a program's ``digest``. New digests are numbered from 1, in order."""
+        """Return the number of the application release whose schemas hash to ``digest``. New ones count up from 1."""
         ...
 
     async def forget_schemas(self, type: str, event: str | None = None) -> int:
@@ -388,7 +392,7 @@ class Schemas(Features, Protocol):
 
 
 class StreamScan(Protocol):
-    """A listing of streams that includes the deleted ones, which the flat method ``streams`` leaves out."""
+    """A listing of streams that includes the deleted ones, which ``Journal.streams`` leaves out."""
 
     async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
         """Return up to ``limit`` streams of the type that sort after ``after``, ascending, including deleted ones."""
@@ -399,9 +403,10 @@ class BulkReads(Protocol):
     """Reads for deduplication that cover many records at once. Without them, each idempotency key costs one read."""
 
     async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
-        """Return for each key the outcome of the record that ``find_key`` finds, or ``None`` if it finds none.
+        """Look up many idempotency keys, like ``find_key``. Return each key's stored outcome, or ``None``.
 
-        The answer is ``UNDECIDED`` for an outcome above ``OUTCOME_MAX_BYTES``, and for a key that may be archived.
+        The answer is ``UNDECIDED`` for an outcome above ``OUTCOME_MAX_BYTES``, and for a key that may be archived. The
+        caller must then use ``find_key``.
         """
         ...
 
@@ -422,11 +427,14 @@ class Removals(Protocol):
         ...
 
     async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
-        """Return up to ``limit`` pending stream starts of an entity type with a time up to ``until_us``, ascending."""
+        """Return up to ``limit`` stream starts of an entity type whose earlier records await removal, ascending.
+
+        Only stream starts with a time up to ``until_us`` are included.
+        """
         ...
 
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
-        """Return up to ``limit`` of the stream's records without a sequence, between two positions, ascending."""
+        """Return up to ``limit`` of the stream's records that hold no event, between two positions, ascending."""
         ...
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
@@ -439,16 +447,22 @@ class Removals(Protocol):
 
 
 class RemovedIds(Protocol):
-    """The pages that count how often each run id was removed. Without them, runs with ``keep`` get random step keys."""
+    """Stores how often retention has removed each run id, in pages of counts.
+
+    The idempotency keys of a run's steps derive from its count. Without this part, runs with ``keep`` get random keys.
+    """
 
     async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
-        """Return the pages that cover these fingerprints, each once, ascending; none if the journal lacks the table."""
+        """Return the pages of removal counts that cover these hashes of run ids, each page once, ascending.
+
+        The result is empty if the journal lacks the table.
+        """
         ...
 
     async def write_id_pages(self, groups: Sequence[Sequence[IdPage]]) -> None:
-        """Store each group atomically: the next version of a page, followed by the pages that are split off from it.
+        """Store pages of removal counts. Each group is atomic: an updated page, then any pages split off from it.
 
-        A group is ignored unless its first page is stored with the preceding version.
+        A group is ignored unless the stored ``version`` of its first page is one less than the new one.
         """
         ...
 
@@ -457,7 +471,10 @@ class GapTables(Protocol):
     """The tables ``gap`` and ``gap_page``, between which ``actorkit.journal.packed_gaps`` moves gaps."""
 
     async def packs_by_default(self) -> bool:
-        """Return whether a release that reads pages created the journal, so that no rollback can meet a page."""
+        """Return whether gaps may be packed into bitmap pages without the operator's consent.
+
+        They may if the release that created the journal can read such pages, so that rolling back to it is safe.
+        """
         ...
 
     async def rows(self, *, after: int, limit: int) -> list[GapRow]:
@@ -465,11 +482,11 @@ class GapTables(Protocol):
         ...
 
     async def pages(self, ranges: Sequence[tuple[int, int]], *, limit: int) -> list[GapPage]:
-        """Return for each range up to ``limit`` pages whose ``first`` lies in it, ends included, ascending."""
+        """Return up to ``limit`` rows of ``gap_page`` per range, with ``first`` in the inclusive range, ascending."""
         ...
 
     async def replace(self, rows: Sequence[GapRow], old: Sequence[GapPage], page: GapPage) -> bool:
-        """Store a page in place of these rows and pages, unless one of them has changed. Return whether it did."""
+        """Replace gap rows and ``old`` bitmap pages by ``page``, unless one has changed. Return whether it did."""
         ...
 
 
@@ -485,7 +502,7 @@ class Inbox(Protocol):
         ...
 
     async def last_posted(self) -> int:
-        """Return the greatest number in the inbox, or 0 if the inbox is empty."""
+        """Return the number of the inbox's highest-numbered command, or 0 if the inbox is empty."""
         ...
 
     async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
@@ -493,9 +510,9 @@ class Inbox(Protocol):
         ...
 
     async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
-        """Move the commands in ``taken`` that are still in the inbox, in one transaction.
+        """Move the ``taken`` commands out of the inbox, in one transaction. Skip those that are no longer there.
 
-        Each goes to the outbox, due at ``time_us``, or to the rejected calls.
+        Each goes to the outbox, due at ``time_us``, or to the rejected calls if it has a ``refusal``.
         """
         ...
 
@@ -510,7 +527,10 @@ class Standby(Protocol):
         ...
 
     def allow_standby(self) -> None:
-        """Make a closed store read-only if its URL names one server, so that this server may be a standby."""
+        """Before ``open``: make the store read-only, so that it can connect to a standby server.
+
+        This has no effect if the URL names several servers.
+        """
         ...
 
     async def standby_state(self) -> StandbyState:
@@ -518,7 +538,7 @@ class Standby(Protocol):
         ...
 
     async def require_standby(self, required: bool) -> None:
-        """Store or remove the requirement. Raises ``ConfigurationError`` if the servers cannot meet it."""
+        """Set whether every write requires a standby. Raises ``ConfigurationError`` if the servers cannot meet that."""
         ...
 
 
@@ -530,7 +550,7 @@ class Maintenance(Protocol):
     """
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
-        """Open the store like ``Journal.open`` with ``shards``. An unfinished copy needs its mark as ``copy_of``."""
+        """Open the store like ``Journal.open``. An unfinished copy needs its negative generation as ``copy_of``."""
         ...
 
     async def find(self) -> None:
@@ -559,7 +579,7 @@ class Maintenance(Protocol):
         ...
 
     async def clear_rows(self) -> None:
-        """Empty the tables that ``read_rows`` reads."""
+        """Empty the tables that a journal copy fills after the logs, such as those of the outbox and the runs."""
         ...
 
 
@@ -606,14 +626,15 @@ class Browser(Protocol):
         ...
 
     async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
-        """Return the records whose metadata ends with this ``Origin.link``, by time and position.
+        """Return the records with one cause (an event or a request), by time and position.
 
-        Archived records are left out. Raises ``ConfigurationError`` if the journal lacks the index.
+        ``link`` is the cause's ``Origin.link``, with which the metadata of these records ends. Archived records are
+        left out. Raises ``ConfigurationError`` if the journal lacks the lineage index.
         """
         ...
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
-        """Return the first message of each channel whose last delivery has failed."""
+        """Return the first undelivered message of each pair of sender and receiver whose last delivery has failed."""
         ...
 
     async def backlog(self, now_us: int) -> Backlog:
@@ -642,13 +663,15 @@ FLAT_NAMES: Final = {
     "register_release": "enter_release",
     "forget_schemas": "forget_forms",
 }
-"""The released flat name of each operation that has another name in its part."""
+"""Maps a method's name in a part's protocol to its released name in ``Store``, where the two differ."""
 
 WRITES: Final = frozenset(
     {"append", "retry_refused", "drop_refused", "save_snapshot", "delete_snapshots", "acquire", "release"}
     | {"announce", "depart", "enter_release", "forget_forms", "use_feature", "write_id_pages", "remove_records"}
 )
-"""The methods of ``MemoryJournal`` that change stored data. The simulated store queues, syncs and loses these."""
+"""The methods of ``MemoryJournal`` that change stored data. The simulator's store may delay these calls or lose
+their effects.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -703,11 +726,11 @@ class StoreParts:
 
     @property
     def pipelined(self) -> bool:
-        """True if the store may take a batch before it has answered the previous one.
+        """True if the store accepts a second batch of appends before it has answered the first.
 
         A store declares this in its attribute ``pipelined``. It can still hold back the next batch, by returning a
-        coroutine from ``append`` instead of a future. A declaration does not cover an ``append`` that overrides the
-        declaring class's. Without a declaration, a store is pipelined unless its ``append`` is an ``async def``.
+        coroutine from ``append`` instead of a future. A subclass that overrides ``append`` does not inherit the
+        declaration. Without a declaration, a store is pipelined unless its ``append`` is an ``async def``.
         """
         if "pipelined" in _first_definition(self._store, "pipelined", "append"):
             return bool(self._store.pipelined)
@@ -715,7 +738,7 @@ class StoreParts:
 
     @property
     def identity(self) -> int:
-        """The identity of the journal that this one is a copy of, or 0. Known once the store is open."""
+        """The id of the original journal if this journal is a copy, otherwise 0. Known once the store is open."""
         return getattr(self._store, "identity", 0)
 
     @property
@@ -729,13 +752,13 @@ class StoreParts:
 
     @property
     def scan(self) -> StreamScan | None:
-        """The listing that includes deleted streams. Absent if it would bypass an override of ``streams``."""
+        """The listing that includes deleted streams. ``None`` if it would bypass a user's override of ``streams``."""
         part: StreamScan | None = _shortcut(self._store, "scan", "scan_streams", "streams")
         return part
 
     @property
     def bulk(self) -> BulkReads | None:
-        """The bulk reads. Absent if they would bypass an override of ``find_key`` or ``read_stream``."""
+        """Bulk reads for deduplication. ``None`` if they would bypass an overridden ``find_key`` or ``read_stream``."""
         part: BulkReads | None = _shortcut(self._store, "bulk", "find_keys", "find_key", "read_stream")
         return part
 
@@ -746,13 +769,13 @@ class StoreParts:
 
     @property
     def removed_ids(self) -> RemovedIds | None:
-        """The counts of removed run ids. A flat store declares them with ``counts_removals``."""
+        """The counts of how often each run id was removed. A store written as one class sets ``counts_removals``."""
         own: RemovedIds | None = _own(self._store, "removed_ids")
         return self._store if own is None and getattr(self._store, "counts_removals", False) else own
 
     @property
     def gap_tables(self) -> GapTables | None:
-        """The tables in which the gaps of archived records are packed."""
+        """The tables of gaps, as rows and as the bitmap pages into which archiving packs them."""
         part: GapTables | None = _own(self._store, "gap_tables")
         return part
 
@@ -796,14 +819,14 @@ class StoreParts:
 
     @property
     def browser(self) -> Browser | None:
-        """The store's own searches, once it is open. ``browser_of`` supplies a substitute if they are absent."""
+        """The store's searches for operators, once it is open. If it has none, ``browser_of`` supplies slower ones."""
         flat = getattr(self._store, "browser", None)
         part: Browser | None = _own(self._store, "browser") if flat is None else flat()
         return part
 
 
 class _StandardNames:
-    """Offers a store's flat methods under the names that ``Outbox``, ``Members`` and ``Schemas`` give them."""
+    """Wraps a store so that its released methods answer to their newer names: ``heartbeat`` calls ``announce``."""
 
     __slots__ = ("_store",)
 
@@ -839,19 +862,19 @@ class _RecentThroughOverride:
 
 
 def _own(store: Any, part: str) -> Any:
-    """Return a part of a composed store, also through a ``__getattr__`` proxy. Return ``None`` for a flat store."""
+    """Return the named part of a ``ComposedStore``, even one behind a proxy. Return ``None`` for any other store."""
     return getattr(store.own_parts, part) if getattr(store, "is_composed", False) is True else None
 
 
 def _released(store: Any, part: str, protocol: type, method: str) -> Any:
-    """Return an optional part whose methods are released as flat ones: the store itself, if it has these methods."""
+    """Return an optional part whose methods a store may also have itself. Prefer the store, so that overrides apply."""
     own = _own(store, part)
     is_flat = isinstance(store, protocol) if own is None else hasattr(store, method)
     return store if is_flat else own
 
 
 def _shortcut(store: Any, part: str, method: str, *replaced: str) -> Any:
-    """Return the object whose ``method`` does the work of the ``replaced`` flat methods in a better way.
+    """Return the object that has ``method``, a faster or fuller alternative to the store's ``replaced`` methods.
 
     Return ``None`` if a subclass, a monkeypatch or a proxy supplies one of the replaced methods, because the shortcut
     would bypass that code.

@@ -193,7 +193,7 @@ class Journal(Appender, Log, Protocol):
         ...
 
     async def unsettled(self, settlements: Sequence[Settlement]) -> list[bool]:
-        """Return for each of the ``settlements`` whether its row still exists, so that it would not give ``Gone``."""
+        """Return for each of the ``settlements`` whether the message or reminder that it names is in the outbox."""
         ...
 
     async def read_refused(self, *, after: int, limit: int) -> list[RefusedCall]:
@@ -201,7 +201,7 @@ class Journal(Appender, Log, Protocol):
         ...
 
     async def retry_refused(self, id: int) -> bool:
-        """Move the rejected call with this ``id`` back into its lane, as ``Outbox.retry_rejected`` describes."""
+        """Move the rejected call with this ``id`` back into the outbox, as ``Outbox.retry_rejected`` describes."""
         ...
 
     async def drop_refused(self, id: int) -> bool:
@@ -223,7 +223,7 @@ class MemberStore(Leases, Protocol):
     async def announce(
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
-        """Record a heartbeat of ``member`` with its ``record``, and return all members.
+        """Record a heartbeat of ``member``, store ``record`` as its description of itself, and return all members.
 
         ``Members.heartbeat`` has the details, and explains ``joins`` and ``gone``.
         """
@@ -246,7 +246,7 @@ class FormStore(Protocol):
         ...
 
     async def enter_release(self, digest: str) -> int:
-        """Return the release number for a program's ``digest``. New digests are numbered from 1, in order."""
+        """Return the number of the application release whose schemas hash to ``digest``. New ones count up from 1."""
         ...
 
     async def forget_forms(self, type: str, event: str | None = None) -> int:
@@ -255,7 +255,7 @@ class FormStore(Protocol):
 
 
 class FeatureStore(Features, Protocol):
-    """The features that a journal uses."""
+    """Records which newer features a journal uses, to lock out the releases of actorkit that would misread them."""
 
 
 class Store(Journal, SnapshotStore, MemberStore, RunStore, FormStore, FeatureStore, Protocol):

@@ -90,7 +90,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention"]
-"""A way to use a journal that an earlier release would misread: 0.2.0 for ``packing``, and 0.1.1 for all."""
+"""A journal feature that an earlier release would misread. Release 0.1.1 misreads all, and 0.2.0 only ``packing``."""
 
 
 Row: TypeAlias = tuple[Any, ...]
@@ -145,9 +145,9 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Lane(NamedTuple):
-    """The next delivery attempt of the channel from the appending stream to ``target``, if that has messages.
+    """The time of the next attempt to deliver the appending stream's messages to ``target``. Ignored if there are none.
 
-    Only the owner of the sender's shard sets it. A channel whose messages were all handled needs none.
+    Only the owner of the sender's shard sets it. It is not needed once all the messages have been handled.
     """
 
     target: str
@@ -182,7 +182,9 @@ class EventForm(NamedTuple):
     event: str
     version: int
     form: str
-    """The encoded schema; opaque to the store. One version may have several, since not every change needs a new one."""
+    """The encoded schema; opaque to the store. One event version may have several schemas, because not every change of
+    the fields needs a new version.
+    """
     release: int
     """The number of the program's release that first stored the schema, as ``enter_release`` returned it."""
 
@@ -192,8 +194,8 @@ class StreamOrigin(NamedTuple):
 
     sequence: int
     deletes: bool
-    """True if the stream's snapshots, its reminders and its row in the table of runs are deleted. That happens after
-    the append's settlement, and before the append's own reminders and row are stored.
+    """True for a deletion, which also deletes the stream's snapshots, its reminders and its row in the table of runs.
+    That happens after ``Append.settles`` is applied, and before the append's own reminders and run row are stored.
     """
 
 
@@ -204,8 +206,8 @@ ANY: Final = -1
 class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The records, messages and reminders of one command on one stream. They are stored atomically.
 
-    Each event is a record. Without events, an outcome and messages share one record that has no sequence. Reminders,
-    lanes, a settlement and a run's row create no record.
+    Each event is a record. Without events, an outcome and messages share one record that has no sequence. The fields
+    ``reminders``, ``lanes``, ``settles`` and ``run`` create no record.
     """
 
     shard: int
@@ -228,15 +230,17 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     outcome: bytes | None = None
     """The outcome of the command; opaque to the store, kept with the last event or as a record of its own."""
     sends: tuple[Sending, ...] = ()
-    """The messages to send, at most 4,096. A new channel is due at ``time_us``. An existing channel keeps its due time,
-    so new messages wait behind ones that are being retried.
+    """The messages to send, at most 4,096. They are due at ``time_us``, unless earlier messages to the same receiver
+    are undelivered. They then wait behind those, whose due time does not change.
     """
     reminders: tuple[Reminder, ...] = ()
-    """The reminders to set or delete, in order. They follow the settlement, so a reminder's append may set it again."""
+    """The reminders to set or delete, in order. They are applied after ``settles``, so the append that acknowledges a
+    reminder may set it again.
+    """
     settles: Settlement | None = None
     """The message or reminder that the append acknowledges. Only the receiver's shard is fenced, not the sender's."""
     lanes: tuple[Lane, ...] = ()
-    """The next delivery attempts of the stream's channels, applied after the rest of this append."""
+    """The next attempts to deliver the stream's messages, one per receiver; applied after the rest of this append."""
     forms: tuple[EventForm, ...] = ()
     """The schemas of the append's events that may not be stored yet. A stored schema is not changed."""
     run: RunNote | None = None
@@ -248,12 +252,14 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The append is stored and durable.
 
-    ``position`` is that of its last record, or the head of the shard's log if it created no record.
+    ``position`` is that of its last record, or the last position of the shard's log if it created no record.
     """
 
     position: int
     first_in_lanes: bool = False
-    """True if each message of the append is the first of its channel, so that it can be delivered without a read."""
+    """True if no undelivered message to the same receiver precedes any message of the append. The messages can then
+    be delivered without reading the outbox.
+    """
 
 
 class Fenced(msgspec.Struct, frozen=True, gc=False):
@@ -360,7 +366,7 @@ OUTCOME_MAX_BYTES: Final = 4096
 
 
 class Skimmed(NamedTuple):
-    """The times and the metadata of a range of events, without their payloads. Each is in any order."""
+    """The times and the metadata of a range of events, without their payloads. Neither field has a defined order."""
 
     times_us: list[int]
     metadata: bytes
@@ -378,36 +384,36 @@ class ScannedStream(NamedTuple):
     is_deleted: bool = False
     """True if the stream's newest event is a deletion."""
     has_leftovers: bool = False
-    """True if the stream is deleted or has no events, and the database still has one of its outcome records."""
+    """True if the stream is deleted or has no events, but the database still has the outcome of a command on it."""
 
 
 # ----------------------------------------------------------------------------------------------------- outbox and inbox
 
 
 class Due(msgspec.Struct, frozen=True, gc=False):
-    """A reminder that is due, or a channel whose messages are due for delivery."""
+    """An outbox entry that is due: a reminder, or a channel (the messages from one sender to one receiver)."""
 
     shard: int
     stream: str
     name: str
-    """The reminder's name, or the channel's receiving stream."""
+    """The reminder's name, or the stream that receives the messages."""
     lane: bool
     at_us: int
     tries: int
-    """The number of the channel's failed delivery attempts; 0 for a reminder."""
+    """The number of failed attempts to deliver these messages; 0 for a reminder."""
     calls: tuple[tuple[int, bytes], ...]
-    """Pairs of number and call. For a channel, its first messages in order: at most 64, and at most 1 MiB unless the
-    first alone is larger. For a reminder, its one call, numbered by its ``at_us``.
+    """Pairs of message number and encoded call. For messages, the first ones in order: at most 64, and at most 1 MiB
+    unless the first alone is larger. For a reminder, its one call, with its ``at_us`` as the number.
     """
 
 
 class DuePage(msgspec.Struct, frozen=True, gc=False):
-    """One page of the channels and reminders that are due."""
+    """One page of the outbox entries (reminders and message channels) that are due."""
 
     items: list[Due]
     next_us: dict[int, int]
-    """For each requested shard, the earliest due time of anything that was neither returned nor skipped. If that is not
-    after ``until_us``, more can be read at once.
+    """For each requested shard, the earliest due time among the entries that ``read_due`` neither returned nor was told
+    to skip. If that time is not after the read's ``until_us``, more entries can be read at once.
     """
 
 
@@ -426,7 +432,7 @@ class RefusedCall(msgspec.Struct, frozen=True, gc=False):
 
 
 class Posted(NamedTuple):
-    """A command that another program has inserted in a transaction of its own."""
+    """A command that another program has inserted into the inbox, in a transaction of its own."""
 
     number: int
     """The row's number in the inbox. Numbers grow within a transaction, but transactions commit in any order."""
@@ -463,7 +469,7 @@ class StoredSnapshot(msgspec.Struct, frozen=True, gc=False):
 
 
 class RunEntry(msgspec.Struct, frozen=True, gc=False):
-    """A row of the table of runs: the run's latest ``RunNote``, with the times of its first and latest ones."""
+    """A workflow run's row in the table of runs: its latest progress, and the times of its first and latest update."""
 
     stream: str
     phase: str
@@ -481,7 +487,7 @@ class StoredForms(msgspec.Struct, frozen=True, gc=False):
 
     forms: list[EventForm]
     releases: dict[str, int]
-    """The number of each release of the user's program, by its digest."""
+    """The number of each release of the user's program, by the hash of that release's schemas."""
 
 
 # ----------------------------------------------------------------------------------------- members, leases and standbys
@@ -538,7 +544,7 @@ class StandbyState(NamedTuple):
     connected: int = 0
     """The number of synchronous standbys that are connected. Counted only if one is required."""
     problem: str = ""
-    """Why the requirement stops all commands at the moment, with the remedy; empty if it does not."""
+    """Why commands are blocked for lack of the required standby, with the remedy; empty if they are not blocked."""
 
 
 # -------------------------------------------------------------------------------------------------------------- removal
@@ -570,16 +576,18 @@ class Removal(NamedTuple):
     """The shard's current epoch. If the shard has another epoch, nothing is removed."""
     stream: str
     origin_position: int
-    """The position of the stream start that supersedes the records. For expired outcomes, that of one of them."""
+    """The position of the deletion or checkpoint that makes the records obsolete. When expired outcomes are removed
+    without one, the position of any of those outcomes.
+    """
     gaps: tuple[Gap, ...]
     """The positions of the records, as ``gaps_of`` gives them."""
     until: int
     """The last sequence to be removed. The stream's snapshots and stream starts up to it are removed too."""
     completes: bool = False
-    """True if no record is left before the stream start, which then stops being pending."""
+    """True if this removal leaves no record before the deletion or checkpoint, which ``read_origins`` then omits."""
     whole: bool = False
-    """True if these are the stream's last records. The stream is then removed, and the shard's head advances by one
-    position, which is a gap. The changed head makes every appender look up the shard's streams again.
+    """True if the stream has no other records, and is removed altogether. The shard's log then grows by one position,
+    listed as a gap, so that every writer notices the change and looks up its cached streams again.
     """
 
 
@@ -600,12 +608,14 @@ class GapPage(NamedTuple):
 
 
 class IdPage(NamedTuple):
-    """The removal counts of the run ids in one range of fingerprints. The first page's ``first`` is always 0."""
+    """A page of counts of how often each run id was removed. It covers the hashes of ids from ``first`` up to the next
+    page's ``first``. The first page begins at 0.
+    """
 
     first: int
     version: int
     base: int
-    """The count of an id without an entry. It is 1 if the journal has removed runs before it counted them."""
+    """The removal count of a run id that has no entry: 1 if the journal removed runs before counting began, else 0."""
     entries: bytes
 
 

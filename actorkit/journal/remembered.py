@@ -10,7 +10,7 @@ __all__ = ["KnownShard", "KnownStream", "forget_oldest"]
 
 
 class KnownShard(msgspec.Struct, gc=False):
-    """A shard's cached epoch and head. ``state`` changes whenever another writer is found to have changed the shard."""
+    """A shard's cached epoch and last position. ``state`` changes whenever another writer has changed the shard."""
 
     epoch: int
     head: int
@@ -18,7 +18,7 @@ class KnownShard(msgspec.Struct, gc=False):
 
 
 class KnownStream(msgspec.Struct, gc=False):
-    """A stream's cached row id (0 if it has no row yet) and sequence. Valid while its shard has the same ``state``."""
+    """A stream's cached row id (0 if it has no row yet) and sequence. Valid while ``state`` equals its shard's."""
 
     name: str
     id: int

@@ -121,7 +121,7 @@ class Gaps:
         return found
 
     def first_lost(self, shard: int, after: int, until: int, present: Iterable[int] = ()) -> tuple[int, int] | None:
-        """Return the first and last position of the first lost range after ``after`` up to ``until``, or ``None``.
+        """Return the first and last position of the first lost range within ``(after, until]``, or ``None``.
 
         A position is lost if it is neither in ``present`` nor in a gap.
         """

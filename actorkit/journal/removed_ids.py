@@ -34,10 +34,10 @@ async def removal_counts(store: object, streams: Sequence[str]) -> list[int] | N
 
 
 async def count_removals(store: object, earlier: Mapping[str, int | None]) -> dict[str, int | None]:
-    """Count the removal of these runs before it happens, and return the new counts. Raises ``JournalError``.
+    """Raise the removal count of each run id in ``earlier``, before the runs are removed. Return the new counts.
 
-    ``earlier`` has the count with which each run began, so a repeated call counts nothing twice. It is ``None`` for a
-    run that began without one.
+    ``earlier`` has the count with which each run began, so a repeated call counts nothing twice. The value is ``None``
+    for a run that began without a count. Raises ``JournalError``.
     """
     paged, fingerprints = parts_of(store).removed_ids, {stream: _fingerprint(stream) for stream in earlier}
     wanted: dict[int, int] = {}
@@ -69,7 +69,7 @@ def _page_of(pages: Sequence[IdPage], fingerprint: int) -> IdPage:
 
 
 def _find(entries: bytes, fingerprint: int) -> tuple[int, int]:
-    """Return the start and end offsets of a fingerprint's entry. They are equal if there is no such entry."""
+    """Return the start and end offsets of the entry for a run id's hash. They are equal if there is no such entry."""
     wanted, starts = fingerprint.to_bytes(_FINGERPRINT_BYTES), range(0, len(entries), _ENTRY_BYTES)
     start = _ENTRY_BYTES * bisect_left(starts, wanted, key=lambda at: entries[at : at + _FINGERPRINT_BYTES])
     return start, start + _ENTRY_BYTES * entries.startswith(wanted, start)
@@ -81,7 +81,7 @@ def _count(page: IdPage, fingerprint: int) -> int:
 
 
 def _changed(page: IdPage, counts: Mapping[int, int]) -> list[IdPage]:
-    """Return the next version of a page with these counts, followed by the pages split off if it overflows."""
+    """Return a page updated with these removal counts, followed by the pages split off from it if it overflows."""
     entries = page.entries
     for fingerprint, count in counts.items():
         start, end = _find(entries, fingerprint)
@@ -98,7 +98,7 @@ def _changed(page: IdPage, counts: Mapping[int, int]) -> list[IdPage]:
 
 
 class MemoryIdPages:
-    """The removal counts of a ``MemoryJournal``, in pages."""
+    """Counts how often each run id was removed from a ``MemoryJournal``."""
 
     def __init__(self) -> None:
         self._pages = [IdPage(0, 0, 0, b"")]

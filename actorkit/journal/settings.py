@@ -15,8 +15,9 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     10 µs to the commit.
     """
     batch_max_bytes: int = 8 << 20
-    """The maximum size of one commit. A larger append is committed alone. The messages of one delivery (at most 64)
-    stay together to keep their order, and may exceed both batch limits.
+    """The maximum size of one commit. A larger append is committed alone. The appends that handle one sender's messages
+    to one receiver (at most 64) may stay together to keep their order, and then exceed this limit and
+    ``batch_max_appends``.
     """
     queue_max_appends: int = 65_536
     """The maximum number of appends that wait for a commit, about 1 s of work at full speed. Further commands get

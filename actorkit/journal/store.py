@@ -1,4 +1,4 @@
-"""The released flat methods of a store, written once for all stores that are made of parts."""
+"""The methods of the ``Store`` protocol, written once for all stores that delegate them to their parts."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ __all__ = ["ComposedStore"]
 
 
 class ComposedStore:
-    """The base of a store that is made of parts. Each flat method calls the part that owns its subject.
+    """The base of a store that is made of parts. Each ``Store`` method (a *flat* method) calls the responsible part.
 
     A subclass sets ``own_parts``, and adds the attributes of ``Journal``, ``open``, ``close`` and ``append``. It writes
-    ``append`` itself, so that no call is added to a commit. It also writes the flat methods of ``KeptStore`` and
-    ``InboxStore`` if it has these parts: inherited ones would make every store pass an ``isinstance`` test for them.
+    ``append`` itself, to save a call per commit. It also writes the flat methods of ``KeptStore`` and ``InboxStore`` if
+    it has these parts: inherited ones would make every store pass an ``isinstance`` test for them.
 
     The set of flat methods is closed. A new operation goes into a part, and callers reach it through ``parts_of``.
     """

@@ -84,7 +84,7 @@ async def _retried(read: Callable[[], Awaitable[_T]]) -> _T:
 
 
 async def _check_head(store: Store, shard: ShardStatus, found: Survey) -> None:
-    """Report a record beyond the shard's head, unless the head has advanced since the check began."""
+    """Report a record beyond the shard's stored last position, unless it was appended during the check."""
     if later := await _retried(partial(store.read_log, shard.shard, after=shard.head, limit=1)):
         (now,) = await _retried(partial(store.status, [shard.shard]))
         if later[0].position > now.head:
@@ -130,7 +130,10 @@ async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> Asyn
 
 
 async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _SurveyedStream]) -> None:
-    """Accept missing events before a record if a stream start supersedes them, or the record was removed meanwhile."""
+    """Update ``streams`` so that events missing before ``record`` are no fault, if they were removed on purpose.
+
+    That is the case if a stream start supersedes them, or if ``record`` itself has been removed since it was read.
+    """
     if record.sequence <= (streams[record.stream].sequence if record.stream in streams else 0) + 1:
         return
     if await _retried(partial(newest_origin, store, record.stream, None, None)) < record.sequence:
@@ -146,7 +149,7 @@ def _add(found: Survey, fault: str) -> None:
 
 
 def _faults_of(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
-    """Yield the faults of a record, and advance its stream's entry in ``streams``."""
+    """Yield the faults of a record, and store an event's sequence and time in ``streams`` for the next comparison."""
     if record.outcome and (why := _unreadable(record.outcome)):
         yield f"its stored outcome cannot be read: {why}"
     if record.metadata and (why := _unreadable(record.metadata)):

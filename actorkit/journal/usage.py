@@ -37,7 +37,7 @@ class TypeUsage(msgspec.Struct):
     archiving_frees_bytes: int = 0
     old_finished_runs: int = 0
     retention_frees_bytes: int = 0
-    """The part of ``database_bytes`` that belongs to the old finished runs."""
+    """The part of ``database_bytes`` that belongs to runs that finished more than ``older_than`` ago."""
 
 
 class ArchiveUsage(msgspec.Struct):
@@ -112,7 +112,7 @@ async def _count_archive(store: Store, usage: Usage) -> dict[int, int]:
 
 
 async def _old_runs(store: Store, usage: Usage, finished_phases: Collection[str], until_us: int) -> set[int]:
-    """Mark the workflow types in ``usage``, and return the hashes of the runs that had finished by ``until_us``."""
+    """Flag the workflows in ``usage``, and return the ``hash`` of each run's stream if it finished by ``until_us``."""
     expired: set[int] = set()
     for type, phase in await store.count_runs():
         usage.of(type).workflow = True
@@ -128,7 +128,7 @@ async def _old_runs(store: Store, usage: Usage, finished_phases: Collection[str]
 
 
 class _ShardTally:
-    """Adds the database's records of one shard to the totals."""
+    """Adds the sizes and counts of one shard's records that are in the database to a ``Usage``."""
 
     def __init__(self, usage: Usage, boundary: int, cutoff: Cutoff, expired: set[int]) -> None:
         self._usage = usage

@@ -38,23 +38,24 @@ __all__ = ["GroupCommit", "Landing", "OnResult"]
 _W = TypeVar("_W")
 
 OnResult: TypeAlias = Callable[[AppendResult | JournalError], None]
-"""A waiter that is a function. It is called once, with the append's result or the error that failed the whole batch."""
+"""A callback for one append. It is called once, with the append's result or the error that failed the whole batch."""
 
 Landing: TypeAlias = Callable[[Iterator[tuple[_W, AppendResult | JournalError]]], None]
-"""A function that delivers results to many waiters in one loop. It must consume all pairs of waiter and result.
+"""A function that delivers the results of many appends in one loop. It must consume all ``(waiter, result)`` pairs.
 
-If it raises, the writer logs the error and calls it again with the remaining pairs.
+A waiter is the object that was submitted with an append. If the function raises, the writer logs the error and calls it
+again with the remaining pairs.
 """
 
 _HALVED_FROM = 128
-"""A batch of up to this many appends is never split into halves."""
+"""The writer halves a backlog of appends to overlap two commits, but never makes a batch smaller than this to do so."""
 _IN_FLIGHT_MAX = 2
 _NEVER = sys.maxsize
 _log = structlog.get_logger("actorkit.journal")
 
 
 class _Batch(msgspec.Struct, eq=False):
-    """Appends that are committed together, with the waiter and the landing function of each."""
+    """Appends that are committed together, each with the ``waiter`` and ``land`` that ``submit`` was given."""
 
     appends: list[Append]
     waiters: list[Any]
@@ -103,15 +104,15 @@ class GroupCommit:
         self._in_flight: list[_Batch] = []
         """The batches that are being committed, in the order in which they were sent."""
         self._start_from = 1
-        """The number of queued appends at which the next batch starts, or ``_NEVER`` until a batch has landed."""
+        """The number of queued appends at which the next batch is sent; ``_NEVER`` while the store can take no more."""
         self._last_appends = 0
-        """The size of the previous batch. Once it lands, its callers are likely to submit as many appends again."""
+        """The size of the previous batch of appends. Its callers are likely to submit as many again once answered."""
         self._overdue: set[asyncio.Future[list[AppendResult]]] = set()
         self._stopped: JournalError | None = None
         self._failed: JournalFailed | None = None
         self._idle: asyncio.Event | None = None
         self._deferred: tuple[_Batch, list[AppendResult] | JournalError] | None = None
-        """A batch that has landed, and whose results are delivered in the next turn of the event loop."""
+        """An answered batch of appends with its results, which are delivered in the next turn of the event loop."""
 
     @property
     def failed(self) -> JournalFailed | None:
@@ -124,7 +125,7 @@ class GroupCommit:
         return len(self._queue)
 
     def subscribe(self, landed: Callable[[Sequence[Append]], None]) -> None:
-        """Call ``landed`` with the appends of each batch that the store answers, even a failed or overdue batch."""
+        """Call ``landed`` with the appends of each batch that the store answers, even with an error or too late."""
         self._subscribers.append(landed)
 
     def full(self) -> Overloaded:
@@ -144,15 +145,17 @@ class GroupCommit:
         """Queue an append without blocking. Its result is delivered exactly once, in a later turn of the event loop.
 
         The result is the store's, or the ``AppendUncertain``, ``JournalUnavailable`` or ``JournalFailed`` that failed
-        the whole batch. The results of one stream are delivered in the order of submission.
+        the whole batch. The results of one stream are delivered in the order of submission. If this method raises, no
+        result is delivered.
 
         Args:
             append: The append.
             waiter: A function to call with the result, or any object that ``land`` accepts.
-            land: Delivers the results of all consecutive appends in the batch that name this same function.
+            land: The function that delivers the result to ``waiter``. Consecutive appends of a batch that pass the same
+                function share one call of it.
 
         Raises:
-            Overloaded: The queue is full. After this error and the next, no result is delivered.
+            Overloaded: The queue is full.
             JournalError: The writer is closed (``JournalUnavailable``), or the store has failed (``JournalFailed``).
         """
         if self._stopped is not None:
@@ -188,7 +191,7 @@ class GroupCommit:
     # ------------------------------------------------------------------------------------------------------- batches
 
     def _start(self) -> None:
-        """Send as many batches as the store may have, and set the queue length that starts the next one."""
+        """Send queued appends to the store, as many batches as it accepts. Set the queue length for the next batch."""
         self._start_scheduled = False
         in_flight, loop = self._in_flight, asyncio.get_running_loop()
         if not self._queue and not in_flight and self._idle is not None:
@@ -317,7 +320,7 @@ class GroupCommit:
             self._deliver(*deferred)
 
     def _deliver(self, batch: _Batch, outcome: Sequence[AppendResult] | JournalError) -> None:
-        """Pass the results of a batch to its landing functions, after those of any earlier batch."""
+        """Deliver the results of a batch to the callers of ``submit``, after those of any earlier batch."""
         if self._deferred is not None:
             self._deliver_deferred()
         # An overdue batch may stay with the store indefinitely, and must not keep its waiters in memory.

@@ -48,7 +48,7 @@ _T = TypeVar("_T")
 Progress: TypeAlias = Callable[[str, int, int], None]
 
 AGE_MIN: Final = timedelta(hours=26)
-"""The default window of idempotency keys. Younger records are needed by ordinary commands."""
+"""The minimum age for archiving. Deduplication still reads younger records, with its default window."""
 KEEP_REPLACED: Final = timedelta(days=30)
 
 _SEGMENT_MAX_RECORDS: Final = 8_192
@@ -58,7 +58,9 @@ _PAGE_MAX: Final = 1_024
 _PURGE_ROWS: Final = 1_000
 _PURGE_GROWTH_MAX: Final = 32
 _PURGE_IDLE_S: Final = 0.25
-"""While no node appends, each delete transaction grows from ``_PURGE_ROWS`` rows until it takes this long."""
+"""The target duration of a transaction that deletes archived rows, while no node appends. Its size starts at
+``_PURGE_ROWS`` rows and grows.
+"""
 _SHARDS_AT_ONCE: Final = 4
 _REST_ROW_S: Final = 120e-6
 """The archiver's pause for each row that it writes while nodes append. It is about six times the cost of a row.
@@ -281,7 +283,7 @@ class _Archiver:
         raise JournalUnavailable(f"Shard {shard} or the archive's location keeps changing. Archive the journal again.")
 
     async def _read(self, shard: int, after: int, head: int) -> list[Recorded]:
-        """Read the old records after a position that go into the shard's next segment."""
+        """Read the records for the shard's next segment: those after a position that are old enough to archive."""
         records: list[Recorded] = []
         size_bytes, limit, is_full = 0, _PAGE_FIRST, False
         while not is_full and (page := await self._index.read_log(shard, after=after, limit=limit)):
@@ -318,8 +320,9 @@ class _Archiver:
             self.result.size_bytes += segment.size_bytes
 
     async def _mark(self) -> None:
-        """Mark the journal as using the archive. Call this after the first upload, so a mistyped location changes
-        nothing.
+        """Record in the journal that it has an archive, and where.
+
+        Call this after the first upload has succeeded, so that a mistyped location changes nothing.
         """
         await self._store.use_feature("archive")
         if not self._is_marked:

@@ -1,16 +1,16 @@
 """Takes the records that retention has removed out of the archive.
 
-A segment with removed records is replaced: a note on the old file is written, then a new file with the other records,
-and then one transaction switches the index. A segment without other records leaves the index, unless it marks the
-shard's boundary. Files never change, so readers of any release go on with the old file. A later run deletes it, once
-its newest note is old enough.
+A segment with removed records is replaced in three steps. A *note* is written, which says when the old file was
+replaced. Then a new version of the file is written, with the other records, and one transaction switches the index.
+A segment without other records leaves the index, unless it is the shard's last one. Files never change, so readers of
+any release go on with the old file. A later cleanup deletes that file, once its newest note is old enough.
 
 Notes are empty files in the archive, so a restore of the database does not lose them. A kill leaves at most a note on
-a listed file, or an unlisted version of a listed segment, and the next run deletes both.
+an indexed file, or a version of a segment that is not in the index, and the next cleanup deletes both.
 
-Runs may overlap, so the order matters. Files are listed first. A version in that list can only enter the index in
-place of a segment with removed records. Once this run has replaced the segment, or has found no removed record in it,
-that cannot happen any more, and the version may be deleted.
+Cleanups may overlap, so the order matters. A cleanup first lists the files. Another cleanup can put one of these into
+the index only in place of a segment with removed records. Once this cleanup has replaced the segment, or has found no
+removed record in it, that cannot happen any more, and the segment's other versions in the list may be deleted.
 """
 
 from __future__ import annotations
@@ -39,24 +39,27 @@ _REPORTED_MAX: Final = 20
 
 
 class Cleanup(msgspec.Struct):
-    """How one call of ``archive_journal`` has cleaned the archive of records that retention had removed."""
+    """The result of taking the records that retention removed out of the archive, in one ``archive_journal`` call."""
 
     records: int = 0
     """The number of removed records in the segments that were replaced."""
     replaced_segments: int = 0
-    """The number of segments that were rewritten, or that left the index."""
+    """The number of segments that were rewritten without their removed records, or dropped from the index as empty."""
     deleted_files: int = 0
     """The number of replaced files that were deleted."""
     waiting_files: int = 0
     """The number of replaced files that still exist. A later call deletes them."""
     unlisted_files: int = 0
-    """The number of segments in the archive that this journal neither lists nor has replaced. They stay."""
+    """The number of segment files that this journal's index does not list and that it has not replaced. They stay."""
     problems: list[str] = []
     """Why the cleanup is incomplete. The next call tries again."""
 
 
 class Cleaner:
-    """One cleanup of the archive. ``write(operation, rows)`` writes to the index at a pace that spares the nodes."""
+    """One pass that takes the records that retention has removed out of the archive.
+
+    The caller supplies ``write(operation, rows)``, which runs a write to the index and pauses to spare running nodes.
+    """
 
     def __init__(
         self,
@@ -78,11 +81,12 @@ class Cleaner:
         self._keep_s = keep_s
         self._delete_unlisted = delete_unlisted
         self._notes: dict[str, list[int]] = {}
-        """For each file of the current shard, the times at which notes have marked it as replaced."""
+        """For each segment file of the current shard, the times at which cleanups have marked it as replaced."""
 
     async def run(self) -> Cleanup:
-        """Clean every shard. A failure goes into ``problems``, because the archiver may not be allowed to list or
-        delete.
+        """Clean the archive of every shard.
+
+        Archive errors go into ``problems`` and are not raised: the process may lack permission to list or delete files.
         """
         is_wanted = self._delete_unlisted or bool(await self._store.features() - {"archive"})
         try:
@@ -179,7 +183,10 @@ class Cleaner:
         self._result.replaced_segments += 1
 
     async def _clean_unlisted(self, versions: list[str], boundary: int) -> None:
-        """Retire the files of a segment that the index does not list, unless they may belong to another journal."""
+        """Delete the files of a segment that the index does not list, once they have been kept long enough.
+
+        Leave them alone if they may belong to another journal, or if an archiver may be about to list them.
+        """
         is_ours = self._delete_unlisted or any(name in self._notes for name in versions)
         # Beyond the boundary, an archiver may be about to list the file.
         if is_ours and SegmentName.of(versions[0]).last <= boundary:

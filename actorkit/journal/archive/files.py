@@ -26,7 +26,7 @@ _SIZE_MAX_BYTES: Final = 1 << 31
 
 
 class SegmentUnreadable(JournalCorrupt):
-    """A segment is missing or damaged. Unlike damage in the database, this ends when the file is put back."""
+    """A segment is missing or damaged. Unlike damage in the database, restoring that one file fixes the error."""
 
 
 class SegmentMissing(SegmentUnreadable):
@@ -48,7 +48,7 @@ class _Storage(Protocol):
         ...
 
     async def names(self, folder: str) -> list[str]:
-        """Return the paths of the files in a folder without subfolders. A missing folder is empty."""
+        """Return the paths of the files in a folder, which has no subfolders. A missing folder counts as empty."""
         ...
 
     async def delete(self, name: str) -> None:
@@ -100,14 +100,14 @@ class ArchiveFiles:
         return data
 
     async def read_version(self, name: str, size_bytes: int) -> tuple[str, bytes]:
-        """Read a segment, or another version of it if it is missing. Return the name and content of the file read."""
+        """Read a segment's file, or a rewritten version if it is missing. Return that file's name and content."""
         try:
             return name, await self.read_whole(name, size_bytes)
         except SegmentMissing as missing:
             return await self.read_substitute(name, missing)
 
     async def read_substitute(self, name: str, missing: SegmentMissing) -> tuple[str, bytes]:
-        """Read the largest other version of a missing segment. Raises ``missing`` if there is none."""
+        """Read the largest file with the same positions as a missing segment. Raises ``missing`` if there is none."""
         original, found = SegmentName.of(name).original, list[tuple[str, bytes]]()
         try:
             names = await self.names(name.partition("/")[0])

@@ -38,9 +38,9 @@ class StreamEntry(NamedTuple):
     last_sequence: int
     """The sequence of the stream's last event in the segment, or 0 if none of its records there is an event."""
     keyed_us: int | None
-    """The time of the newest of these records that has an idempotency key, or ``None``."""
+    """The time of the stream's newest record in the segment that has an idempotency key, or ``None``."""
     keys: bytes
-    """The concatenated fingerprints of the records' idempotency keys. With them, looking up a new key reads no segment.
+    """The concatenated four-byte hashes of the records' idempotency keys, so that looking up a new key reads no file.
     """
     start: int
     size_bytes: int
@@ -48,7 +48,7 @@ class StreamEntry(NamedTuple):
 
 
 class Block(NamedTuple):
-    """A byte range of a segment that holds all of the segment's records of some streams."""
+    """A byte range of a segment file. All records that a stream has in the segment are in one block."""
 
     location: str
     name: str
@@ -67,7 +67,10 @@ class TableSize(NamedTuple):
 
 
 class ArchiveIndex(Protocol):
-    """The archive's tables in one database engine. Only ``is_used`` and ``table_sizes`` work before ``use_feature``."""
+    """The database tables that list the archive's segments, as one SQL engine implements them.
+
+    Only ``is_used`` and ``table_sizes`` work before ``use_feature("archive")`` has been called.
+    """
 
     async def is_used(self) -> bool:
         """Return True if the journal is marked as using the archive."""
@@ -76,7 +79,7 @@ class ArchiveIndex(Protocol):
     async def location(self) -> str | None: ...
 
     async def set_location(self, location: str, *, replace: bool) -> None:
-        """Store the archive's location. Without ``replace``, do nothing if the archive already has segments."""
+        """Store the archive's location. If the archive already has segments, do so only if ``replace`` is true."""
         ...
 
     async def boundaries(self) -> dict[int, int]:
@@ -88,20 +91,24 @@ class ArchiveIndex(Protocol):
         ...
 
     async def blocks(self, stream: str, *, after_sequence: int, after_segment: int, limit: int) -> list[Block]:
-        """Return the stream's blocks with an event after ``after_sequence``, in segments after ``after_segment``."""
+        """Return the segment blocks that hold an event of the stream after ``after_sequence``.
+
+        Only segments that end after position ``after_segment`` count.
+        """
         ...
 
     async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
-        """Return the stream's blocks that have an idempotency key from ``since_us`` on, newest first.
+        """Return the segment blocks in which the stream has an idempotency key from ``since_us`` on, newest first.
 
-        Only segments that end after position ``after`` count. A ``fingerprint`` that is not empty must occur in the
-        block.
+        Only segments that end after position ``after`` count. ``fingerprint``, unless empty, is the hash of a key that
+        the block must have.
         """
         ...
 
     async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
-        """Return the key fingerprints for pairs of stream and ``since_us``, as (index of the pair, ``keys`` of a
-        block).
+        """Return the hashes of the archived idempotency keys for each ``(stream, since_us)`` in ``asked``.
+
+        Each result is an index into ``asked``, and the concatenated hashes from one segment.
         """
         ...
 
@@ -116,8 +123,9 @@ class ArchiveIndex(Protocol):
     async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
         """Add a segment to the index, in one transaction.
 
-        Do nothing unless the archive is at ``location``, the segment follows the shard's boundary, and the record at
-        its last position has the time ``last_time_us``. Another archiver or a restore may have changed these meanwhile.
+        Do nothing unless the archive is at ``location``, the segment follows the shard's last archived position, and
+        the record at the segment's last position has the time ``last_time_us``. Another archiver or a restore may have
+        changed these meanwhile.
         """
         ...
 
@@ -137,8 +145,9 @@ class ArchiveIndex(Protocol):
         ...
 
     async def identity(self) -> tuple[str, str]:
-        """Return the journal's place, which a restore keeps, and its instance, which differs in a clone. See
-        ``sharing``.
+        """Return two strings by which ``sharing`` tells apart journals that use the same archive.
+
+        The first names the database, such as its file's path, and survives a restore. The second differs in a clone.
         """
         ...
 
@@ -158,7 +167,7 @@ class ArchiveIndex(Protocol):
 
 
 def without_mark(rows: list[Any]) -> tuple[list[Any], bool]:
-    """Return the real rows of a key look-up, and whether the journal has an archive.
+    """Split the rows of an idempotency key look-up into the records, and whether the journal has an archive.
 
     The look-up's statement adds a row of nulls, the mark, if the journal has an archive. Unlike a missing event, a
     missing key leaves no hole that a reader could notice. Because the mark comes from the same statement, a journal

@@ -35,7 +35,10 @@ _position: Final = attrgetter("position")
 
 
 class Substitute(list[Recorded]):
-    """The records of another version of a missing segment, by position. It may lack records that this journal needs."""
+    """The records that stand in for a missing segment, by position, read from a rewritten version of its file.
+
+    The rewrite may have dropped records that this journal needs, if the journal was restored from an older backup.
+    """
 
 
 class _Cached(NamedTuple):
@@ -43,8 +46,7 @@ class _Cached(NamedTuple):
     size_bytes: int
     after: int = 0
     until: int = 0
-    """``records`` are all of a segment's records after position ``after`` up to this one. It is 0 for a single block.
-    """
+    """The entry holds all of a segment's records in the positions ``(after, until]``. 0 if it holds just one block."""
     next_index: int = 0
     """The index in ``records`` at which the next read of this segment will probably begin."""
 
@@ -80,7 +82,10 @@ class Loader:
         self._cache.clear()
 
     async def block(self, block: Block) -> list[Recorded]:
-        """Return a block's records by stream and position, or a ``Substitute`` if its segment is missing."""
+        """Return the records of a segment's block, sorted by stream and position.
+
+        If the segment's file is missing, return the records of a rewritten version, as a ``Substitute``.
+        """
         if (substitute := self._cached_substitute(block.name)) is not None:
             return substitute
         key = block.name, block.start
@@ -101,7 +106,10 @@ class Loader:
         return self._cache[key].records
 
     async def log(self, location: str, segment: Segment, after: int, until: int) -> list[Recorded]:
-        """Return a segment's records after ``after`` up to ``until``, or a ``Substitute`` if it is missing."""
+        """Return a segment's records in the positions ``(after, until]``.
+
+        If the segment's file is missing, return all records of a rewritten version, as a ``Substitute``.
+        """
         if (substitute := self._cached_substitute(segment.name)) is not None:
             return substitute
         key, after, until = (segment.name, 0), max(after, segment.first - 1), min(until, segment.last)
@@ -120,7 +128,10 @@ class Loader:
         return cached.records[start:end]
 
     def outlived(self, location: str, name: str) -> JournalError:
-        """Return the error for a substitute that lacks needed records. The next read tries the segment itself again."""
+        """Return the error for a missing segment whose rewritten version lacks records that the journal needs.
+
+        Evict that version from the cache, so that the next read tries the original file again.
+        """
         self._put((name, _SUBSTITUTE), None)
         self.failures += 1
         return self.files(location).outlived(name)

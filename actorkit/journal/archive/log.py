@@ -36,7 +36,7 @@ class NeedsArchive(Exception):
 class DatabaseLog(EventReader, Protocol):
     """The reads of ``Log`` and ``BulkReads``, limited to the records that are in one engine's database.
 
-    Each look-up of idempotency keys also returns whether the journal has an archive. ``without_mark`` explains why.
+    Each look-up of idempotency keys also returns whether the journal has an archive, which may hold further keys.
     """
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]: ...
@@ -84,7 +84,10 @@ class ArchivedLog:
         return EventPage.of([(e.sequence, e.type, e.version, e.payload, e.time_us) for e in archived], more=True)
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
-        """Return no events for a stream whose first events are missing, so that no other stream waits for it."""
+        """Read the first events of many streams from the database alone, so that none waits for the archive.
+
+        A stream whose first events are not in the database gets ``events=None``, and must be recovered separately.
+        """
         return [
             each if not each.events or _page_follows(each.events, 0) else StreamStart(None, each.keyed)
             for each in await self._database.read_starts(streams, limit=limit)
@@ -134,7 +137,10 @@ class ArchivedLog:
         return found
 
     async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
-        """Answer ``UNDECIDED`` for each key whose fingerprint is in the archive's index. This reads no segment."""
+        """Look up many idempotency keys in the database, without reading any segment.
+
+        A key whose hash is in the archive's index gets ``UNDECIDED``, and the caller must use ``find_key`` for it.
+        """
         found, has_archive = await self._database.find_keys(asked)
         if not has_archive:
             return found

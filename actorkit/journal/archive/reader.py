@@ -36,7 +36,7 @@ class ArchiveReader:
     # ------------------------------------------------------------------------------------------------------ streams
 
     async def outcomes(self, found: list[Recorded], stream: str, after: int, before: int, limit: int) -> list[Recorded]:
-        """Add the archived results of ``Removals.read_outcomes`` to ``found``, the results from the database."""
+        """Return ``found``, the database's answer to ``Removals.read_outcomes``, merged with the archive's records."""
         records = {record.position: record for record in found}
         if limit > 0 and await self.index.is_used():
             count = 0
@@ -72,7 +72,7 @@ class ArchiveReader:
         return events[:limit]
 
     async def _blocks(self, stream: str, after_sequence: int) -> AsyncGenerator[list[Recorded]]:
-        """Yield the stream's records segment by segment. The further the caller reads, the more load in parallel."""
+        """Yield a stream's archived records segment by segment. Later segments are prefetched in growing numbers."""
         after_segment, count = 0, 1
         while blocks := await self.index.blocks(
             stream, after_sequence=after_sequence, after_segment=after_segment, limit=count
@@ -104,7 +104,7 @@ class ArchiveReader:
         return gaps.first_lost(shard, after, until, present) is not None
 
     async def _has_all_events(self, records: list[Recorded], block: Block) -> bool:
-        """Return True if a substitute's records include all of a stream's events in the block.
+        """Return True if ``records``, read from a rewritten segment, have all of one stream's events in ``block``.
 
         Retention removes the oldest events first, so it is enough to check that the block had no earlier event.
         """
@@ -131,7 +131,7 @@ class ArchiveReader:
     # --------------------------------------------------------------------------------------------------------- logs
 
     async def check_segments(self, shard: int) -> None:
-        """Check that the segments are readable whose records are still in the database. Raises ``JournalError``.
+        """Read each of the shard's segments whose records are also still in the database. Raises ``JournalError``.
 
         A read of the whole log skips these segments, but the archiver relies on them when it later deletes the rows.
         """
@@ -151,9 +151,9 @@ class ArchiveReader:
     async def complete_log(
         self, found: list[Recorded], shard: int, after: int, until: int, limit: int
     ) -> list[Recorded]:
-        """Add the archived records after ``after`` up to ``until`` to ``found``, a shard's records in the database.
+        """Return ``found``, a shard's records from the database, merged with the archived ones in ``(after, until]``.
 
-        Only the first ``limit`` records of the result are certain to have no hole.
+        Beyond the first ``limit`` records of the result, archived records may be missing.
         """
         records: list[Recorded] = []
         present = [record.position for record in found]

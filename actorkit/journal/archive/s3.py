@@ -31,7 +31,7 @@ _VARIABLES: Final = {
     "region": ("AWS_REGION", "AWS_DEFAULT_REGION"),
     "endpoint": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
 }
-"""The environment variables of each option. The first that is not empty counts."""
+"""The environment variables that can set each S3 option. The first one that is not empty wins."""
 
 _CODE: Final = re.compile(r"<Code>([A-Za-z]{1,60})</Code>")
 _STATUS: Final = re.compile(r"status code: (\d{3})")
@@ -61,8 +61,8 @@ _UNANSWERED: Final = {
     "ConnectionRefused": "the server refused the connection. Check the endpoint, and that the server runs.",
     "TimedOut": "the server did not answer in time. Check the network, or raise ArchiveSettings.timeout_s.",
 }
-"""The explanations of failures without an HTTP status, by a substring of obstore's message. They share one exception
-class.
+"""Explanations of the S3 failures that have no HTTP status. The S3 client, obstore, raises one exception class for
+all of them, so the keys are substrings of its message.
 """
 
 
@@ -121,7 +121,7 @@ class S3Storage:
 
     @contextmanager
     def _translated(self) -> Generator[None]:
-        """Translate obstore's errors without their text, which may repeat the key id and the session token."""
+        """Turn the S3 client's errors into ``OSError``. Drop their text, which may hold the key id or session token."""
         try:
             yield
         except Exception as error:  # noqa: BLE001 - the class of a panic in obstore cannot be imported

@@ -69,7 +69,7 @@ class SegmentName(NamedTuple):
     """The parts of a segment's file name."""
 
     original: str
-    """The file name of the segment's first version."""
+    """The file name that the segment had before any cleanup rewrote it."""
     shard: int
     first: int
     last: int
@@ -147,7 +147,7 @@ def encode_segment(first: int, records: Sequence[Recorded]) -> tuple[Segment, li
 
 
 def encode_version(old: Segment, records: Sequence[Recorded], nonce: str) -> tuple[Segment, list[StreamEntry], bytes]:
-    """Encode the remaining records of a segment, if any, as a new version. The nonce makes the new name unique."""
+    """Encode a replacement for the segment ``old`` that holds only ``records``. ``nonce`` makes its name unique."""
     empty = old._replace(size_bytes=len(MAGIC), summary=msgspec.msgpack.encode({})), list[StreamEntry](), MAGIC
     new, entries, data = encode_segment(old.first, records) if records else empty
     name = f"{SegmentName.of(old.name).original}-{nonce}-{_digest(data)}"

@@ -22,7 +22,9 @@ from actorkit.journal.archive.files import ArchiveFiles, SegmentMissing
 __all__ = ["SILENCE_S", "Mark", "Sharing"]
 
 SILENCE_S: Final = 30 * 86_400
-"""The time after which another instance in the same place counts as ended, if it has not renewed its mark."""
+"""The time after which a marker file that is not renewed is deleted, if its journal has the same path or database
+name as this one. Such a file comes from a clone, or from this journal before a restore or fail-over.
+"""
 
 _FOLDER: Final = "notes/journals"
 _TIMES: Final = re.compile(rb"([0-9a-f]+) ([0-9a-f]+)")
@@ -32,9 +34,11 @@ class Sharing(NamedTuple):
     """The evidence that other journals use the same archive."""
 
     others: list[str]
-    """The file names of the marks of other journals."""
+    """The names of the marker files that other journals have written into the archive."""
     is_unsure: bool
-    """True if another instance in this place renewed its mark less than ``SILENCE_S`` ago, so it may still exist."""
+    """True if a marker file younger than ``SILENCE_S`` may come from a clone of this journal, or may only predate a
+    restore or fail-over.
+    """
 
 
 class Mark:
@@ -48,7 +52,10 @@ class Mark:
         self._name = self._place + _digest(instance)
 
     async def renew(self) -> Sharing:
-        """Write this journal's mark, examine the other marks, and delete the marks of instances that have ended."""
+        """Write this journal's marker file into the archive, and return what other markers show about other journals.
+
+        Delete the markers of clones and former instances of this journal that were not renewed for ``SILENCE_S``.
+        """
         # Without the permission to list, S3 reports a missing file as denied. The mark is written all the same.
         with suppress(SegmentMissing, JournalUnavailable):
             self._first_s = min(self._now_s, (await self._times(self._name))[0])
