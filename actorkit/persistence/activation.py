@@ -1,7 +1,7 @@
-"""Activation: recover an entity's state from the journal, and let it handle the calls that have waited.
+"""Activation: recover an entity's state from the journal, and let the entity handle its waiting calls.
 
-Most streams are short, and entities are often activated in bursts, so one read serves many of them. An entity with a
-long stream is recovered alone, and so is the successor of a failed activation (``reconciliation.py``).
+Most entities have few events, and entities are often activated in bursts, so one journal read serves many of them. An
+entity with many events is recovered alone. So is an entity whose previous activation failed (``reconciliation.py``).
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ __all__ = ["Activator"]
 _log = structlog.get_logger("actorkit.persistence")
 
 _SHORT_EVENTS: Final = 100
-"""The longest stream, in events, that is recovered by the read for a whole group of entities."""
+"""The most events that an entity may have and still be recovered by a journal read shared with other entities."""
 _FOLDED_AT_ONCE: Final = 50
-"""The number of entities of a group whose events are replayed in one turn of the loop."""
+"""The number of entities whose events are replayed before other work gets a turn of the event loop."""
 _ATTEMPTS: Final = 12
 _BACKOFF_FIRST_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
@@ -51,7 +51,7 @@ class Activator:
     def __init__(
         self, services: EntityServices, *, activated: Callable[[Entity], None], unreadable: Callable[[Entity], None]
     ) -> None:
-        """Each activation ends with a call of ``activated``, or of ``unreadable`` after its calls have been failed."""
+        """Each entity is passed to ``activated`` once it is recovered, or to ``unreadable`` if its recovery fails."""
         self._services = services
         self._activated = activated
         self._unreadable = unreadable
@@ -60,7 +60,7 @@ class Activator:
         """A separate limit for recoveries that read the archive, so that a slow archive delays no other entity."""
 
     async def activate_many(self, entities: Sequence[Entity]) -> None:
-        """Activate the entities that have short streams, with one read. Start a task for each of the others."""
+        """Activate the entities that have few events with one journal read, and start a task for each other entity."""
         try:
             starts = await self._services.store.read_starts([each.stream for each in entities], limit=_SHORT_EVENTS)
         except JournalError:
@@ -91,7 +91,7 @@ class Activator:
             await self._preload_and_start(group)
 
     async def _preload_and_start(self, group: dict[Entity, Recovery]) -> None:
-        """Run the ``__preload__`` that these entities share, and start them."""
+        """Call ``PersistentActor.__preload__`` once for these recovered entities, then let them handle calls."""
         try:
             if actors := [entity.actor for entity in group if not entity.ended]:
                 await actors[0].__preload__(actors)
@@ -104,7 +104,7 @@ class Activator:
                     self._start(entity, recovery)
 
     def activate_alone(self, entity: Entity) -> None:
-        """Start a task that recovers one entity, and reconciles the answers of its predecessor if it has one."""
+        """Start a task that recovers one entity, and reconciles the replies that a failed activation left unsent."""
         self._services.begin_task(self._activate(entity), "actorkit.opening")
 
     async def _activate(self, entity: Entity) -> None:
@@ -143,7 +143,7 @@ class Activator:
         entity.handle_waiting()
 
     def _publish(self, entity: Entity, *, is_deleted: bool) -> None:
-        """Publish the values of the recovered state. An earlier activation may have ended before it could."""
+        """Send the entity's ``@published`` values to the read model, in case an earlier activation ended too soon."""
         services, pid = self._services, entity.pid
         for name, view in entity.entity_type.published.items():
             try:

@@ -33,9 +33,9 @@ _SENDS_MAX: Final = 4096
 """The most messages that one command may send. The journal has this many message numbers for each command."""
 _REMINDER_NAME_MAX_CHARS: Final = 256
 _COMMAND_MAX_BYTES: Final = 32_000_000
-"""The most that one command may store. It is one transaction, which holds up the other entities of the node."""
+"""The most bytes that one command may store. They go into one transaction, which delays the node's other entities."""
 _RECORD_BYTES: Final = 32
-"""Added to the size of each event, message and reminder, so that their number is bounded too."""
+"""The overhead counted against ``_COMMAND_MAX_BYTES`` per event, message and reminder, to bound their number too."""
 
 
 def _is_period(value: object) -> bool:
@@ -67,12 +67,13 @@ class PersistentActor(Generic[S, E]):
     _entity: Decider
     __size_is_limited__: ClassVar[bool] = True
     __keep__: ClassVar[timedelta | None] = None
-    """The age of a checkpoint or deletion at which the records before it are removed."""
+    """The time after a checkpoint or deletion at which retention removes the earlier records. ``None``: never."""
     __keeps_deletion__: ClassVar[bool] = False
     """True if retention keeps the last ``Deleted`` event, so that versions that callers have seen never repeat."""
     __posted__: ClassVar[Callable[[str, str], tuple[Any, ...] | None] | None] = None
-    """For built-in entities: converts a command's name and JSON from the inbox into its arguments, or returns ``None``
-    if the JSON has the command's own parameters."""
+    """For built-in entities: a function that converts an inbox row's command name and JSON into the command's
+    arguments. It returns ``None`` if the JSON should be read as for any other command.
+    """
 
     if TYPE_CHECKING:
 
@@ -82,7 +83,7 @@ class PersistentActor(Generic[S, E]):
             ...
 
     def attach(self, entity: Decider) -> None:
-        """Bind the instance to its entity. actorkit calls this at activation; applications do not."""
+        """Bind this instance to the runtime object that holds its state. Only actorkit calls this, at activation."""
         self._entity = entity
 
     def __init_subclass__(
@@ -148,9 +149,9 @@ class PersistentActor(Generic[S, E]):
         return context
 
     def __deciding(self, does: str = "") -> Decision:
-        """Return the decision of this entity's running handler. Raises ``RuntimeError`` if there is none.
+        """Return the ``Decision`` that collects the running handler's results. Raises ``RuntimeError`` if none runs.
 
-        ``does`` describes an action that only a command may take, such as "emits events". With it, a query raises too.
+        If ``does`` is given, only a running command passes. It names the action in the error, as in "emits events".
         """
         decision = here.decision
         if type(decision) is not Decision or decision.entity is not self._entity:
@@ -341,9 +342,9 @@ class PersistentActor(Generic[S, E]):
         decision.attach(StartsStream.at(entity.sequence, deletes=True))
 
     def __checkpoint__(self) -> bool:
-        """For built-in entities: append the whole state as an event, so that ``__keep__`` can remove earlier ones.
+        """For built-in entities: store the whole state as an event, so that retention can remove earlier events.
 
-        Return False, and do nothing, if the state is too large for an event or the journal rejects retention.
+        Return False, and do nothing, if the state is too large for an event or the journal does not allow retention.
         """
         decision, entity = self.__deciding("writes checkpoints"), self._entity
         entity_type = entity.entity_type
@@ -360,14 +361,14 @@ class PersistentActor(Generic[S, E]):
         return True
 
     def __needs_preload__(self, state: S) -> bool:
-        """For built-in entities: return True if ``__preload__`` must run before this recovered state gets calls."""
+        """For built-in entities: return True if ``__preload__`` must run after recovery, before the first call."""
         return False
 
     @classmethod
     async def __preload__(cls, actors: Sequence[Self]) -> None:
-        """For built-in entities: read from the journal what the handlers need, since they cannot wait for it.
+        """For built-in entities: read the journal data that handlers will need, because handlers cannot await.
 
-        The actors were activated together, and may be of several classes that inherit this method. After a
+        The ``actors`` were activated together, and may be of several classes that inherit this method. After a
         ``JournalError`` their activation is retried.
         """
 
@@ -387,7 +388,7 @@ class PersistentActor(Generic[S, E]):
             raise error
 
     def __entity__(self) -> Decider:
-        """Return the entity that this instance is attached to. Built-in entities use ``entity.entity_of``."""
+        """Return the runtime object that holds this instance's state. Built-in entities use ``entity.entity_of``."""
         return self._entity
 
     def __itself__(self) -> EntityReference:

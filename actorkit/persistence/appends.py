@@ -1,4 +1,4 @@
-"""Turn a decision into the ``Append`` that the journal stores."""
+"""Turn the results of one handler (a ``Decision``) into the ``Append`` that the journal stores."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["append_of", "with_new_position"]
 
 
 def append_of(decision: Decision, shard: ShardOwnership, services: EntityServices) -> Append:
-    """Return the append that stores a decision. Call it before the entity handles another call."""
+    """Return the append that stores a handler's results. Call this before the entity handles another call."""
     entity, call, events, time_us = decision.entity, decision.call, decision.events, decision.time_us
     schemas, stamp = services.schemas, services.stamps.next(time_us)
     if decision.settles is not None or (call.key is None and not events):
@@ -54,6 +54,6 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
 
 
 def with_new_position(append: Append, *, epoch: int, expected: int, time_us: int, stamp: int) -> Append:
-    """Return a lost append without events, changed so that it can be stored at the present end of its stream."""
+    """Return a copy of an eventless append whose commit failed, updated to follow the entity's newest record."""
     metadata = encode_metadata(replace(decode_metadata(append.metadata), stamp=stamp))
     return replace(append, epoch=epoch, expected=expected, time_us=time_us, metadata=metadata)

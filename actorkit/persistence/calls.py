@@ -33,7 +33,7 @@ _SHARE: Final = "Put code that handlers share in a plain method, and use a @work
 
 # Not an enum: each call reads this a dozen times, and in Python 3.11 an enum's member costs three function calls.
 Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
-"""The progress of a call.
+"""The stage that a call has reached.
 
 - ``made``: the call has not been awaited or sent yet.
 - ``queued``: the call has had no effect so far, so it can safely fail or be sent elsewhere.
@@ -67,11 +67,11 @@ class RemoteCaller(Protocol):
     """The link from a call to the other node that sent it."""
 
     def ended(self, call: Call[Any]) -> None:
-        """Note that the call's future is done. This is called once, and is much cheaper than a future's callback."""
+        """Tell the sending node's link that the call is done. Called once; much cheaper than a future's callback."""
         ...
 
     def hand_back(self, call: Call[Any]) -> None:
-        """Return a call that this node cannot run to its sender, which routes it again."""
+        """Give a call that this node cannot run back to the sending node, which routes the call again."""
         ...
 
 
@@ -116,7 +116,7 @@ class Call(Coroutine[Any, Any, R]):
 
     future: asyncio.Future[Any]
     bucket: Bucket
-    """The bucket of ``Deadlines`` that holds the call until it ends or expires."""
+    """The group of calls with similar deadlines in which ``Deadlines`` tracks this call until it ends or expires."""
     begun_s: float
     """The loop's time at which the caller began the call, on this node or another one."""
     deadline: float
@@ -132,7 +132,7 @@ class Call(Coroutine[Any, Any, R]):
         deadline_s: float | None = None,
         trace: Trace = NO_TRACE,
     ) -> None:
-        """``args`` is the result of ``Signature.bind``, and must not be changed afterwards."""
+        """Create a call without sending it. ``args`` comes from ``Signature.bind``, and must not change afterwards."""
         self.target = target
         self.pid = pid
         self.handler = handler
@@ -141,15 +141,14 @@ class Call(Coroutine[Any, Any, R]):
         self.deadline_s = deadline_s
         self.progress: Progress = "made"
         self.attempt = 1
-        """Greater than 1 if the call may already have been executed. It is then looked up in the journal first."""
+        """Greater than 1 if the call may already have run. Its outcome is then first looked up in the journal."""
         self.trace = trace
         self.command_id = ""
         """The id of the call, which stays the same when the call is resent."""
         self.order = 0
-        """The call's position among all calls that have entered its region. It restores their order after a re-routing.
-        """
+        """The call's arrival number in the node's region. Re-routed calls are sorted by it to keep their order."""
         self.fence: tuple[int, int] | None = None
-        """The shard and the tenure of a caller that acts as the owner of a shard. See ``fencing.py``."""
+        """The calling shard's number and tenure, if the call is valid only during that tenure. See ``fencing.py``."""
         self.remote: RemoteCaller | None = None
         """The link to the node that sent the call. ``None`` if the call was made on this node."""
         self._steps: Generator[Any, Any, R] | None = None

@@ -1,8 +1,8 @@
 """The decorators ``@command`` and ``@query``, and the references through which handlers are called.
 
-One class is contract, implementation and client type. In the class, the decorators turn a method into a descriptor. On
-the typed reference that ``get`` returns, the same name is a ``Method`` with the method's parameters. Calling that, as
-in ``pool.reserve(3)``, creates a ``Call``.
+An entity class is both the implementation and the type that callers see. In the class, the decorators turn a method
+into a descriptor. On the reference that ``get`` returns, the same name is a ``Method`` with the method's parameters.
+Calling a ``Method``, as in ``pool.reserve(3)``, creates a ``Call``.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Addressed(Protocol[T_co]):
-    """An object other than an entity class that ``get`` accepts, such as a ``@workflow`` function."""
+    """An object that ``ActorSystem.get`` accepts in place of an entity class, such as a ``@workflow`` function."""
 
     def reference(self, target: CallTarget, id: str) -> T_co:
         """Return a reference to the instance with this id, whose calls go to ``target``."""

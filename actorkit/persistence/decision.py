@@ -39,11 +39,11 @@ class Decider(Protocol):
         ...
 
     def may_use(self, feature: Feature) -> bool:
-        """Return False if the journal is known to reject the feature."""
+        """Return False if the journal has recently rejected an optional feature, such as deletion."""
         ...
 
     def check_channel(self, target: str) -> None:
-        """Raise ``Overloaded`` if too many of this entity's messages are waiting for the stream ``target``."""
+        """Raise ``Overloaded`` if too many of this entity's messages await delivery to the entity ``target``."""
         ...
 
 
@@ -57,7 +57,7 @@ class Decision(msgspec.Struct, eq=False):
     call: Call[Any]
     time_us: int
     settles: Settlement | None = None
-    """The message or reminder that is being handled, if any. Storing the decision removes it from the outbox."""
+    """The message or reminder being handled, if any. This handler's commit removes it from the outbox."""
     events: list[NewEvent] = []
     sends: list[Sending] = []
     reminders: dict[str, Reminder] = {}
@@ -73,18 +73,18 @@ class Decision(msgspec.Struct, eq=False):
     """The error that the caller gets instead of the reply, if any."""
     has_returned: bool = False
     effects: Sequence[Callable[[], None]] = ()
-    """Messages to plain actors (deprecated), which leave with the reply."""
+    """Functions that send the handler's messages to plain actors (deprecated). They run when the reply is sent."""
     nested_context: dict[str, str] | None = None
-    """The context inside an ``actorkit.context`` block of the handler."""
+    """The context values set by a ``with actorkit.context(...)`` block in the handler, or else ``None``."""
     span_trace: Trace | None = None
-    """The call's trace with the command's own span as the parent, if it has a span."""
+    """The tracing ids to pass on to messages that this command sends, if the command has its own tracing span."""
     context: Any = None
-    """The handler's ``self.context``, once it has been used. It is dropped with the handler's end, to break a cycle."""
+    """The cached ``self.context`` of the handler. It is cleared when the handler ends, to break a reference cycle."""
     is_too_large: bool = False
-    """True if the command failed by exceeding the size limit. Its handler may have outlasted the lease and deadline."""
+    """True if the command exceeded the size limit. Producing so much may have taken longer than the node's lease."""
 
     def attach(self, attachment: Attachment) -> None:
-        """Commit an attachment with this decision, in place of an earlier one of its class."""
+        """Add extra data to this command's append, replacing an earlier attachment of the same class."""
         others = self.attachments and [each for each in self.attachments if type(each) is not type(attachment)]
         self.attachments = (*others, attachment)
 
@@ -103,7 +103,7 @@ class Decision(msgspec.Struct, eq=False):
         return self.call.trace.context if self.nested_context is None else self.nested_context
 
     def caused(self) -> Trace:
-        """Return the trace of a message, a reminder or a run that this command causes."""
+        """Return the tracing ids and context that a message, reminder or run inherits from this command."""
         trace, cause = self.span_trace or self.call.trace, self.call.command_id
         parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
         state = "" if trace.origin is None else trace.origin.trace_state
@@ -111,7 +111,7 @@ class Decision(msgspec.Struct, eq=False):
         return Trace(self.call.trace.correlation or cause, cause, trace.trace_parent, origin)
 
     def stored(self, call: object) -> tuple[str, bytes]:
-        """Return the target stream and the serialized form of a call that was passed to ``send`` or ``remind``."""
+        """Return the receiving entity's ``type/id`` and the encoded form of a call passed to ``send`` or ``remind``."""
         if not isinstance(call, Call):
             raise TypeError(
                 f"Expected the call of a command, such as self.get(Wallet, 'ann').deposit(5), not {call!r}."
@@ -162,9 +162,7 @@ class Decision(msgspec.Struct, eq=False):
             self.has_returned, self.context = True, None
 
     def _as_sent(self, rejection: Rejected | Overloaded) -> CallError | None:
-        """Return the rejection after a round trip through its stored form, so that local and remote callers get the
-        same.
-        """
+        """Return the rejection encoded and decoded again, so that local and remote callers get the same error."""
         if isinstance(rejection, Overloaded):
             return rejection
         try:
@@ -183,7 +181,7 @@ class Decision(msgspec.Struct, eq=False):
 
 
 def current_decision() -> Decision:
-    """Return the decision of the running handler. Built-in entities use it where ``self.context`` is not enough."""
+    """Return the running handler's ``Decision``. Built-in entities use it for data that ``self.context`` lacks."""
     decision = logs.here.decision
     assert isinstance(decision, Decision)
     return decision

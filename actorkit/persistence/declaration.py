@@ -67,13 +67,13 @@ class EntityType:
             self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored")
             self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
         self.appliers = state.appliers | stream_start_appliers(state, self.state_encoding)
-        """The function that applies each event, the built-in ones included."""
+        """The function that applies an event to the state, by event class, including ``Deleted`` and ``Checkpoint``."""
         self.emitted = {event: (event.event_name, event.event_version, state.appliers[event]) for event in events}
-        """The stored name, the version and the applier of each event that a command may emit."""
+        """The stored name, the version and the ``@applies`` method of each event class that a command may emit."""
         self.handlers: dict[str, Handler] = {}
         """The commands and queries by the names of their methods."""
         self.by_stored_name: dict[str, Handler] = {}
-        """The same handlers by the names under which their calls are stored and sent."""
+        """The commands and queries by the names under which their calls are stored and sent."""
         self.published: dict[str, Published[Any, Any]] = {}
         for method in dir(cls):
             member = getattr(cls, method, None)
@@ -100,8 +100,7 @@ class EntityType:
             for event, apply in self.appliers.items()
         }
         self._known["", 0] = _nothing, _nothing
-        """The decoder and the applier of each event in its current version, by stored name and version, for fast
-        replay.
+        """The decoder and the ``@applies`` method of each current event, by stored name and version, for fast replay.
         """
 
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
@@ -156,7 +155,7 @@ class EntityType:
         return self.state()
 
     def fold(self, state: Any, stream: str, events: Sequence[StoredEvent], after: int) -> None:
-        """Apply a sequence of stored events to the state, as ``fold_page`` does for a page."""
+        """Apply stored events to ``state``, which is at the version ``after``. Raises the errors of ``fold_page``."""
         self.fold_page(state, stream, EventPage.of(events), after)
 
     def fold_page(self, state: Any, stream: str, page: EventPage, after: int) -> int:

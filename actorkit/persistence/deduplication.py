@@ -25,7 +25,7 @@ __all__ = ["DeduplicatedEntity", "Deduplicator"]
 
 
 class DeduplicatedEntity(Protocol):
-    """The activation whose calls a ``Deduplicator`` checks."""
+    """The members of an active entity that a ``Deduplicator`` uses."""
 
     stream: str
     sequence: int
@@ -38,22 +38,23 @@ class DeduplicatedEntity(Protocol):
 
 
 class Deduplicator:
-    """Finds the repeated calls of one activation, and answers them."""
+    """Recognizes repeated calls to one active entity, and answers each with the outcome of its first execution."""
 
     __slots__ = ("_entity", "_gate", "_resent", "keys")
 
     def __init__(self, entity: DeduplicatedEntity, gate: OutputGate, *, has_keys: bool) -> None:
-        """``has_keys`` is False if the journal is known to have no idempotency key for the entity."""
+        """Create the deduplicator. ``has_keys`` is False if the entity is known to have no stored idempotency key."""
         self._entity = entity
         self._gate = gate
         self._resent: ResentCalls | None = None
         self.keys = gate.keys = Keys(gate.services, entity, has_keys=has_keys)
 
     def check(self, call: Call[Any]) -> Literal["new", "answered", "waits"]:
-        """Check a call that has a key or was resent.
+        """Check whether a call that has an idempotency key, or that actorkit resent, was handled before.
 
-        The result is ``"new"`` if its handler must run, and ``"answered"`` if nothing is left to do. With ``"waits"``,
-        the call is back at the front of the entity's queue, and ``handle_waiting`` is called after the look-up.
+        Return ``"new"`` if the handler must run, and ``"answered"`` if nothing is left to do. ``"waits"`` means that a
+        journal read is needed: the call is back at the front of the entity's queue, and ``handle_waiting`` is called
+        after the read.
         """
         recalled: Recalled | None
         if call.key is not None:
@@ -74,12 +75,12 @@ class Deduplicator:
         return "answered"
 
     def forget_look_ups(self) -> None:
-        """Free the results of look-ups, once no call waits any more."""
+        """Discard the cached results of journal reads. Call this when the entity has no waiting calls left."""
         self._resent = None
         self.keys.forget_look_up()
 
     def close(self) -> None:
-        """Make running look-ups leave the calls alone, because the activation has ended."""
+        """Stop unfinished journal reads from answering or failing calls, because the entity's activation has ended."""
         self.keys.close()
         if self._resent is not None:
             self._resent.close()

@@ -32,10 +32,10 @@ _INTERNAL: Final = "it is internal; use now, now_us, new_id, idempotency_key, me
 
 
 class _Internal:
-    """An attribute of the context that warns, and then reads or writes an attribute of its decision."""
+    """A deprecated attribute of ``self.context``, which warns and forwards to the handler's ``Decision``."""
 
     def __init__(self, target: str = "") -> None:
-        """``target`` is the name of the decision's attribute, if it differs."""
+        """Forward to the ``Decision`` attribute named ``target``, by default the one with this attribute's name."""
         self._name = self._target = target
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -49,14 +49,14 @@ class _Internal:
 
 
 class DeprecatedContext:
-    """The run-time base class of ``EntityContext``."""
+    """The deprecated members of ``EntityContext``, in a base class that type checkers do not see."""
 
     __slots__ = ()
 
     _decision: Decision
 
     def __decision_for__(self, member: str) -> Decision:
-        """Warn that a deprecated member is used, and return the decision that has its value."""
+        """Warn that ``context.<member>`` is deprecated, and return the ``Decision`` that holds its value."""
         warn_deprecated(f"context.{member}", since="0.3.0", advice=_INTERNAL)
         return self._decision
 
@@ -123,7 +123,7 @@ class DeprecatedContext:
     @property
     @deprecated("context.note", since="0.3.0", advice=_INTERNAL)
     def note(self) -> None:
-        """Only workflow runs had a note, and no user code runs in their handlers."""
+        """Always ``None``. Only the built-in handlers of workflow runs ever set this attribute."""
 
     @property
     @deprecated("context.stream_origin", since="0.3.0", advice=_INTERNAL)
@@ -157,7 +157,7 @@ class DeprecatedContext:
 
 
 def _microseconds(seconds: float) -> int:
-    """Round to at least 1, because the journal tells the reminders of one name apart by their times."""
+    """Convert a timer's delay to microseconds, at least 1: reminders of one name must differ in their times."""
     return max(round(min(seconds, 1e11) * 1_000_000), 1)
 
 
@@ -189,7 +189,7 @@ def _repeat(decision: Decision, name: str, at_us: int, interval_us: int, command
 
 
 def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: bytes) -> Any:
-    """Run one beat of a timer: set the next reminder unless the interval is 0, then call the handler."""
+    """Fire a deprecated timer: set its next reminder unless the interval is 0, then call the timer's handler."""
     decision = current_decision()
     assert decision.settles is not None
     handler = decision.entity.entity_type.by_stored_name.get(command)
@@ -216,7 +216,7 @@ def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: byte
 
 
 class _UnstoredReply:
-    """Passes a beat's reply on to ``given(...)`` tests. A reminder's reply is never stored or sent."""
+    """A reply encoding for timers that stores nothing, but lets ``given(...)`` tests see the handler's reply."""
 
     def store(self, reply: Any, name: str) -> tuple[bytes, Any]:
         return b"", reply

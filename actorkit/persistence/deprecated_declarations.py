@@ -43,7 +43,7 @@ def as_plain_handler(kind: str, function: Callable[..., Coroutine[Any, Any, Any]
 
 
 def may_hide(cls: type[Any], member: str) -> bool:
-    """Warn and return true if a persistent actor of 0.1 could define this member, which is reserved now."""
+    """Return True, with a warning, if ``member`` is a reserved name that a subclass could define in release 0.1."""
     if member not in _ONCE_FREE:
         return False
     warn_deprecated(

@@ -1,11 +1,12 @@
 """One activation of an entity: it holds the state, and runs the handlers of its calls one at a time.
 
-``handle`` admits a call, or answers it from an earlier outcome (``deduplication.py``). ``decide`` runs its handler
-(``decision.py``), and gives the answer and the append to the output gate (``output_gate.py``). The next call is
+``handle`` admits a call, or answers it from an earlier outcome (``deduplication.py``). ``decide`` runs the call's
+handler (``decision.py``), and gives the reply and the append to the output gate (``output_gate.py``). The next call is
 handled at once, without waiting for the commit.
 
 An activation is never repaired. If an append fails, or a handler fails after it may have changed the state, the
-activation ends. A successor recovers the state from the journal, and takes over the calls (``reconciliation.py``).
+activation ends. A new activation, its *successor*, recovers the state from the journal and takes over the calls
+(``reconciliation.py``).
 """
 
 from __future__ import annotations
@@ -48,9 +49,9 @@ _log = structlog.get_logger("actorkit.persistence")
 
 @dataclass(slots=True, eq=False, repr=False)
 class Entity:
-    """An active entity. Rarely needed parts are created on demand, so an idle one is little more than its state.
+    """The runtime object of an active entity. Rarely used parts are created on demand, so an idle entity is small.
 
-    Creating one raises whatever the constructor of the user's class raises.
+    The constructor instantiates the user's class, and passes on any exception from that.
     """
 
     entity_type: EntityType
@@ -58,7 +59,7 @@ class Entity:
     shard: ShardOwnership
     services: EntityServices
     reactivate: Callable[[Entity], None]
-    """Called when this activation has failed, to start a successor that takes over its calls."""
+    """Called when this activation has failed, to start a new activation that takes over its calls."""
     waiting: deque[Call[Any]] | None
     """The calls that wait for a read of the journal, in order. ``None`` while calls are handled at once."""
     gate: OutputGate = field(init=False)
@@ -80,13 +81,13 @@ class Entity:
     failed_in_a_row: int = 0
     """The number of consecutive earlier activations that failed without storing anything."""
     recovered_sequence: int = 0
-    """The sequence at which this activation started."""
+    """The entity's version when this activation started."""
     snapshot_at: int = 0
-    """The sequence at which the next snapshot is due."""
+    """The entity's version at which the next snapshot is due."""
     size_bytes: int = 0
     """The serialized size of the last snapshot and the events after it, as an estimate of the state's size."""
     used: int = 0
-    """The number of the passivation sweep during which the last call arrived."""
+    """The number of the periodic scan for idle entities that was current when the last call arrived."""
 
     def __post_init__(self) -> None:
         self.stream = str(self.pid)
@@ -96,7 +97,7 @@ class Entity:
 
     @property
     def idle(self) -> bool:
-        """True if no call waits and no answer is held, so that the entity can be passivated."""
+        """True if no call waits to be handled and no reply waits to be sent, so that the entity can be passivated."""
         return self.waiting is None and self.gate.answers is None
 
     def new_id(self) -> str:
@@ -127,7 +128,7 @@ class Entity:
         self.services.loop.call_soon(self.handle_waiting)
 
     def handle(self, call: Call[Any]) -> bool:
-        """Handle a call now. Return False if the next calls must wait, for a look-up or for a successor."""
+        """Handle a call now. Return False if later calls must wait, for a journal read or for a new activation."""
         if call.progress != "queued":
             # The call expired or was withdrawn while it waited.
             return True
@@ -150,12 +151,12 @@ class Entity:
         return self._decide_messages(call) if kind.carries_messages else self.decide(call)
 
     def new_deduplicator(self) -> Deduplicator:
-        """Create the deduplicator, which only calls with a key and resent calls need."""
+        """Create the ``Deduplicator``, which is needed only for resent calls and calls with an idempotency key."""
         self.deduplicator = Deduplicator(self, self.gate, has_keys=self.has_keys)
         return self.deduplicator
 
     def _decide_messages(self, delivery: Call[Any]) -> bool:
-        """Handle the messages of a delivery in order. Stop at the first that fails, so that none overtakes it."""
+        """Handle a batch of messages from one sender in order. Stop at a failure, so that none overtakes another."""
         try:
             for message in delivered(delivery, self.entity_type):
                 if not self.decide(delivery, message) or delivery.progress == "ended":
@@ -168,7 +169,7 @@ class Entity:
     # ------------------------------------------------------------------------------------------------ running handlers
 
     def decide(self, caller: Call[Any], message: Delivered | None = None) -> bool:
-        """Run the handler of a new call, or of one message of a delivery. Return False if the activation has ended."""
+        """Run the handler of ``caller``, or of a ``message`` in it. Return False if the activation ended."""
         caller.progress = "running"
         time_us, is_last = self.services.clock.wall_us(), True
         if time_us < self.time_us:  # max() takes five times as long
@@ -212,7 +213,7 @@ class Entity:
         return not self.ended
 
     def _accept(self, decision: Decision, caller: Call[Any], is_last: bool) -> None:
-        """Give the reply of a successful handler to the gate, with an append if there is anything to store."""
+        """Give a successful handler's reply to the output gate, with an append if there is anything to store."""
         call, events, services = decision.call, decision.events, self.services
         if call.handler.kind.writes:
             services.counters.commands += 1
@@ -261,7 +262,7 @@ class Entity:
         self.gate.commit(answer)
 
     def _reject(self, decision: Decision, caller: Call[Any], is_last: bool, rejection: Rejected) -> None:
-        """Give a rejection to the gate. It is stored only for a message, or for a command with an idempotency key."""
+        """Give a rejection to the output gate. Store it only for a message, or a command with an idempotency key."""
         services, settles, append = self.services, decision.settles, None
         services.counters.rejected += 1
         if settles is not None:
@@ -286,7 +287,7 @@ class Entity:
             self.gate.answer_from_memory(caller, None, rejection, self.sequence)
 
     def _discard(self, decision: Decision, caller: Call[Any], error: CallError) -> None:
-        """Discard a failed decision, and end the activation if the handler may have changed the state."""
+        """Discard a failed handler's results, and end the activation if the handler may have changed the state."""
         if isinstance(error, HandlerFailed):
             self.services.counters.handler_failures += 1
             _log.error("entity.handler_failed", handler=decision.call.handler.name, exc_info=error.__cause__)
@@ -316,7 +317,7 @@ class Entity:
         return snapshot
 
     def _discard_snapshots(self) -> None:
-        """Drop the snapshots that have not reached the store yet, and start counting from an empty state."""
+        """Drop this entity's snapshots that are not stored yet, and schedule the next one as for an empty state."""
         for answer in self.gate.answers or ():
             answer.snapshot = None
         self.services.snapshots.discard(self.stream)
@@ -337,7 +338,7 @@ class Entity:
         self.snapshot_at = next_snapshot(recovery.from_snapshot, 0, self.services.settings.snapshot_every_events)
 
     def fail(self) -> None:
-        """End the activation because its state may differ from the journal, and start a successor."""
+        """End this activation because its state may differ from the journal, and start a new activation."""
         if not self.ended:
             self.end()
             self.reactivate(self)
@@ -353,9 +354,10 @@ class Entity:
             self.deduplicator = None
 
     def take_back(self) -> list[Call[Any]]:
-        """End the activation without a successor. Return its unanswered calls in order, to be routed again.
+        """End this activation without starting another. Return its unanswered calls in order, to be routed again.
 
-        A call whose handler has run may be stored. It counts as a further attempt, so the next owner looks it up.
+        If a call's handler has run, its events may be stored. Such a call is marked as a retry, so that the shard's
+        next owner first looks for its outcome in the journal.
         """
         self.end()
         calls = [] if self.predecessor is None else self.predecessor.take_back()
@@ -367,5 +369,5 @@ class Entity:
 
 
 def entity_of(actor: PersistentActor[Any, Any]) -> Entity:
-    """Return the activation that runs an actor. Built-in entities reach the node's services through it."""
+    """Return the ``Entity`` that runs a ``PersistentActor``. Built-in entities reach the node's services through it."""
     return cast("Entity", actor.__entity__())

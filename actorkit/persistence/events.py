@@ -116,7 +116,7 @@ class Event(msgspec.Struct, frozen=True, metaclass=EventMeta):
     event_version: ClassVar[int]
     event_upcasters: ClassVar[dict[int, Upcaster]]
     event_downcaster: ClassVar[tuple[int, Upcaster] | None]
-    """The older version in which the event is currently stored, and the function that converts to it."""
+    """The older version in which ``@downcasts`` stores new events, and the downcaster; ``None`` without one."""
 
 
 def upcasts(event: type[Event], *, version: int) -> Callable[[U], U]:

@@ -1,4 +1,4 @@
-"""This node's cache of the optional features that the journal uses. Handlers read it, since they cannot await."""
+"""This node's cache of which optional journal features are on. Handlers use the cache because they cannot await."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ __all__ = ["JournalFeatures"]
 _log = structlog.get_logger("actorkit.persistence")
 
 _RETRY_AFTER_S: Final = 10.0
-"""The time for which handlers do without a feature that the journal has rejected, before they ask again."""
+"""The time after the journal has rejected a feature, such as deletion, before this node tries to turn it on again."""
 
 
 class JournalFeatures:
-    """Turns on deletion and retention when they are first needed."""
+    """Turns on the journal's optional features, deletion and retention, when they are first needed."""
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
         self._store = store
         self._now_s = now_s
         self._used: dict[Feature, int] = {}
-        """The generation of the journal in which each feature was last seen. A fail-over may lose the mark."""
+        """The ``Store.generation`` at which each feature was last seen on. A database fail-over may turn it off."""
         self._rejected_until_s: dict[Feature, float] = {}
 
     async def load(self) -> None:
@@ -50,7 +50,7 @@ class JournalFeatures:
         return feature not in self._rejected_until_s or self._now_s() >= self._rejected_until_s[feature]
 
     async def turn_on(self, feature: Feature) -> str:
-        """Turn the feature on. Return the journal's reason if it rejects that, or else "". Raises ``JournalError``."""
+        """Turn a feature on. Return "" on success, or else the journal's reason. Raises ``JournalError``."""
         try:
             if parts_of(self._store).removals is None:
                 raise ConfigurationError(

@@ -17,22 +17,22 @@ from actorkit.persistence.ownership import ShardOwnership
 __all__ = ["FENCED_OFF", "Fences"]
 
 FENCED_OFF: Final = "its caller has moved to another node"
-"""The reason in the error of a call whose fence is outdated."""
+"""The error text for a call that a shard's former owner made on behalf of that shard."""
 
 
 class Fences:
-    """Checks the fences of the calls that one node sends and receives."""
+    """Rejects calls that a node makes on behalf of a shard, such as workflow steps, once that shard has moved."""
 
     def __init__(self, shard: Callable[[int], ShardOwnership]) -> None:
-        """``shard`` returns the shard with a given number."""
+        """Create the checks for one node. ``shard`` maps a shard's number to this node's ``ShardOwnership`` of it."""
         self._shard = shard
         self._newest: dict[int, int] = {}
-        """The newest tenure that a received call has named, by the caller's shard."""
+        """For each calling shard, the newest tenure (the epoch at which its owner acquired it) in any received call."""
 
     def holds(self, call: Call[Any]) -> bool:
-        """Return False if this node made the call for a shard that another node may own by now.
+        """Return False if this node made the call on behalf of a shard that another node may own by now.
 
-        Ask each time that the call is sent, because it may have waited while the shard moved.
+        Check this before every send of the call, because the shard may have moved while the call waited.
         """
         if call.fence is None or call.remote is not None:
             return True
@@ -40,7 +40,10 @@ class Fences:
         return shard.tenure == call.fence[1] and shard.lease_is_valid()
 
     def admit(self, call: Call[Any], receiver: ShardOwnership) -> bool:
-        """Return True if an entity of the shard ``receiver`` may run this fenced call, and remember its tenure."""
+        """Return False if the call comes from a former owner of the calling shard; otherwise record its tenure.
+
+        ``receiver`` is the shard of the called entity.
+        """
         assert call.fence is not None
         shard, tenure = call.fence
         if call.key is None and shard == receiver.number:

@@ -44,9 +44,9 @@ class Past(msgspec.Struct, Generic[S], frozen=True):
     version: int
     """The number of the last event that the state includes, or 0 if there is none."""
     time_us: int
-    """The time of that event in microseconds since 1970 UTC, or 0 if there is none."""
+    """The time of the last event that the state includes, in microseconds since 1970 UTC, or 0 if there is none."""
     is_deleted: bool = False
-    """True if that event deleted the entity."""
+    """True if the last event that the state includes deleted the entity."""
 
 
 async def read_past(
@@ -59,11 +59,11 @@ async def read_past(
     time_us: int | None = None,
     events: EventReader | None = None,
 ) -> tuple[Past[Any], Any]:
-    """Return the state after event ``version``, or at the time ``time_us``, or else the newest state.
+    """Return an entity's state after the event ``version``, or at the time ``time_us``, or else its newest state.
 
-    The second result is an actor with that state, whose published methods can be called. ``events`` is passed to
-    ``recover``. Raises ``VersionNotReached`` for a future version, and ``EventError`` or ``JournalError`` if recovery
-    fails.
+    Also return an instance of the entity's class with that state, for calling its ``@published`` methods. ``events``
+    replaces ``store`` for reads that may need the archive. Raises ``VersionNotReached`` for a future version, and
+    ``EventError`` or ``JournalError`` if recovery fails.
     """
     recovery = await recover(
         store, entity_type, stream, page_events=page_events, max_sequence=version, max_time_us=time_us, events=events
@@ -90,7 +90,7 @@ class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     command: str
     """The id of the call that emitted the event. All events of one call share it."""
     cause: str = ""
-    """The id of the call that caused the emitting call, if that one came from another entity."""
+    """The id of the call that caused this event's command, for example by sending it; otherwise empty."""
     key: str | None = None
     """The call's idempotency key."""
     state: Any = None
@@ -108,9 +108,10 @@ async def read_history(
     limit: int | None = None,
     shown: Callable[[Any], Any] | None = None,
 ) -> AsyncIterator[HistoryEntry]:
-    """Yield up to ``limit`` events after version ``after``, as plain values.
+    """Yield up to ``limit`` of an entity's events after the version ``after``, each with the state that it led to.
 
-    ``shown`` converts each state, which the next event changes in place. The default is ``plain``.
+    ``shown`` must return a copy of each state, because the next event changes the state in place. The default is
+    ``plain``, which converts it to JSON types.
 
     Raises ``EventError`` for an event that the class cannot apply, and ``JournalError`` if a read fails.
     """
@@ -129,7 +130,7 @@ async def read_history(
 
 
 async def _start_after_removal(store: Store, stream: str) -> int:
-    """Return the first version whose state is known if retention has removed the first events, and otherwise 0."""
+    """Return the oldest version whose state can still be rebuilt, or 0 if retention has removed no events."""
     first = await store.read_stream(stream, after=0, limit=1)
     if not first or first[0].sequence == 1:
         return 0

@@ -13,7 +13,7 @@ _CHECKPOINT_EVENTS: Final = 200
 
 
 def checkpoint_if_due(actor: PersistentActor[Any, Any]) -> None:
-    """Append a checkpoint about every 200 events. Call it at the end of a command."""
+    """About every 200 events, store the whole state as a checkpoint event. Call this at the end of a command."""
     emitted = len(current_decision().events)
     # The command before may have only sent a message, which takes a version too.
     if emitted and actor.version >= _CHECKPOINT_EVENTS and actor.version % _CHECKPOINT_EVENTS <= emitted:
@@ -21,9 +21,9 @@ def checkpoint_if_due(actor: PersistentActor[Any, Any]) -> None:
 
 
 def delete_if_possible(actor: PersistentActor[Any, Any]) -> bool:
-    """Delete the entity. Return False if the journal rejects deletions, because a node of 0.1.1 is running.
+    """Delete the entity. Return False if the journal is known to reject deletions, as while a 0.1.1 node runs.
 
-    The first attempt on such a journal fails the command. So call this from a reminder, which is retried.
+    The first attempt on such a journal fails the command instead. So call this from a reminder, which is retried.
     """
     if not current_decision().entity.may_use("deletion"):
         return False

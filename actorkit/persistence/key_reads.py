@@ -1,7 +1,7 @@
-"""Group reads of idempotency keys: all entities of a process look up their keys through one reader.
+"""Batched reads of idempotency keys: all entities of a node look up their keys through one ``KeyReads``.
 
-While one read runs, the next one gathers, as appends do in group commit. So a key costs a share of a read, whether one
-entity has a thousand calls waiting or a thousand entities have one each.
+Keys that are requested during one read are collected for the next read, as appends are in group commit. So many keys
+share a read, whether one entity has a thousand waiting calls or a thousand entities have one each.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ _READS_MAX: Final = 2
 
 
 class KeyAsker(Protocol):
-    """An entity whose calls wait for their keys to be looked up."""
+    """An entity's side of a batched journal read of idempotency keys: it names the keys and receives the results."""
 
     def keys_wanted(self, calls_max: int) -> list[AskedKey]:
-        """Return the keys to read for up to this many waiting calls. Called just before the read begins."""
+        """Return the idempotency keys to look up for at most ``calls_max`` waiting calls, just before the read."""
         ...
 
     def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:
@@ -35,7 +35,7 @@ class KeyAsker(Protocol):
 
 
 class KeyReads:
-    """Looks up the idempotency keys of many entities in shared reads. An entity is in its queue at most once."""
+    """Looks up the idempotency keys of many entities in shared reads. Each entity is queued at most once."""
 
     def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
         self._store = parts_of(store).bulk

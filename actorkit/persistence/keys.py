@@ -1,11 +1,11 @@
 """Idempotency keys of one entity: which of them the journal has, and with which outcome.
 
-The journal's index is the only record of keys, so their number costs no memory, and an activation loads nothing. When a
-call with an unknown key is next, the keys of all waiting calls are looked up together, while earlier commands are still
-being committed. The read cannot see those commands, so their keys are kept in memory until they are stored.
+Only the journal's index lists all keys, so their number costs no memory, and an activation loads none. When the next
+call has an unknown key, the keys of all waiting calls are looked up together, while earlier commands are still being
+committed. The read cannot see those commands, so their keys are kept in memory until they are stored.
 
-An entity that had no keys when it was activated also keeps the fingerprints of its first keys, and needs no read for a
-key whose fingerprint is new. That saves short-lived entities a round trip.
+An entity that had no keys when it was activated also keeps a short hash (*fingerprint*) of each of its first keys. A
+key with an unseen fingerprint is new and needs no read, which saves short-lived entities a round trip.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from actorkit.persistence.services import EntityServices
 __all__ = ["KeyedEntity", "Keys", "Recalled"]
 
 Recalled: TypeAlias = bytes | Literal["new"] | Overloaded
-"""The result of checking a call: the stored outcome of an earlier execution, ``"new"``, or a capacity error."""
+"""The result of checking a call for repetition: its stored outcome, ``"new"``, or ``Overloaded`` at ``keys_max``."""
 
 _FINGERPRINT_BYTES: Final = len(fingerprint(""))
 _SINGLE_READS_MAX: Final = 8
-"""The number of an entity's keys that are read one by one at the same time."""
+"""The most concurrent single-key reads of one entity, for idempotency keys that a batched read did not resolve."""
 
 
 class KeyedEntity(Protocol):
-    """The activation whose idempotency keys a ``Keys`` object tracks."""
+    """The members of an active entity that ``Keys`` uses to track its idempotency keys."""
 
     @property
     def stream(self) -> str: ...
@@ -53,22 +53,22 @@ class Keys:
     __slots__ = ("_count", "_entity", "_fingerprints", "_is_counted", "_services", "known", "pending")
 
     def __init__(self, services: EntityServices, entity: KeyedEntity, *, has_keys: bool) -> None:
-        """``has_keys`` is False if the journal is known to have no key for the entity."""
+        """Start tracking. ``has_keys`` is False if the entity is known to have no stored idempotency key."""
         self._services = services
         self._entity: KeyedEntity | None = entity
         self.pending: dict[str, bytes] = {}
-        """The outcomes that are being committed, by key."""
+        """The encoded outcomes of the commands that are being committed, by idempotency key."""
         self.known: dict[str, bytes | Literal["new"]] = {}
-        """The result of the last look-up for each key, updated by the commands that have been handled since."""
+        """The stored outcome, or ``"new"``, for each idempotency key of the last journal read. Commands update it."""
         self._fingerprints = None if has_keys else bytearray()
-        """The fingerprints of all the entity's keys, or ``None`` if they are not all known."""
+        """A short hash of each of the entity's idempotency keys, or ``None`` if some keys are only in the journal."""
         self._count = None if has_keys else 0
-        """The number of keys within the window, for ``keys_max``. It may be too high, and is never too low."""
+        """An upper bound on the entity's unexpired idempotency keys, for ``keys_max``; ``None`` until counted."""
         self._is_counted = False
-        """True if the last look-up has refreshed the count."""
+        """True if the last journal read of idempotency keys also refreshed ``_count``."""
 
     def close(self) -> None:
-        """Free the fingerprints and stop touching the waiting calls, because the activation has ended."""
+        """Free the key hashes, and ignore unfinished journal reads, because the entity's activation has ended."""
         self._entity = None
         self._drop_fingerprints()
 
@@ -79,7 +79,7 @@ class Keys:
     # ------------------------------------------------------------------------------------------------------ in memory
 
     def recall(self, call: Call[Any], key: str) -> Recalled | None:
-        """Return what memory knows about the call's key, or ``None`` if the key must be looked up in the journal."""
+        """Check an idempotency key without I/O. Return ``None`` if the key must be looked up in the journal."""
         if call.fence is not None and call.attempt == 1:
             # A fenced caller sets ``attempt`` itself when its call may already have run.
             return "new"
@@ -98,7 +98,7 @@ class Keys:
         return Overloaded(what, limit=limit, retry_after_s=60, setting="PersistenceSettings.keys_max")
 
     def remember(self, call: Call[Any], key: str, outcome: bytes) -> None:
-        """Record an outcome that is about to be committed. The gate removes it from ``pending`` once it is stored."""
+        """Keep the outcome for an idempotency key in ``pending``. The output gate removes it once it is committed."""
         self.pending[key] = outcome
         if key in self.known:
             self.known[key] = outcome
@@ -164,7 +164,10 @@ class Keys:
         return limit > 0 and (self._count is None or self._count >= limit)
 
     async def _finish_look_up(self, entity: KeyedEntity, undecided: list[AskedKey]) -> None:
-        """Read the keys that the group read left undecided, until their outcomes reach ``keys_in_memory_max_bytes``."""
+        """Read one by one the idempotency keys that the batched read did not resolve, then resume the waiting calls.
+
+        Reading stops early when the outcomes found reach ``keys_in_memory_max_bytes``.
+        """
         store, room_bytes = self._services.store, self._services.settings.keys_in_memory_max_bytes
         some: list[AskedKey] = []
         try:

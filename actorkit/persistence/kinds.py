@@ -1,8 +1,7 @@
-"""The kinds of call, as one table.
+"""The kinds of call (command, query, delivery of messages), with the rules for each.
 
-Code that treats kinds differently reads the field that answers its question, and never compares a kind with another
-one. The fields have no defaults, so a new kind must answer every question, and a new question must be answered for
-every kind.
+Code that treats kinds differently reads a field of ``Kind``, and never tests for a particular kind. The fields have no
+defaults, so a new kind must set every field, and a new field must be set for every kind.
 """
 
 from __future__ import annotations

@@ -31,11 +31,11 @@ from actorkit.serialization.schemas import defaulted_fields, incompatibilities
 __all__ = ["MODULE", "KnownSchemas", "check_schemas", "modules_of"]
 
 _METHOD_VERSION: Final = 0
-"""The version number that marks the schema of a method. Event versions start at 1."""
+"""The version number under which a method's schema is stored, to tell it from events, whose versions start at 1."""
 MODULE: Final = "."
-"""The name of a pseudo-schema whose text is the module of the entity class. Tools use it to find the class."""
+"""The name of a special row among the stored schemas that holds the entity class's module, for tools to import."""
 _RUN_BEGAN: Final = "Began"
-"""The first event of every run, which marks a stored type as a workflow."""
+"""The name of every run's first event. A stored entity type that has this event is a workflow."""
 
 Problem: TypeAlias = tuple[str, str]
 """The description of an incompatibility, and advice on how to fix it."""
@@ -69,9 +69,9 @@ class KnownSchemas:
 
     def __init__(self, stored: Iterable[EventForm] = (), release: int = 0) -> None:
         self.unstored: dict[str, dict[str, EventForm]] = {}
-        """The schemas that are not stored yet, by entity type and event name. It is usually empty."""
+        """The program's schemas that the journal does not have yet, by entity type and event name; usually none."""
         self.downcast: dict[tuple[str, str], list[str]] = {}
-        """For each entity type and event that has a downcaster, the stored schemas of the version that it writes."""
+        """By entity type and event name, the stored schemas of the older version that the event's downcaster writes."""
         self._release = release
         self._stored: dict[str, list[EventForm]] = {}
         for schema in stored:
@@ -101,7 +101,7 @@ class KnownSchemas:
         return entity_type in self._stored
 
     def check_downcast(self, entity_type: str, events: Iterable[NewEvent]) -> None:
-        """Raise ``DeclarationError`` if a downcast event lacks a field that earlier releases would default."""
+        """Raise ``DeclarationError`` if a downcaster omitted a field, so that older releases would read its default."""
         for event in events:
             for schema in self.downcast.get((entity_type, event.type), ()):
                 fields = ", ".join(map(repr, defaulted_fields(schema, event.payload)))
@@ -112,7 +112,7 @@ class KnownSchemas:
                     )
 
     def of(self, entity_type: str, events: Sequence[NewEvent]) -> tuple[EventForm, ...]:
-        """Return the unstored schemas to append with these events: those of the events, and those of all methods."""
+        """Return the schemas that the journal lacks and that must be stored with these events, including methods'."""
         unstored = self.unstored.get(entity_type)
         if unstored is None or not events:
             return ()
@@ -144,9 +144,9 @@ async def check_schemas(
 ) -> tuple[KnownSchemas, list[str]]:
     """Check a starting program against the stored schemas, and record its release unless ``read_only`` is set.
 
-    ``declared`` has the program's entity types by name. ``None`` stands for a name that several classes have; the class
-    that is used is checked on first use. A program that ``owns`` no shards need not declare all stored types.
-    The ``built_in`` types are checked only if the journal has their events.
+    ``declared`` has the program's entity types by name. The value is ``None`` if several classes have that name; such a
+    class is checked on first use instead. If ``owns`` is False, the program hosts no shards and need not declare all
+    stored types. The ``built_in`` types are checked only if the journal has their events.
 
     Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
     ``EventMismatch`` with all incompatibilities.
@@ -178,7 +178,7 @@ async def check_schemas(
 
 
 async def _retired_workflows(store: Store, schemas: Iterable[EventForm], declared: Container[str]) -> set[str]:
-    """Return the stored workflows that the program lacks and does not need, because retention removed all runs."""
+    """Return the names of workflows that have stored schemas, but are no longer declared and have no runs left."""
     lacking = sorted({schema.type for schema in schemas if schema.event == _RUN_BEGAN and schema.type not in declared})
     return {type for type in lacking if not await store.streams(type, after="", limit=1)}
 

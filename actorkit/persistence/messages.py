@@ -25,33 +25,33 @@ __all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "POSTED", "Delivered", "delivered", 
 
 
 class _Delivery:
-    """Declares the signature of a delivery, so that it can be sent to other nodes like any other call."""
+    """Declares the parameters of the call that delivers messages, so that nodes can send it like any other call."""
 
     def deliver(self, sender: str, reminder: str | None, calls: tuple[tuple[int, bytes], ...]) -> None:
         """Deliver messages. Each item of ``calls`` is a message's number in the outbox and its ``StoredCall``."""
 
 
 DELIVERY: Final = Handler(MESSAGES, Signature(_Delivery.__qualname__, _Delivery.deliver, {}), "", _Delivery.deliver)
-"""The handler of deliveries. Every entity has it, under the empty name."""
+"""The built-in handler that every entity has for receiving messages and reminders. Its name is the empty string."""
 
 BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
 """Commands that the reminders of any entity may call, although no class declares them."""
 
 POSTED: Final = "inbox/"
-"""The prefix of the sender of a message that came from the inbox."""
+"""The prefix that a message's sender name has if the message came from the inbox."""
 
 
 class Delivered(msgspec.Struct, frozen=True):
-    """One decoded message of a delivery, ready to be handled."""
+    """One decoded message or reminder from a batch that the relay delivers, ready to be handled."""
 
     call: Call[Any]
     settles: Settlement
     is_last: bool
-    """True for the last message of the delivery. Its answer is the answer to the whole delivery."""
+    """True for the last message of a delivered batch. The relay's call is answered when this message is."""
 
 
 def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivered]:
-    """Yield the messages of a delivery in order. Raises ``Unavailable`` at one that this program cannot handle."""
+    """Decode a batch of messages and yield them in order. Raises ``Unavailable`` at one that no command accepts."""
     sender, reminder, calls = delivery.args
     for number, data in calls:
         stored: StoredCall | None = None
@@ -92,6 +92,6 @@ def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[
 
 
 def settlements_of(delivery: Call[Any]) -> list[Settlement]:
-    """Return the outbox entries that handling the messages of a delivery removes."""
+    """Return the identity of each outbox entry (message or reminder) that a ``DELIVERY`` call carries."""
     sender, reminder, calls = delivery.args
     return [Settlement(sender, number, reminder) for number, _ in calls]

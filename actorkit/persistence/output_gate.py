@@ -48,17 +48,17 @@ class Answer(msgspec.Struct, eq=False):
     error: CallError | None
     """The error that the caller gets instead of the reply, if any."""
     sequence: int
-    """The entity's sequence after the call was handled."""
+    """The entity's version after the call was handled."""
     append: Append | None = None
     """The append that must be stored before the answer leaves. ``None`` if the call stores nothing."""
     durable: bool = True
     """True if the append is stored, or if there is none."""
     is_last: bool = True
-    """False for all but the last message of a delivery. The delivery is answered with its last message."""
+    """False if more messages of the same delivered batch follow. Only the last message replies to the relay's call."""
     attachments: Sequence[Attachment] = ()
-    """The attachments that the append contains."""
+    """The extra data in the append besides events, messages and reminders, such as a run's row in the table of runs."""
     effects: Sequence[Callable[[], None]] = ()
-    """Functions to call when the answer leaves. They send the deprecated messages to plain actors."""
+    """Functions that send the handler's messages to plain actors (deprecated). They run when the reply is sent."""
     lost: bool = False
     """True if the append is certainly not stored."""
     refused: str = ""
@@ -69,13 +69,13 @@ class Answer(msgspec.Struct, eq=False):
     """The name and the new value of each ``@published`` method."""
     snapshot: StoredSnapshot | None = None
     span: CommandSpan | None = None
-    """The command's span, which ends when the append has a result."""
+    """The command's tracing span, which ends when the commit succeeds or fails."""
     blocked_by: Attachment | None = None
-    """The attachment whose journal feature was off, so that the append was never submitted."""
+    """The attachment that kept the append from being submitted, because a journal feature that it needs was off."""
 
 
 class GateOwner(Protocol):
-    """The activation whose answers a gate holds."""
+    """The active entity whose replies an ``OutputGate`` holds."""
 
     def fail(self) -> None:
         """End the activation, because its state may differ from the journal. This closes the gate."""
@@ -84,25 +84,25 @@ class GateOwner(Protocol):
 
 @dataclass(slots=True, eq=False, repr=False)
 class OutputGate:
-    """The queue of one activation's answers. It submits their appends, and sends each answer when it is durable."""
+    """Holds one active entity's replies in order, submits their appends, and sends each reply once it is durable."""
 
     owner: GateOwner | None
-    """``None`` once the gate is closed."""
+    """The entity whose replies the gate holds, or ``None`` once the gate is closed."""
     pid: PersistenceId
     shard: ShardOwnership
     services: EntityServices
     answers: list[Answer] | deque[Answer] | None = None
-    """The held answers, oldest first. A single one is in a list, which is cheaper to make than a deque."""
+    """The unsent answers, oldest first, or ``None``. A lone answer is in a list, which is cheaper than a deque."""
     in_flight: int = 0
     """The number of submitted appends that have no result yet."""
     in_doubt: bool = False
-    """True if an append without a known result may be stored, now or later."""
+    """True if the shard's epoch must be raised before recovery, as when the outcome of a commit is unknown."""
     keys: Keys | None = None
-    """The entity's idempotency keys. It must be set before an append with a key is committed."""
+    """The tracker of the entity's idempotency keys. Set it before committing an append that has such a key."""
     on_empty: Callable[[], None] | None = None
     """Called once, when the last held answer has been sent."""
     on_results: Callable[[], None] | None = None
-    """Called on a closed gate when every append has its result, or when one is in doubt."""
+    """Called after the gate has closed, once all submitted appends have a result or one commit's outcome is unknown."""
 
     def commit(self, answer: Answer) -> None:
         """Hold an answer, and submit its append to the journal."""
@@ -166,7 +166,7 @@ class OutputGate:
             on_empty()
 
     def send(self, answer: Answer) -> None:
-        """Send one answer, with its published values and its snapshot. The answer must be known to be true."""
+        """Send a call's reply or error, published values and snapshot. They must be known to match the journal."""
         if answer.views:
             for name, value in answer.views:
                 self.services.views.publish(self.shard.number, self.pid.type, name, self.pid.id, answer.sequence, value)
@@ -195,14 +195,14 @@ class OutputGate:
             self.owner.fail()
 
     def close(self) -> None:
-        """Stop sending. The held answers stay, and still receive the results of their appends."""
+        """Stop sending replies. The unsent answers stay queued, and the results of their commits are still recorded."""
         if self.owner is not None:
             self.services.memory.answers_bytes -= sum(answer.size_bytes for answer in self.answers or ())
         self.owner = self.keys = self.on_empty = None
 
 
 def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | JournalError | Overloaded]]) -> None:
-    """Pass the results of one batch to the gates that submitted its appends, and send the answers that may leave."""
+    """Pass the results of one group commit to the entities' output gates, and send the replies that are now durable."""
     durations_s: list[float] = []
     histogram: Histogram | None = None
     try:

@@ -1,4 +1,4 @@
-"""The view that an entity has of its shard. ``sharding/shard.py`` implements it."""
+"""The interface through which an entity uses its shard. ``sharding/shard.py`` implements it."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ class ShardOwnership(Protocol):
 
     number: int
     epoch: int
-    """The epoch that appends to the shard carry. It also grows when the owner raises it."""
+    """The epoch that this node's appends to the shard carry. ``raise_epoch`` increases it without a change of owner."""
     tenure: int
-    """The epoch since which no other node can have owned the shard."""
+    """The epoch at which this node's current, unbroken ownership of the shard began."""
     direct: bool
     """True if calls may go straight to the shard's entities, without routing."""
 
     def lease_is_valid(self) -> bool:
-        """Return True if the lease holds now, by a fresh reading of a clock that counts suspend time."""
+        """Return True if the node's lease is valid now, by a clock that also runs while the machine is suspended."""
         ...
 
     def wait_for_lease(self, then: Callable[[], None]) -> None:
-        """Call ``then`` once, later: when the lease holds, or when the shard is lost and its entities have ended."""
+        """Call ``then`` once, later: when the lease is valid, or the shard is lost and its entities are stopped."""
         ...
 
     def raise_epoch(self, above: int) -> None:

@@ -24,15 +24,16 @@ from actorkit.serialization.signatures import hints_of
 __all__ = ["PUBLISHED_MAX_BYTES", "Published", "Shown", "published"]
 
 PUBLISHED_MAX_BYTES: Final = (1 << 16) - 11
-"""The maximum encoded size of a published value: 64 KiB, less room for its value version. It also applies to a single
-node. The limit is low because every node holds all values, and a large one would delay the others in its batch.
+"""The maximum encoded size of a published value: 64 KiB, less room for the version that is sent with it. The limit
+applies even without a cluster. It is low because every node holds all values, and a large value would delay the others
+that are replicated with it.
 """
 
 A = TypeVar("A")
 R = TypeVar("R")
 
 _VERSION_MAX: Final = 0xFFFF
-"""The highest view version. A replicated value has two bytes for it."""
+"""The highest ``version`` that ``@published`` accepts, because replication encodes it in two bytes."""
 
 
 class Shown(msgspec.Struct, frozen=True):
@@ -89,9 +90,9 @@ class Published(Generic[A, R]):
         """Compute and encode the value that ``actor`` publishes, or return ``None`` if the method returns ``None``.
 
         The returned value is decoded from its bytes, so it is the same on every node and shares nothing with the state.
-        Raises ``TypeError`` if it is too large, cannot be serialized, or would be read back as a different value.
-        ``strictly`` also rejects a value that is read back equal but with another class, which costs as much as a
-        command.
+        Raises ``TypeError`` if it is too large, cannot be serialized, or would be read back as a different value. With
+        ``strictly``, a decoded value that is equal but of another class is rejected too. That check takes about as long
+        as a whole command.
         """
         value = self.function(actor)
         if value is None:
@@ -111,7 +112,7 @@ class Published(Generic[A, R]):
         return Shown(shown, data)
 
     def value(self, actor: Any) -> Any:
-        """Return the value that ``actor`` publishes, or ``None``. This is ``shown`` without the bytes."""
+        """Return the value that ``actor`` publishes, or ``None``. Raises ``TypeError`` if it cannot be published."""
         shown = self.shown(actor)
         return None if shown is None else shown.value
 

@@ -35,18 +35,19 @@ __all__ = ["Reconciled", "abandon", "make_final", "reconcile", "sort_answers", "
 
 
 class Reconciled(NamedTuple):
-    """The held answers of a failed activation, sorted by whether the journal bears them out."""
+    """The unsent answers of a failed activation, split into those to send and those whose calls must run again."""
 
     true: list[Answer]
-    """The answers to send. The append of one that is not ``durable`` must be stored again first."""
+    """The answers that match the journal and can be sent. The append of one not ``durable`` is committed first."""
     again: list[Call[Any]]
     """The calls to handle again, in order."""
 
 
 async def make_final(entity: Entity, old: OutputGate) -> None:
-    """Wait until no append of the predecessor's gate can be stored any more, or until ``entity`` has ended.
+    """Wait until each append of the failed activation is either stored or lost for good, or ``entity`` has ended.
 
-    Then turn on the journal features that held-back appends need.
+    ``old`` is the failed activation's output gate. Also turn on any journal feature, such as deletion, that one of its
+    appends needed.
     """
     entity.services.counters.settlements += 1
     if old.in_flight and not old.in_doubt:
@@ -69,9 +70,10 @@ async def make_final(entity: Entity, old: OutputGate) -> None:
 
 
 async def reconcile(entity: Entity, old: Entity, sequence: int) -> Reconciled:
-    """Sort the predecessor's answers, given the sequence that was recovered after ``make_final``.
+    """Decide which answers of the failed activation ``old`` can be sent, and which calls must run again.
 
-    This also updates ``entity.failed_in_a_row``.
+    ``sequence`` is the entity's version as recovered after ``make_final``. This also updates
+    ``entity.failed_in_a_row``.
     """
     # The process may have been paused before the recovery, and may have read events of the shard's next owner.
     await _valid_lease(entity)
@@ -89,7 +91,10 @@ async def reconcile(entity: Entity, old: Entity, sequence: int) -> Reconciled:
 
 
 def sort_answers(answers: Iterable[Answer], sequence: int) -> Reconciled:
-    """Sort held answers, given that the stream ends at ``sequence`` and that no other node has written to it."""
+    """Split a failed activation's unsent answers into those to send and the calls to run again.
+
+    ``sequence`` is the entity's newest stored version. No other node may have written to the entity.
+    """
     true: list[Answer] = []
     again: dict[Call[Any], None] = {}
     saw_lost_events = False
@@ -119,10 +124,10 @@ def sort_answers(answers: Iterable[Answer], sequence: int) -> Reconciled:
 
 
 def _renew_attachments(answers: list[Answer]) -> None:
-    """Give each append that must be stored again the newest version of its attachments.
+    """Before appends are committed again, replace each attachment in them with the newest one of the same class.
 
-    No sequence holds an append without events in its place, so later appends may have been stored before it. Its own
-    attachment would then overwrite a newer one.
+    An append without events does not advance the entity's version, so later appends may have been stored without it.
+    Its outdated attachment would then overwrite a newer one.
     """
     newest: dict[type[Attachment], Attachment] = {}
     for answer in reversed(answers):
@@ -143,7 +148,7 @@ async def _is_stored(entity: Entity, answer: Answer) -> bool:
 
 
 def take_over(entity: Entity, reconciled: Reconciled) -> None:
-    """Move the true answers to the successor's gate, and the other calls to the front of its queue."""
+    """Move a failed activation's sendable answers to ``entity``'s output gate, and queue its other calls first."""
     assert entity.waiting is not None
     entity.waiting.extendleft(reversed(reconciled.again))
     for answer in reconciled.true:
@@ -166,7 +171,7 @@ def take_over(entity: Entity, reconciled: Reconciled) -> None:
 
 
 def abandon(old: OutputGate, error: CallError) -> None:
-    """Answer the predecessor's calls as far as is possible without the journal, which cannot be read."""
+    """Answer a failed activation's calls when the journal is unreadable: send committed answers, fail the rest."""
     for answer in old.answers or ():
         if answer.durable and answer.append is not None:
             old.send(answer)
@@ -177,7 +182,7 @@ def abandon(old: OutputGate, error: CallError) -> None:
 
 
 async def _valid_lease(entity: Entity) -> None:
-    """Return once the lease of the entity's shard has been valid, or the entity has ended."""
+    """Wait until the lease on the entity's shard is valid, or the entity's activation has ended."""
     if not entity.ended and not entity.shard.lease_is_valid():
         is_decided = asyncio.Event()
         entity.shard.wait_for_lease(is_decided.set)

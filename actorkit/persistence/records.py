@@ -41,9 +41,9 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     causation: str = ""
     trace_parent: str = ""
     stamp: int = 0
-    """The node's hybrid logical clock: greater than the stamp of every cause. 0 in records of earlier releases."""
+    """The node's hybrid logical clock at the command, greater than that of any cause; 0 from earlier releases."""
     origin: Origin | None = None
-    """The call's context and cause. It must stay the last field, because the stores index its last bytes.
+    """The caller's context values and the causing event. Keep this field last: the stores index its last bytes.
 
     Add new fields to ``Origin`` instead.
     """
@@ -57,7 +57,7 @@ class CommandOutcome(msgspec.Struct, frozen=True, array_like=True):
     """The stored result of a command: a reply, or a rejection if ``code`` is set."""
 
     digest: bytes
-    """The digest of the handler and its arguments, where the command had an idempotency key."""
+    """A hash of the command's name and arguments, to detect a reused idempotency key. Empty if there was no key."""
     reply: msgspec.Raw = msgspec.Raw(b"\xc0")
     code: str = ""
     args: tuple[Any, ...] = ()
@@ -71,22 +71,22 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The stored form of a message or a reminder: a call to be made later."""
 
     target: str
-    """The stream of the entity that is called."""
+    """The called entity, as ``type/id``."""
     handler: str
     arguments: bytes
-    """A MessagePack map by the names of the parameters, with every value."""
+    """The arguments as a MessagePack map by parameter name, including those that have their default."""
     correlation: str = ""
     causation: str = ""
     trace_parent: str = ""
     tries: int = 0
     """The number of times that a reminder's command has failed."""
     digest: bytes = b""
-    """The digest of the arguments. A release that drops unknown ones uses it to check that they had their defaults."""
+    """A hash of the non-default arguments. It lets a release that lacks a parameter check that no value is lost."""
     origin: Origin | None = None
 
 
 class _CommandId(msgspec.Struct, array_like=True, gc=False):
-    """The first field of ``Metadata``. Decoding skips the others."""
+    """The first field of ``Metadata`` alone, for decoding a command's id without the other fields."""
 
     command_id: str
 
@@ -94,7 +94,10 @@ class _CommandId(msgspec.Struct, array_like=True, gc=False):
 _decode_command_ids = msgspec.msgpack.Decoder(list[_CommandId]).decode
 _encoder = msgspec.msgpack.Encoder()
 _KEYLESS_HEAD, _, _KEYLESS_TAIL = _encoder.encode(CommandOutcome(b"", msgspec.Raw(b"\xc1"))).partition(b"\xc1")
-"""The bytes before and after the reply in an outcome without a digest. MessagePack never uses the byte 0xc1."""
+"""The bytes around the reply in an encoded ``CommandOutcome`` of a command without an idempotency key.
+
+The placeholder 0xc1 is safe to split at, because MessagePack never uses it.
+"""
 
 encode_metadata: Callable[[Metadata], bytes] = _encoder.encode
 encode_stored_call: Callable[[StoredCall], bytes] = _encoder.encode
@@ -104,13 +107,13 @@ decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(Comm
 
 
 def metadata_of(command_id: str, handler: str, trace: Trace, stamp: int) -> bytes:
-    """Encode the ``Metadata`` of a command. A command without an origin takes no byte for it."""
+    """Encode the ``Metadata`` of a command. The field ``origin`` is omitted if it is ``None``, to save a byte."""
     fields = command_id, handler, trace.correlation or command_id, trace.causation, trace.trace_parent, stamp
     return _encoder.encode(fields if trace.origin is None else (*fields, trace.origin))
 
 
 def stamp_of(metadata: bytes) -> int:
-    """Return a record's stamp, or 0 if it has none. Damaged metadata is left for the record's readers to report."""
+    """Return the hybrid logical clock value in a record's metadata, or 0 if it is missing or the data is damaged."""
     try:
         return decode_metadata(metadata).stamp
     except (msgspec.MsgspecError, ValueError):
@@ -118,7 +121,7 @@ def stamp_of(metadata: bytes) -> int:
 
 
 def command_ids_of(metadata: bytes, count: int) -> list[str] | None:
-    """Return the command ids in the concatenated metadata of ``count`` records, or ``None`` if it is anything else."""
+    """Return the command ids in the concatenated metadata of ``count`` records, or ``None`` if decoding fails."""
     array_header = b"\xdd" + count.to_bytes(4)
     try:
         return list(map(attrgetter("command_id"), _decode_command_ids(array_header + metadata)))

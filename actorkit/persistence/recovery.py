@@ -118,9 +118,13 @@ async def _replay(
     max_time_us: int | None,
     skip_to_start: Callable[[], Awaitable[bool]] | None,
 ) -> None:
-    """Apply the events after ``recovery.sequence``. Call ``skip_to_start`` only if the stream is long or archived."""
+    """Apply the events after ``recovery.sequence`` to its state.
+
+    ``skip_to_start`` jumps to the newest deletion or checkpoint. It is called only if the entity's events exceed one
+    page or some are archived or removed.
+    """
     ahead: dict[int, asyncio.Future[EventPage]] = {}
-    """The reads in progress, by the sequence after which they begin."""
+    """The unfinished reads of the next pages of events, by the sequence number after which each page begins."""
 
     def read(after: int, reader: EventReader = events) -> Coroutine[Any, Any, EventPage]:
         limit = page_events if max_sequence is None else min(page_events, max_sequence - after)

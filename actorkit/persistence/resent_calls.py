@@ -22,9 +22,9 @@ from actorkit.persistence.services import EntityServices
 __all__ = ["ResentCalls"]
 
 _GAP_MAX_US: Final = 1_000_000
-"""The cap on the time between two events when their age is summed, because a clock that jumps also leaves a gap."""
+"""The cap on each interval between events when their ages are estimated, to limit the effect of a clock jump."""
 _CALLS_AT_ONCE: Final = 512
-"""The number of waiting calls among which deliveries are looked up together."""
+"""The number of an entity's waiting calls that are scanned for resent messages to check in one outbox read."""
 
 
 class ResentCalls:
@@ -38,16 +38,16 @@ class ResentCalls:
         self._closed = False
         self._commands: dict[str, bytes | Literal["new"]] = {}
         self._deliveries: set[Call[Any]] = set()
-        """The deliveries in which the last look-up found messages that are not handled yet."""
+        """The resent ``DELIVERY`` calls whose messages, by the last read of the outbox, have not been handled yet."""
 
     def close(self) -> None:
-        """Make a running look-up leave the calls alone, because the activation has ended."""
+        """Stop an unfinished journal read from answering or failing calls, because the activation has ended."""
         self._closed = True
 
     def recall(self, call: Call[Any]) -> bytes | Literal["new"] | None:
-        """Return the call's stored outcome, ``"new"``, or ``None`` if it needs a ``look_up``.
+        """Return a resent call's stored outcome, ``"new"`` if it has not run, or ``None`` if it needs a ``look_up``.
 
-        Each result of a look-up is returned only once.
+        Each result of ``look_up`` is returned only once.
         """
         if call in self._deliveries:
             self._deliveries.remove(call)
@@ -55,10 +55,10 @@ class ResentCalls:
         return self._commands.pop(call.command_id, None)
 
     async def look_up(self, waiting: Sequence[Call[Any]], sequence: int) -> None:
-        """Look up the first waiting call, and the other resent calls of its kind.
+        """Read from the journal whether the first waiting call, and other resent calls of its kind, have already run.
 
-        Afterwards the first call has ended, or ``recall`` knows it. All of the entity's appends up to ``sequence`` must
-        be stored.
+        Afterwards the first call has been answered, or ``recall`` has its result. All of the entity's appends up to the
+        version ``sequence`` must already be stored.
         """
         call = waiting[0]
         try:
@@ -71,7 +71,7 @@ class ResentCalls:
                 call.fail(Unavailable(self._stream, f"the journal cannot be read: {error}"))
 
     async def _find_deliveries(self, waiting: Sequence[Call[Any]]) -> None:
-        """Remove the already handled messages from the waiting deliveries, and answer those that become empty."""
+        """Remove already handled messages from the waiting ``DELIVERY`` calls, and answer the calls left with none."""
         firsts: dict[tuple[str, str | None], Call[Any]] = {}
         for call in islice(waiting, _CALLS_AT_ONCE):
             if call.handler.kind.carries_messages:
@@ -90,9 +90,10 @@ class ResentCalls:
                 delivery.reply(None)
 
     async def _find_commands(self, calls: Iterable[Call[Any]], last: int) -> dict[str, bytes | Literal["new"]]:
-        """Return the outcomes of the resent commands, from the entity's events since the first of them began.
+        """Return each resent command's stored outcome or ``"new"``, searching the entity's events back from ``last``.
 
-        The age of an event is the sum of the times between the events after it, so no two clocks are compared.
+        The search stops at events that are older than the oldest call by ``clocks_differ_max_s``. An event's age is the
+        sum of the intervals between the later events, so the clocks of two nodes are never compared.
         """
         firsts: dict[str, Call[Any]] = {}
         for call in calls:
@@ -117,7 +118,7 @@ class ResentCalls:
         return found
 
     async def _skim(self, first: int, last: int, wanted: set[str]) -> list[int] | None:
-        """Return the times of these events if a quick read shows that none of them has a wanted command id."""
+        """Return the times of events ``first`` to ``last`` if a metadata-only read finds no ``wanted`` command id."""
         bulk = parts_of(self._services.store).bulk
         if bulk is None or first == 1:
             return None
@@ -128,7 +129,7 @@ class ResentCalls:
     async def _search(
         self, first: int, last: int, wanted: set[str], found: dict[str, bytes | Literal["new"]]
     ) -> list[int]:
-        """Move the command ids that these events have from ``wanted`` to ``found``. Returns the events' times."""
+        """Return the times of events ``first`` to ``last``, and move their ``wanted`` command ids to ``found``."""
         recent = parts_of(self._services.store).recent
         page = await recent.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
         for record in page:

@@ -61,11 +61,11 @@ class MemoryUse:
     """The approximate memory that all active entities of a node use together."""
 
     states_bytes: int = 0
-    """The serialized size of their states."""
+    """The estimated serialized size of all active entities' states."""
     answers_bytes: int = 0
-    """The size of the query replies that wait at their output gates."""
+    """The size of the query replies that wait at the entities' output gates."""
     keys_bytes: int = 0
-    """The size of the fingerprints of their idempotency keys."""
+    """The size of the hashes of idempotency keys that entities keep to avoid journal reads."""
 
 
 class Publisher(Protocol):
@@ -113,7 +113,7 @@ class EntityServices:
     """Objects that higher layers provide for their built-in entities, by class."""
 
     def provided(self, cls: type[T]) -> T:
-        """Return the object of this class that was given to ``Region.provide``."""
+        """Return the service of class ``cls`` that was registered with ``Region.provide`` for built-in entities."""
         extension: T = self.extensions[cls]
         return extension
 
@@ -121,10 +121,9 @@ class EntityServices:
 def id_source(randomness: Randomness) -> Callable[[], str]:
     """Return a function that makes random ids of 32 hexadecimal digits.
 
-    The system's random source is read and formatted in blocks. The rest of a block lives only in the returned
-    function, which each start of a node makes anew. A forked process must start its own node, so it never repeats its
-    parent's ids. Any other source is asked once for each id, so that the ids of a seeded test do not depend on the
-    size of a block.
+    For speed, the operating system's randomness is read in blocks of many ids. Unused ids are kept in the returned
+    function, which each start of a node creates anew. A forked process must start its own node, so it never repeats its
+    parent's ids. Any other ``randomness`` is read once per id, so that a seeded test does not depend on the block size.
     """
     if type(randomness) is not SystemRandomness:
         return lambda: randomness.token(_ID_BYTES).hex()

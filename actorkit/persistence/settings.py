@@ -66,12 +66,15 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
     """
 
     keys_in_memory: int = 1_024
-    """The number of its first idempotency keys that an entity recognizes as new without a journal read, at 4 bytes
-    each. Other keys are looked up in the journal, many in one read.
+    """The number of idempotency keys up to which an entity recognizes a new key without a journal read, at 4 bytes of
+    memory per key. An entity that has more keys, or had any when it was activated, looks keys up in the journal, many
+    in one read.
     """
 
     keys_in_memory_max_bytes: int = 4 << 20
-    """The size of large stored replies after which an entity stops reading ahead for repeated calls that wait."""
+    """The memory for large stored replies that an entity reads in advance for its waiting calls with repeated
+    idempotency keys. Beyond it, the remaining replies are read later.
+    """
 
     keys_of_all_max_bytes: int = 128 << 20
     """The maximum memory that all entities use for `keys_in_memory`. Beyond it, keys are looked up in the journal."""

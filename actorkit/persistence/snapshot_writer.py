@@ -54,7 +54,7 @@ class SnapshotWriter:
     def make(
         self, entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
     ) -> StoredSnapshot | None:
-        """Call ``encode_snapshot``, but log a failure and return ``None``: a snapshot must never fail a command."""
+        """Encode a snapshot. On failure, log the error and return ``None``: a snapshot must never fail a command."""
         try:
             return encode_snapshot(entity_type, stream, sequence, time_us, event, state)
         except Exception as error:  # noqa: BLE001 - a state's own code may raise anything

@@ -1,9 +1,9 @@
 """The encoding and validation of snapshots, which store an entity's state to shorten its recovery.
 
-A snapshot is used only if it gives the same state as replaying the events. When it is made, it is decoded again and
-compared with the state. It carries a checksum, the ``fingerprint`` of the code that built the state, and a digest of
-the record of its last event, which reveals a journal that was restored and has diverged since. A snapshot that fails
-any check is ignored, and recovery uses an older one or replays all events.
+A snapshot is used only if it gives the same state as replaying the events. A new snapshot is decoded again and compared
+with the state. Each snapshot carries a checksum, a hash of the code that built the state (``fingerprint``), and a hash
+of its last event. The event's hash reveals a journal that was restored from a backup and has diverged since. A snapshot
+that fails any check is ignored, and recovery uses an older one or replays all events.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ _CHECKSUM_BYTES = 16
 _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62
 OTHER_CODE: Final = "made by other code: the @applies methods, or code that they use, have changed"
-"""The reason for ignoring a snapshot that was valid under an earlier release."""
+"""The logged reason for ignoring a snapshot after the code that builds the state has changed."""
 OTHER_HISTORY: Final = "from another history: its last event differs from the journal's"
 UNDECODABLE_SNAPSHOT: Final = "undecodable"
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
-    """The part of a stored snapshot that follows its checksum. ``event`` and ``code`` are digests."""
+    """A stored snapshot without its checksum. ``event`` hashes its last event, and ``code`` the state-building code."""
 
     format: int
     event: bytes
@@ -58,12 +58,12 @@ _FORMAT = 1
 
 
 def event_digest(event: Recorded) -> bytes:
-    """Return a digest that identifies one stored event, including its metadata, time and epoch."""
+    """Return a hash that identifies one stored event, including its metadata, time and epoch."""
     return _digest(event, event.sequence, event)
 
 
 def append_digest(append: Append) -> bytes:
-    """Return the ``event_digest`` that the last event of this append will have once it is stored."""
+    """Return the hash (``event_digest``) that the last event of this append will have once it is stored."""
     return _digest(append, append.expected + len(append.events), append.events[-1])
 
 
@@ -99,9 +99,9 @@ def describe_round_trip_loss(state: Any, encoded: bytes) -> str | None:
 def encode_snapshot(
     entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
 ) -> StoredSnapshot:
-    """Encode a snapshot of ``state`` at the version ``sequence``. ``event`` is the digest of that version's event.
+    """Encode a snapshot of ``state`` at the version ``sequence``. ``event`` is the hash of that version's event.
 
-    Raises ``ValueError`` if the state does not survive the round trip. Exceptions from the state's ``__eq__``
+    Raises ``ValueError`` if the state would be decoded as a different value. Exceptions from the state's ``__eq__``
     propagate.
     """
     encoded = encode_state(state)
@@ -114,7 +114,7 @@ def encode_snapshot(
 
 
 def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
-    """Return the state in a snapshot, or the reason why it is unusable. ``event`` is the record at its version."""
+    """Return the state in a snapshot, or the reason why it is unusable. ``event`` is the last event that it covers."""
     checksum, body = stored.payload[:_CHECKSUM_BYTES], stored.payload[_CHECKSUM_BYTES:]
     if blake2b(body, digest_size=_CHECKSUM_BYTES).digest() != checksum:
         return "corrupt"

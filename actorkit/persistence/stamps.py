@@ -6,19 +6,19 @@ __all__ = ["Stamps"]
 
 
 class Stamps:
-    """Issues stamps that are greater than every stamp this node has seen, and not less than the wall clock."""
+    """A hybrid logical clock. Each new value exceeds all that this node has seen, and is at least the wall time."""
 
     __slots__ = ("last",)
 
     def __init__(self) -> None:
         self.last = 0
-        """The greatest stamp so far. Calls and replies carry it to other nodes."""
+        """The greatest clock value issued or seen so far. Calls and replies carry it to other nodes."""
 
     def next(self, time_us: int) -> int:
         self.last = stamp = time_us if time_us > self.last else self.last + 1
         return stamp
 
     def observe(self, stamp: int) -> None:
-        """Advance the clock to a stamp from a call, a reply, or the last record of an acquired shard."""
+        """Advance the clock to a value seen in a call, a reply, or the last record of a newly acquired shard."""
         if stamp > self.last:
             self.last = stamp

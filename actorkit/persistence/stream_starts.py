@@ -47,11 +47,11 @@ STREAM_START_NAMES: Final = frozenset({Deleted.event_name, Checkpoint.event_name
 
 
 class StartsStream(Attachment, frozen=True):
-    """Tells the store the sequence of a decision's last stream start. The store calls that a ``StreamOrigin``."""
+    """The attachment that tells the store the version of a command's last deletion or checkpoint (``StreamOrigin``)."""
 
     sequence: int
     deletes: bool
-    """True if the decision contains a deletion, even if a checkpoint follows it."""
+    """True if the command deleted the entity, even if it then wrote a checkpoint."""
 
     def add_to(self, append: Append) -> Append:
         return replace(append, origin=StreamOrigin(self.sequence, deletes=self.deletes))
@@ -79,7 +79,7 @@ _ENCODINGS: Final = {event: Encoding(event, event.event_name) for event in (Dele
 
 
 def stream_start_appliers(state: type[State], encoding: Encoding) -> dict[type[Event], Apply]:
-    """Return the functions that apply the built-in events to a state of this class. ``encoding`` is the state's."""
+    """Return the functions that apply ``Deleted`` and ``Checkpoint`` to a state. ``encoding`` decodes that state."""
     return {
         Deleted: lambda target, _: _overwrite(target, state()),
         Checkpoint: lambda target, event: _overwrite(target, encoding.decode(event.state)),

@@ -62,14 +62,14 @@ _PLAIN: Final[dict[type[inspect.Type], type[Any]]] = {
     inspect.UUIDType: UUID,
 }
 _EXACT: Final = (inspect.NoneType, inspect.BoolType, inspect.IntType, inspect.StrType, inspect.BytesType)
-"""Types for which an equality test is enough to show that a value survived the round trip."""
+"""Types for which an equality test is enough to show that encoding and decoding did not alter a value."""
 _FIXED: Final = (
     *(inspect.EnumType, inspect.LiteralType, inspect.UnionType, inspect.Metadata),
     *(inspect.TupleType, inspect.VarTupleType, inspect.FrozenSetType),
 )
 _IMMUTABLE: Final = frozenset(_PLAIN.values())
 _SMALL_MAX: Final = 10_000
-"""The maximum length of a plain ``str`` or ``bytes`` value. Longer values are encoded to check their size."""
+"""The longest ``str`` or ``bytes`` value that is accepted without being encoded to check its size."""
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
 
 _FIELD: Final[type[Any]] = type(msgspec.field(default=0))
@@ -97,28 +97,26 @@ class Encoding:
             if isinstance(part, inspect.StructType | inspect.DataclassType):
                 _reject_shared_defaults(part.cls)
         self.encode: Callable[[Any], bytes] = _encoder_for(parts)
-        """Encode a value without the round-trip check, so use it only for values that ``keep`` or ``store`` returned.
+        """Encode a value without checking that it decodes unchanged. Use it only for results of ``keep`` or ``store``.
         Raises ``TypeError``, ``ValueError`` or ``OverflowError`` if the value cannot be serialized.
         """
         self.has_records = any(isinstance(part, inspect.StructType | inspect.DataclassType) for part in parts[1:])
         """True if the type has structs or dataclasses nested in it."""
         self.depends_on_schema = any(map(_depends_on_schema, parts))
-        """True if the bytes can be interpreted only with the declaration, as with an enum. A release with another
-        declaration could misread them.
-        """
+        """True if a release with another declaration of the type could misread the bytes, as with a renumbered enum."""
         self._may_be_deep = any(map(_has_no_fixed_depth, parts))
         self._exact = _exact_classes(parts[0])
         self._atoms = self._exact & _IMMUTABLE
-        """The scalar classes of the type. Their values are known to be unchanged without decoding them."""
+        """The scalar classes that the type allows and whose values need no decoding to show that they are unchanged."""
         self.is_value = all(map(_is_immutable, parts))
         """True if values of the type are deeply immutable, so that caller and handler may share one object."""
         self.is_plain = _test_for_plain(parts[0], is_value=self.is_value)
-        """A fast test for values that are immutable and certain to survive the round trip. It may miss some."""
+        """A fast test that a value is immutable and would be decoded unchanged. False means only "not sure"."""
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
-        """Like ``store``, but skip the encoding of a plain value and return empty bytes for it.
+        """Return a query reply's bytes and a safe copy, or empty bytes and the value itself if ``is_plain`` accepts it.
 
-        This is for the replies of queries. They expose state that is already stored, so their depth is not limited.
+        Unlike ``store``, this does not limit the depth, because a query exposes state that is already stored.
         """
         return (b"", value) if self.is_plain(value) else self.store(value, name, limit_depth=False)
 
@@ -163,7 +161,7 @@ def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
 
 
 def read_json(text: str | msgspec.Raw, declared: Any) -> Any:
-    """Read and validate JSON that another program wrote, in which numbers may be strings and datetimes seconds."""
+    """Read and validate another program's JSON. Numbers may be given as strings, and datetimes as Unix seconds."""
     value = msgspec.json.decode(text, type=declared, strict=False, dec_hook=validated)
     # msgspec does not set an omitted dataclass field on the instance, and so would not store it. Set it explicitly,
     # because the default may change later.
@@ -310,7 +308,7 @@ def _test_for_plain(info: inspect.Type, *, is_value: bool) -> Callable[[Any], bo
 
 
 def _exact_classes(info: inspect.Type) -> frozenset[type[Any]]:
-    """Return the classes for which ``==`` proves that a direct instance survived the round trip."""
+    """Return the classes, not subclasses, for which ``==`` proves that a decoded copy is the same as the original."""
     if isinstance(info, inspect.StructType):
         return frozenset((info.cls,) if all(_is_exact(field.type, models=True) for field in info.fields) else ())
     return _plain_classes(info) if _is_exact(info) else frozenset()
@@ -330,12 +328,12 @@ def _is_exact_model(info: inspect.Type) -> bool:
 
 
 def plain_fields(record: Any) -> tuple[frozenset[type[Any]], ...]:
-    """Return, for each field of a struct type, the classes that a plain value of that field may have."""
+    """Return, for each field of a struct type, the classes whose values ``are_plain`` may accept without encoding."""
     return tuple(_plain_classes(field.type) for field in record.fields)
 
 
 def _plain_classes(info: inspect.Type) -> frozenset[type[Any]]:
-    """Return the classes whose direct instances are always valid for the type; empty if it has constraints."""
+    """Return the scalar classes whose instances are always valid for the type; none if the type has constraints."""
     if isinstance(info, inspect.UnionType):
         return frozenset[type[Any]]().union(*map(_plain_classes, info.types))
     if isinstance(info, inspect.EnumType):

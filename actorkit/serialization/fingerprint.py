@@ -1,15 +1,15 @@
-"""The fingerprint of the code that builds an entity's state from its events. It decides whether a snapshot is valid.
+"""A hash of the code that builds an entity's state from its events. It decides whether a snapshot is valid.
 
 A snapshot is the result of the code that ran when it was taken. If an ``@applies`` method is corrected later, the
-snapshot still has the old error. So a snapshot carries a digest of everything that determines the state: the
-``@applies`` methods, the fields of the state and the events, the upcasters, and the functions, classes and constants
-that these use in the user's own modules. Unrelated code, comments, docstrings, line numbers and the code of other
-packages do not affect the digest.
+snapshot still has the old error. So a snapshot carries a hash, the *fingerprint*, of everything that determines the
+state: the ``@applies`` methods, the fields of the state and the events, the upcasters, and the functions, classes and
+constants that these use in the user's own modules. Unrelated code, comments, docstrings, line numbers and the code of
+other packages do not affect the fingerprint.
 
-The walk follows the names in compiled code. The object behind an attribute access is not known, so the walk includes
-every member of that name in the classes and modules that it has visited. Including too much only costs a slower
-recovery, and including too little is unlikely. The walk's only side effect is to import modules that the code itself
-would import.
+This code is found by a walk that follows the names in bytecode. The object behind an attribute access is not known, so
+the walk includes every member of that name in the classes and modules that it has visited. Including too much only
+costs a slower recovery, and including too little is unlikely. The walk's only side effect is to import modules that the
+user's code would import.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ __all__ = ["fingerprint"]
 
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
 _OBJECTS_MAX: Final = 100_000
-"""The maximum number of objects that a fingerprint covers. A constant can refer to half of the program."""
+"""The most Python objects that the hash of a state's code covers, since one constant can reach much of the program."""
 _FLAGS: Final = (
     inspect.CO_VARARGS
     | inspect.CO_VARKEYWORDS
@@ -53,16 +53,16 @@ _NO_BEHAVIOUR: Final = frozenset({"__repr__", "__str__", "__rich_repr__", "__ini
 
 @cache
 def fingerprint(state: type[Any]) -> bytes:
-    """Return the digest of the code that builds the ``State`` subclass from events; the same in every process.
+    """Return a hash of the code that builds this ``State`` subclass from events. It is the same in every process.
 
-    It takes some milliseconds, once per class. Call it on first use and not when the class is declared, because a
-    module may define the helpers of a class below the class.
+    The first call for a class takes some milliseconds. Do not call this when the class is declared, because its module
+    may define helper functions further down.
     """
     return _CodeWalk(state).digest()
 
 
 class _CodeWalk:
-    """A breadth-first walk that numbers each object when it is first visited, and hashes a description of each."""
+    """Hashes a state class and, breadth-first, the functions, classes and constants that its code refers to."""
 
     def __init__(self, state: type[Any]) -> None:
         self._state = state
@@ -70,7 +70,7 @@ class _CodeWalk:
         self._hash = blake2b(digest_size=16)
         self._numbers: dict[int, int] = {}
         self._numbered: list[Any] = []
-        """References to all numbered objects, so that Python does not reuse their ids."""
+        """References that keep the visited objects alive, so that Python does not reuse their ``id()``."""
         self._queue: deque[Any] = deque()
         self._namespaces: list[Mapping[str, Any]] = []
         """The members of each class and module that has been visited."""
@@ -97,7 +97,7 @@ class _CodeWalk:
         self._hash.update(ascii(values).encode())
 
     def _visit(self, *objects: Any) -> None:
-        """Hash plain values directly. Hash the number of any other object, and queue the object if it is new."""
+        """Hash literals by value. Give any other object a serial number, hash that, and queue the object once."""
         self._feed(len(objects))
         for obj in objects:
             if _is_plain(obj):
@@ -174,7 +174,7 @@ class _CodeWalk:
             self._visit(*(getattr(declared, name) for name in declared.__struct_fields__ if name != "cls"))
 
     def _declared(self, declared: msgspec.inspect.Type | msgspec.inspect.Field) -> None:
-        """Hash the declared type of a field. A class that the type refers to is queued."""
+        """Hash the declared type of a field, and queue the classes that it refers to for hashing."""
         if isinstance(declared, msgspec.inspect.CustomType) and issubclass(declared.cls, Choice):
             declared = described(declared)
         self._feed(type(declared).__name__)
@@ -303,7 +303,7 @@ def _sorted(objects: Iterable[Any]) -> list[Any]:
 
 
 def _stable_text(obj: Any) -> str:
-    """Return a text for an object that is the same in every process. It is complete only for plain values."""
+    """Return a text for an object that is the same in every process. Only literals are described completely."""
     cls = obj.__class__
     if cls is int:
         # Python limits the number of digits in a conversion to decimal.

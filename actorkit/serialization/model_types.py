@@ -76,7 +76,7 @@ class _StandIn(metaclass=_Anything):
 
 
 class Choice(_StandIn):
-    """The stand-in for a union of a Pydantic model with other types, which msgspec does not support itself."""
+    """Replaces, in an annotation, a union of a Pydantic model with other types, which msgspec does not support."""
 
     models: ClassVar[dict[str, Any]]
     others: ClassVar[Any]
@@ -84,13 +84,13 @@ class Choice(_StandIn):
 
 
 class Foreign(_StandIn):
-    """The stand-in for a field type that only Pydantic can serialize, such as ``HttpUrl``. Its JSON form is stored."""
+    """Replaces, in an annotation, a type such as ``HttpUrl`` that only Pydantic can serialize (as JSON)."""
 
     adapter: ClassVar[Any]
 
     @classmethod
     def of(cls, name: str, declared: Any, adapter: Any) -> type[Foreign]:
-        """Create the stand-in class for one field, whose values the Pydantic ``adapter`` converts."""
+        """Create the ``Foreign`` subclass for one model field, whose values the Pydantic ``adapter`` converts."""
         return cast("type[Foreign]", _Anything(name, (cls,), {"declared": declared, "adapter": adapter}))
 
     @classmethod
@@ -160,7 +160,7 @@ def _union(members: tuple[Any, ...]) -> Any:
 
 
 def field_type(annotation: Any, *, enum_values: bool) -> Any:
-    """Return the type of the values in a model's field, without constraints. Raises ``TypeError`` for a secret."""
+    """Return a Pydantic field's type as msgspec accepts it, without constraints. Raises ``TypeError`` for a secret."""
     return _FieldRewriter(enum_values=enum_values).type(annotation)
 
 
@@ -204,7 +204,7 @@ def _plain_types() -> dict[Any, Any]:
 
 
 def without_validators(declared: Any) -> Any:
-    """Return the type without its ``Annotated`` metadata, except where that has a serializer to go with it."""
+    """Return the type without its ``Annotated`` metadata. Keep annotations that include a Pydantic serializer."""
     import pydantic
 
     origin, given = get_origin(declared), get_args(declared)

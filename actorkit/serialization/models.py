@@ -56,12 +56,15 @@ __all__ = [
 ]
 
 CLASS_KEY: Final = "__model__"
-"""The key under which a stored model has the name of its class. The name distinguishes the members of a union."""
+"""The key in a stored Pydantic model that holds its class name, which tells the members of a union apart."""
 _UNSET_KEY: Final = "__unset__"
-"""The key for the fields that are not in ``model_fields_set``. Their values are stored, as a default may change."""
+"""The key in a stored Pydantic model that lists the fields not in ``model_fields_set``.
+
+Their values are stored too, because a default may change.
+"""
 _EXTRA_KEY: Final = "__extra__"
 _SHAPES_KEY: Final = "__types__"
-"""The key for the shapes of the fields that contain ``Any``, which restore their Python types. See ``shapes``."""
+"""The key in a stored Pydantic model that records the Python types of the values in ``Any`` fields (``shapes.py``)."""
 
 
 def dumped(value: Any) -> Any:
@@ -76,7 +79,7 @@ def dumped(value: Any) -> Any:
 
 
 def shown(value: Any) -> Any:
-    """Convert a model to its fields alone, without type information. This is the ``enc_hook`` for display."""
+    """Convert a Pydantic model to its field values, without the stored type markers. The ``enc_hook`` for display."""
     stored = dumped(value)
     del stored[CLASS_KEY]
     stored.pop(_UNSET_KEY, None)
@@ -133,7 +136,7 @@ def _adapter(declared: Any) -> Any:
 
 
 class Layout:
-    """The stored layout of one Pydantic model class. Raises ``DeclarationError`` if a field cannot be stored."""
+    """Converts one Pydantic model class to and from stored dicts. An unstorable field raises ``DeclarationError``."""
 
     def __init__(self, cls: Any) -> None:
         import pydantic
@@ -155,7 +158,7 @@ class Layout:
         self._struct = msgspec.defstruct(self.tag, fields, kw_only=True)
         declared = cast("inspect.StructType", inspect.type_info(self._struct))
         self.info = inspect.DataclassType(cls, declared.fields)
-        """The model, described as a dataclass. Models within it are ``CustomType``."""
+        """msgspec's description of the model, as if it were a dataclass. Nested models appear as ``CustomType``."""
         self.constants = frozenset(
             field.name
             for field in declared.fields
@@ -257,7 +260,7 @@ class Layout:
 
 @cache
 def layout_of(cls: Any) -> Layout:
-    """Return the layout of a model class."""
+    """Return the cached ``Layout`` that converts a Pydantic model class to and from stored dicts."""
     return Layout(cls)
 
 
@@ -306,7 +309,7 @@ def _union_info(choice: type[Choice]) -> inspect.UnionType:
 
 
 def described(info: inspect.Type) -> inspect.Type:
-    """If ``info`` is the opaque ``CustomType`` of a model or a ``Choice``, return its full description instead."""
+    """Expand msgspec's opaque ``CustomType`` for a Pydantic model or a union of models. Other types pass through."""
     if isinstance(info, inspect.CustomType) and isinstance(info.cls, type):
         return info_of(info.cls) if is_model(info.cls) or issubclass(info.cls, Choice) else info
     return info

@@ -56,16 +56,16 @@ class Shape(msgspec.Struct, frozen=True, omit_defaults=True):
     kind: str
     """The name of the kind as error messages show it, such as ``int``, ``str`` or ``list``."""
     values: tuple[bool | int | str, ...] = ()
-    """The allowed values of an enum or a ``Literal``; empty if every value of the kind is allowed."""
+    """The allowed values of an enum or a ``Literal``; empty if any value of the type is allowed."""
     names: dict[str, int | str] = {}
-    """The stored value of each enum member, by name. It reveals when a new member has renumbered the others."""
+    """The stored value of each enum member, by name, to detect that a new member has renumbered the others."""
     limits: dict[str, int | float] = {}
     """The constraints, named as in ``msgspec.Meta``."""
     pattern: str | None = None
     parts: tuple[tuple[Shape, ...], ...] = ()
     """The element types: one for a list, one per element for a tuple, and the key and value types for a dict."""
     record: int = 0
-    """For the kind ``record``, the index of its ``Record`` in the schema."""
+    """If ``kind`` is ``"record"``, the index of the class's ``Record`` in the schema."""
 
 
 Type: TypeAlias = tuple[Shape, ...]
@@ -82,11 +82,11 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     omitted: dict[str, str] = {}
     """The fields that are not written when they have their default, each with that default in encoded form."""
     assumed: tuple[str, ...] = ()
-    """The fields that have a plain default, which a reader assumes if the field is missing. Excludes ``added``."""
+    """The fields whose ordinary default a reader silently uses if they are missing. Excludes ``added`` fields."""
     defaults: dict[str, str] = {}
-    """The encoded default of each field. Like ``added`` and ``closed``, it concerns only reading and is not stored."""
+    """The encoded default of each field that has one. Used only to check reading, and left out of stored schemas."""
     added: tuple[str, ...] = ()
-    """The fields that stored events may lack, because they were declared with ``added`` or their absence is visible."""
+    """The fields that stored events may lack: those declared with ``added``, and those that then read as ``UNSET``."""
     closed: bool = False
     """True if decoding rejects unknown fields."""
 
@@ -134,7 +134,7 @@ _ALSO_READS: Final[dict[str, frozenset[str]]] = {
         }
     ),
 }
-"""For each kind, the other kinds whose stored values it can always decode."""
+"""For each type name, the other types whose stored values it can always decode, as ``float`` decodes ``int``."""
 _LIMITS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length")
 _NO_MULTIPLE = nan
 
@@ -148,7 +148,7 @@ def schema_of(record: type[msgspec.Struct]) -> Schema:
 
 
 def encode_schema(schema: Schema) -> str:
-    """Return the JSON text that the journal stores for a schema. It omits the attributes that concern only reading."""
+    """Return the JSON text that the journal stores for a schema, without ``defaults``, ``added`` and ``closed``."""
     written = [structs.replace(record, defaults={}, added=(), closed=False) for record in schema]
     return msgspec.json.encode(written).decode()
 
@@ -162,7 +162,7 @@ class _SchemaBuilder:
         self.schema: Schema = tuple(self._records)
 
     def _type(self, info: inspect.Type) -> Type:
-        """Return the shapes of a type, in an order that does not depend on the order of a union's members."""
+        """Return one ``Shape`` for each alternative of a type, sorted so that the order in a union does not matter."""
         shapes = tuple(self._shapes(info))
         return shapes if len(shapes) == 1 else tuple(sorted(shapes, key=_last_none))
 
@@ -244,7 +244,7 @@ def _limits(info: inspect.Type) -> dict[str, int | float]:
 
 
 def _shapes_of_values(values: Sequence[bool | int | str | None]) -> Iterator[Shape]:
-    """Yield the shapes that allow exactly these values, one shape for each class among them."""
+    """Describe the values of an enum or a ``Literal``: yield one ``Shape`` for each class among them."""
     for kind in dict.fromkeys(map(type, values)):
         found = [value for value in values if type(value) is kind and value is not None]
         name = "None" if kind is type(None) else "str" if issubclass(kind, str) else kind.__name__
@@ -252,7 +252,7 @@ def _shapes_of_values(values: Sequence[bool | int | str | None]) -> Iterator[Sha
 
 
 def _default(field: inspect.Field) -> str:
-    """Return the encoded default of a field; empty if the program sees that the field is absent, as with ``UNSET``."""
+    """Return a field's encoded default, or "" if a missing value stays recognizable as missing, as with ``UNSET``."""
     factory = field.default_factory
     if factory is NODEFAULT:
         return "" if field.default is NODEFAULT else _encode_default(field.default)
@@ -272,7 +272,7 @@ def incompatibilities(schema: Schema, stored: str) -> list[Incompatibility]:
 
 
 class _Comparison:
-    """A parallel walk through the schema of a current class and a stored schema."""
+    """Compares the schema of a current class with a stored schema, field by field."""
 
     def __init__(self, own: Schema, stored: Schema) -> None:
         self._own = own
@@ -298,7 +298,7 @@ class _Comparison:
                     yield from self._types(part, before, path)
 
     def _reader(self, own: Type, stored: Shape) -> Shape | None:
-        """Return the shape that msgspec would use to decode values of the ``stored`` shape; ``None`` if it can fail."""
+        """Return the member of the current type ``own`` that decodes all ``stored`` values, or else ``None``."""
         same = [shape for shape in own if shape.kind == stored.kind]
         if stored.kind == "record":
             same = [shape for shape in same if self._same_tag(shape, stored, alone=len(same) == 1)]
@@ -371,7 +371,7 @@ def _joined(path: str, name: str) -> str:
 
 
 def _accepts(own: Shape, stored: Shape) -> bool:
-    """Return whether the shape ``own`` can read all values of the ``stored`` shape. Element types are not compared."""
+    """Return whether the current type ``own`` allows all values of the ``stored`` type. Element types are ignored."""
     if own.kind == "tuple":
         return len(own.parts) == len(stored.parts)
     if own.values and not (stored.values and set(stored.values) <= set(own.values)):
@@ -400,7 +400,7 @@ def _accepts_pattern(own: Shape, stored: Shape) -> bool:
 
 
 def _range(shape: Shape) -> tuple[tuple[float, bool], tuple[float, bool]]:
-    """Return the lower bound and the negated upper bound of a shape's value or length, each with "is exclusive"."""
+    """Return the lower bound and the negated upper bound of a type's value or length, as ``(bound, is_exclusive)``."""
     if shape.kind == "tuple" or shape.values:
         sizes = [float(value if not isinstance(value, str) else len(value)) for value in shape.values]
         sizes = sizes or [float(len(shape.parts))]
@@ -415,7 +415,7 @@ def _range(shape: Shape) -> tuple[tuple[float, bool], tuple[float, bool]]:
 
 
 def defaulted_fields(schema: str, event: bytes) -> Iterator[str]:
-    """Yield the fields that an encoded ``event`` lacks, and that a reader with the stored ``schema`` would default."""
+    """Yield the fields missing from an encoded ``event`` for which a reader with ``schema`` would use a default."""
     return _defaulted_fields(
         msgspec.json.decode(schema, type=Schema), (Shape("record"),), msgspec.msgpack.decode(event), ""
     )

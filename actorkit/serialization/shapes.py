@@ -28,7 +28,7 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 def flattened(value: Any) -> tuple[Any, Any]:
-    """Split a value into plain data and its shape, which is ``None`` if the plain data needs no conversion back."""
+    """Split a value into MessagePack-safe data and a record of its Python types (``None`` if none would be lost)."""
     cls: Any = UUID if issubclass(value.__class__, UUID) else value.__class__
     if cls not in _SHAPED:
         return value, None
@@ -48,7 +48,7 @@ def flattened(value: Any) -> tuple[Any, Any]:
 
 
 def reshaped(plain: Any, shape: Any) -> Any:
-    """Restore a value from the results of ``flattened``. A part that an upcaster has changed stays as it is."""
+    """Restore the Python types that ``flattened`` recorded in ``shape``. Data that no longer fits is left as it is."""
     with suppress(msgspec.ValidationError, TypeError):
         if isinstance(shape, str):
             return msgspec.convert(plain, _SINGLE[shape]) if shape in _SINGLE else plain

@@ -1,9 +1,10 @@
 """The signature of a handler as data: how its arguments and its reply are checked, encoded and compared.
 
 Arguments are encoded as a map from parameter names to values, so a release with additional or reordered parameters
-reads them correctly. Arguments that have their default are encoded too, because a default may change. The digest that
-compares two calls omits them. So a release that lacks a new parameter accepts a call that leaves it at its default, and
-a release that has added the parameter still recognizes a repeated call.
+reads them correctly. Arguments that have their default are encoded too, because a default may change. Two calls are
+compared by a hash of their arguments, the *digest*, which omits such defaults. So a release that lacks a new parameter
+accepts a call that leaves it at its default, and a release that has added the parameter still recognizes a repeated
+call.
 """
 
 from __future__ import annotations
@@ -70,23 +71,23 @@ class Signature:
         """True if a release with another signature could misread the encoded arguments or reply."""
         self.arguments_are_values = self._arguments.is_value
         self.has_records = self._arguments.has_records
-        """True if the arguments contain records, for which another release may declare other fields."""
+        """True if the arguments contain structs, dataclasses or models, whose fields may differ in another release."""
         info = msgspec.inspect.type_info(self._struct)
         self._plain = plain_fields(info)
-        """For each parameter, the classes whose values need neither a round-trip check nor a copy."""
+        """For each parameter, the immutable scalar classes whose values can be accepted without encoding or copying."""
         self._names = [name for name, _ in fields_of(self._struct)]
         self._by_position = msgspec.defstruct(self.name, self._names, gc=False)
-        """A struct class that takes the bound arguments by position, so that they are encoded with their names."""
+        """A struct class that is built from the tuple of arguments, so that they are encoded with their names."""
         self._defaults = tuple(default() for _, default in fields_of(self._struct))
         self._rest_defaults = [self._defaults[count:] for count in range(len(self._names) + 1)]
         """At index n, the defaults that complete a call with n positional arguments."""
         self._by_name = sorted((name, n, canonical(self._defaults[n])) for n, name in enumerate(self._names))
-        """The name, index and canonical default of each parameter, sorted by name for the digest."""
+        """The name, index and normalized default of each parameter, sorted by name for hashing a call's arguments."""
         self.has_optional_parts = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
-        """True if a release that lacks some parameters or record fields may still be able to accept a call."""
+        """True if there are defaults or nested fields, which another release may lack and still accept a call."""
         self.earlier_arguments: Callable[[str, tuple[Any, ...]], Iterable[tuple[Any, ...]]] | None = None
-        """A hook for arguments that themselves contain a digest. Given the entity type and the arguments, it yields the
-        arguments that the same call had under earlier defaults.
+        """An optional function for handlers that take a hash of other arguments as an argument. Given the entity type
+        and a call's arguments, it yields the arguments that the same call had before a default changed.
         """
 
     def _field(self, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Any:
@@ -163,9 +164,9 @@ class Signature:
             raise TypeError(self._describe_error(error)) from error
 
     def from_json(self, arguments: str) -> tuple[Any, ...]:
-        """Read arguments from a JSON object, in which numbers may be strings and datetimes seconds.
+        """Read arguments from a JSON object. Numbers may be given as strings, and datetimes as Unix seconds.
 
-        Raises ``TypeError`` if they do not match the signature.
+        Raises ``TypeError`` if the arguments do not match the signature.
         """
         try:
             given = read_json(arguments.removeprefix("\ufeff"), self._struct)
@@ -174,10 +175,11 @@ class Signature:
             raise TypeError(self._describe_error(error)) from error
 
     def decode_sent(self, arguments: bytes, digest: bytes) -> tuple[Any, ...]:
-        """Decode the arguments of a call from a release that may have more parameters or record fields.
+        """Decode the arguments of a call from a release that may have more parameters or nested fields.
 
-        An unknown parameter or field is dropped if the call's ``digest`` shows that it had its default. Raises
-        ``TypeError`` if the arguments do not match the signature, or if dropping would lose a value.
+        An unknown parameter or field is dropped if ``digest``, the sender's hash of the non-default arguments, shows
+        that it had its default. Raises ``TypeError`` if the arguments do not match the signature, or if dropping would
+        lose a value.
         """
         try:
             args = self.decode(arguments)
@@ -204,7 +206,7 @@ class Signature:
         return f"{self.where}: {error}".replace("at `$.", "at `").replace("at `", "in the argument `")
 
     def digest(self, bound: tuple[Any, ...], defaults: Mapping[int, Any] | None = None) -> bytes:
-        """Return a digest of the handler's name and the arguments that differ from their defaults."""
+        """Return a hash of the handler's name and of the arguments that differ from their defaults."""
         values: list[Any] = [self.name]
         for name, place, default in self._by_name:
             if (value := canonical(bound[place], defaults)) != default:
@@ -212,14 +214,14 @@ class Signature:
         return blake2b(_encode(values), digest_size=16).digest()
 
     def earlier_digests(self, bound: tuple[Any, ...], entity_type: str = "") -> Iterator[bytes]:
-        """Yield the digests that this call had while a field had another default, such as yesterday's date."""
+        """Yield the argument hashes that this call had when a default such as ``date.today`` gave an earlier value."""
         if self.earlier_arguments is not None:
             yield from map(self.digest, self.earlier_arguments(entity_type, bound))
         elif self.has_records:
             yield from (self.digest(bound, defaults) for defaults in earlier_defaults(bound))
 
     def is_digest_of(self, stored: bytes, bound: tuple[Any, ...], entity_type: str = "") -> bool:
-        """Return whether the digest stored with an idempotency key is that of this call, in any release's format."""
+        """Return whether the argument hash stored with an idempotency key, by any release, matches this call."""
         if stored == self.digest(bound) or stored in self.earlier_digests(bound, entity_type):
             return True
         # Journal schema 1 digested the arguments by position. Parameters with defaults may have been added since.
@@ -241,7 +243,7 @@ class Signature:
         return invoke
 
     def taking_copies(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        """Like ``taking_bound``, but pass fresh copies: a handler may mutate its arguments and then be run again."""
+        """Wrap ``method`` to take all arguments by position, as copies: a handler may mutate them and run again."""
         invoke = self.taking_bound(method)
 
         def with_copies(actor: Any, *bound: Any) -> Any:

@@ -4,7 +4,7 @@ Serialization can silently alter a value: a subclass is read back as its base cl
 and midnight in Berlin as the previous evening in UTC. ``find_alteration`` detects this by comparing the original with
 the decoded copy.
 
-``canonical`` maps equal values to equal bytes, for digests. It ignores the order of a set, fields that have their
+``canonical`` maps equal values to equal bytes, for hashing. It ignores the order of a set, fields that have their
 default, and the trailing zeros of a ``Decimal``.
 """
 
@@ -44,7 +44,10 @@ NO_DEFAULT: Final = object()
 _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
 """A value may be read back as an equal value of one of these classes: 5 as 5.0, an ``IntEnum`` member as an int."""
 _SUBCLASS_IS_ENOUGH: Final = _EQUAL_IS_ENOUGH | {UUID}
-"""The classes that an equal value may be read back as. Database drivers return their own subclass of ``UUID``."""
+"""A value of another class counts as unchanged if it is decoded as an equal value of one of these classes.
+
+``UUID`` is included because database drivers return their own subclass of it.
+"""
 _OWN_CANONICAL: Final = _EQUAL_IS_ENOUGH - {float}
 _ATOMS: Final = _EQUAL_IS_ENOUGH | {date, timedelta, UUID}
 _FLAT: Final = inspect.IntType | inspect.FloatType | inspect.BoolType | inspect.StrType | inspect.BytesType
@@ -67,7 +70,7 @@ def find_alteration(original: Any, decoded: Any, name: str = "") -> str | None:
 
 
 def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:
-    """Compare originals with their decoded copies, pair by pair. All pairs are found under the path ``name``."""
+    """Describe a difference between values and their decoded copies, or return ``None``. ``name`` is their path."""
     classes = {*map(type, original)}
     others = {*map(type, decoded)}
     if (classes | others <= _EQUAL_IS_ENOUGH or (classes == others and classes <= _ATOMS)) and original == decoded:
@@ -89,7 +92,7 @@ def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str 
 
 
 def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:
-    """Compare originals of the class ``cls`` with decoded copies whose class has already been accepted."""
+    """Describe a difference in content between values of class ``cls`` and their decoded copies, or return ``None``."""
     if issubclass(cls, dict):
         return _altered_elements(original, decoded, f"a key of {name}") or _altered_elements(
             [each.values() for each in original], [each.values() for each in decoded], f"{name}[...]"
@@ -214,9 +217,9 @@ def _is_immutable(cls: Any) -> bool:
 def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
     """Convert ``value`` to built-in types such that equal values are encoded as equal bytes.
 
-    The UTC offset of a datetime is kept, because a program can observe it. Record fields that have their default are
-    omitted, so that a later release with additional fields gets the same result. ``defaults`` replaces the canonical
-    results of default factories, by the ``id`` of each factory.
+    The UTC offset of a datetime is kept, because a program can observe it. Fields that have their default are omitted,
+    so that a later release with additional fields gets the same result. ``defaults`` maps the ``id`` of a default
+    factory to a converted value to use instead of calling that factory.
     """
     cls: Any = value.__class__
     if cls in _OWN_CANONICAL:
@@ -254,7 +257,7 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
 
 
 def _canonical_model(model: Any, defaults: Mapping[int, Any] | None) -> dict[Any, Any]:
-    """Return the canonical value of a Pydantic model: that of a dataclass with its fields, plus any discriminator."""
+    """Normalize a Pydantic model for hashing: its non-default and extra fields, plus any union discriminator."""
     layout = layout_of(model.__class__)
     varying = _varying_defaults(model.__class__)
     explicit: dict[Any, Any] = {}
@@ -270,15 +273,15 @@ def _canonical_model(model: Any, defaults: Mapping[int, Any] | None) -> dict[Any
 
 @cache
 def _varying_defaults(model: Any) -> frozenset[str]:
-    """Return the fields whose default can differ between calls, as with ``date.today``. Digests never omit them."""
+    """Return a model's fields whose default can vary, as with ``date.today``. Hashes of calls always include them."""
     generated = layout_of(model).generated
     return frozenset(name for name, default in fields_of(model) if name in generated and _may_vary(default()))
 
 
 def _may_vary(generated: Any) -> bool:
-    """Guess from one result whether a default factory gives varying results.
+    """Guess from one result of a ``default_factory`` whether the factory returns different values over time.
 
-    Collections and records have a factory because they are mutable. A scalar has one because it varies.
+    A collection or a struct usually needs a factory only because it is mutable. A scalar needs one only if it varies.
     """
     if is_model(generated.__class__):
         return bool(_varying_defaults(generated.__class__))

@@ -1,9 +1,9 @@
-"""Guesses at the earlier results of a ``default_factory`` such as ``date.today``, for comparing digests of calls.
+"""Guesses at the earlier results of a ``default_factory`` such as ``date.today``, to recognize repeated calls.
 
-``canonical`` omits the fields of dataclasses and structs that have their default. So if the default changes at
-midnight, the digest of the same value changes too. New digests cannot simply include such fields, because nodes of
-release 0.1.1 compare them. Instead, a digest that does not match is compared with the digests that the same value had
-under earlier defaults.
+Calls are compared by a hash of their arguments, the *digest*, which omits the fields of dataclasses and structs that
+have their default. So if the default changes at midnight, the digest of the same value changes too. New digests cannot
+simply include such fields, because nodes of release 0.1.1 compare them. Instead, a digest that does not match is
+compared with the digests that the same value had under earlier defaults.
 
 A digest does not show which value it omitted. So only dates and datetimes before the current default count as earlier
 defaults. Guessing for other types would hide real differences, as with ``default_factory=Decimal``.
@@ -21,11 +21,11 @@ from actorkit.serialization.values import NO_DEFAULT, canonical, factories_of, v
 __all__ = ["earlier_defaults"]
 
 _GUESSES_MAX: Final = 32
-"""The maximum number of guesses for one value. Each guess costs one digest."""
+"""The most combinations of earlier defaults to try for one call. Each costs one hash of the arguments."""
 
 
 def earlier_defaults(value: Any) -> Iterator[dict[int, Any]]:
-    """Yield guesses at the defaults that the records in ``value`` once had, as ``defaults`` for ``canonical``."""
+    """Yield guesses at the earlier results of the default factories in ``value``, for ``canonical(defaults=...)``."""
     uses = _uses_of_factories(value)
     # The last choice changes fastest. Factories with many values, such as ``datetime.now``, rarely matter.
     choices = sorted(((ids, _guesses(factory(), values)) for factory, ids, values in uses), key=lambda c: -len(c[1]))
@@ -35,7 +35,7 @@ def earlier_defaults(value: Any) -> Iterator[dict[int, Any]]:
 
 
 def _uses_of_factories(value: Any) -> list[tuple[Callable[[], Any], set[int], list[Any]]]:
-    """List each default factory in ``value``, with the ids of the callables that equal it and its fields' values."""
+    """List each default factory used in ``value`` as ``(factory, ids of equal factories, values of their fields)``."""
     uses: list[tuple[Callable[[], Any], set[int], list[Any]]] = []
     left = [value]
     while left:
@@ -51,7 +51,7 @@ def _uses_of_factories(value: Any) -> list[tuple[Callable[[], Any], set[int], li
 
 
 def _guesses(present: Any, values: list[Any]) -> list[Any]:
-    """Return a factory's current default, then the possible earlier ones that give another digest, newest first."""
+    """Return a factory's ``present`` result, then possible earlier results that would change a hash, newest first."""
     guesses = [canonical(present)]
     if values_in(present) is not None:
         return guesses
