@@ -365,7 +365,7 @@ class PersistentActor(Generic[S, E]):
         return False
 
     @classmethod
-    async def __preload__(cls, actors: Sequence[Self]) -> None:
+    async def __preload__(cls, actors: Sequence[Any]) -> None:
         """For built-in entities: read the journal data that handlers will need, because handlers cannot await.
 
         The ``actors`` were activated together, and may be of several classes that inherit this method. After a

@@ -609,8 +609,9 @@ class RunCoordinator:
             elif isinstance(ending, Replaced):
                 more["again"] = ending.again
             else:
-                more["result"], _ = self._workflow.signature.reply.store(ending.value, "the result")
-                check_size("the result", more["result"], GIVEN_MAX_BYTES)
+                result, _ = self._workflow.signature.reply.store(ending.value, "the result")
+                check_size("the result", result, GIVEN_MAX_BYTES)
+                more["result"] = result
         except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
             self._hold(f"The run's result or rejection cannot be stored: {error}")
         else:

@@ -8,14 +8,14 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Awaitable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.checks import check_finished
-from actorkit.journal.parts import OwnParts
+from actorkit.journal.parts import Maintenance, OwnParts
 from actorkit.journal.records import Append, AppendResult, Capabilities, Row
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.append import SqliteAppender
@@ -108,7 +108,7 @@ class SqliteJournal(ComposedStore):
             removed_ids=SqliteRemovedIds(database),
             gap_tables=gap_tables,
             archive=self.archive,
-            maintenance=self,
+            maintenance=cast("Maintenance", self),  # ``add_rows`` keeps the released name of its parameter
             local_file=self,
         )
 
