@@ -55,7 +55,7 @@ _WITHOUT_EFFECT: Final = (
     *("keepalives", "client_encoding", "sslcompression", "load_balance_hosts", "max_protocol_version"),
     *("prepared_statement_cache_size", "statement_cache_size", "connection_limit", "pool_timeout", "supa"),
 )
-"""Parameters of libpq, SQLAlchemy, Prisma and Supabase that are ignored, because this client makes those choices."""
+"""Parameters of libpq, SQLAlchemy, Prisma and Supabase that are ignored, because actorkit makes those choices."""
 _ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     "channel_binding": ("disable", "prefer", "require"),
     "gssencmode": ("disable", "prefer"),
@@ -69,7 +69,7 @@ _ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(("scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"), ()),
 }
-"""The libpq parameters that this client only validates, each with its accepted values. An empty tuple accepts none."""
+"""The libpq parameters that actorkit only validates, each with its accepted values. An empty tuple accepts none."""
 
 
 class Host(NamedTuple):
@@ -93,7 +93,7 @@ class Address:
     database: str | None
     schema: str | None
     read_only: bool
-    """True if the client only reads, so that the server may be a standby."""
+    """True if the connections only read, so that the server may be a standby."""
     pooled: bool
     """True if the URL has ``pgbouncer=true``. A session also detects a pooler without this flag."""
     channel_binding: bool

@@ -32,7 +32,7 @@ _OTHERS_S: Final = 0.25
 """The minimum time that the other hosts get to answer, once one host has answered."""
 _ASK_AGAIN_S: Final = 0.5
 """The pause before reconnecting to a host that rejected the connection, while another host has not answered. The
-rejecting host may be promoted to primary at any moment.
+rejecting host may be promoted to primary at any time.
 """
 _SYSTEM: Final = "SELECT system_identifier FROM pg_control_system()"
 _TIMELINE: Final = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"

@@ -42,7 +42,7 @@ _PROBE: Final = f"""
         current_setting('transaction_isolation') AS isolation, current_setting('fsync') = 'on' AS fsync"""
 
 CONFIRM_SQLSTATE: Final = "AK001"
-"""The code of the notice by which the server asks the client to confirm that a standby has the commit. See
+"""The code of the notice by which the server asks the node to confirm that a standby has the commit. See
 ``actorkit.journal.postgres.standby``.
 """
 _CONFIRM: Final = "SELECT {schema}.standby_has_commits() WHERE {guard}"
@@ -66,12 +66,12 @@ _JOURNAL_SETTINGS: Final = {
     "enable_indexscan": "on",
     "enable_nestloop": "on",
     "jit": "off",
-    # The client enforces the time limit.
+    # actorkit enforces the time limit itself.
     "statement_timeout": "0",
 }
 _SYNCHRONOUS: Final = "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END"
 _KEEPALIVES: Final = {"tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
-"""With these settings the server frees the locks of a vanished client after 25 s, instead of the usual two hours."""
+"""With these settings the server frees the locks of a dead connection after 25 s, instead of the usual two hours."""
 
 
 def failed_check(error: Exception) -> str | None:
@@ -91,7 +91,7 @@ class Session:
         self.raw = raw
         self.host = host
         self.pooled: bool = pooled or probe["pid"] != raw.get_server_pid()
-        """True behind a pooler such as PgBouncer, which shows in a process id that differs from the one announced at
+        """True behind a pooler such as PgBouncer, which shows in a process id that differs from the one reported at
         login. Transaction pooling is assumed, because the pooler's mode is not visible.
         """
         self.started_us: int = probe["started_us"]
@@ -119,7 +119,7 @@ class Session:
             # Temporary tables come last: behind a pooler, other programs may have left some.
             "search_path": f"{identifier(schema)}, pg_temp",
             "lock_timeout": str(int(settings.lock_timeout_s * 1000)),
-            # A stalled client must not keep its locks.
+            # A stalled process must not keep its locks.
             "idle_in_transaction_session_timeout": str(int(settings.answer_timeout_s * 1000)),
         }
         if self.raw.get_server_version().major >= 17:

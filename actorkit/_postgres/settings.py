@@ -1,4 +1,4 @@
-"""The settings that the client needs from its caller."""
+"""The time limits that a user of this package, such as the journal, must supply for its PostgreSQL connections."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["Timeouts"]
 
 
 class Timeouts(Protocol):
-    """The client's time limits. The public ``PostgresSettings`` supplies them, and documents each one."""
+    """The time limits of PostgreSQL connections. The public ``PostgresSettings`` supplies and documents them."""
 
     @property
     def connect_timeout_s(self) -> float: ...

@@ -52,7 +52,7 @@ class Sighting:
     def is_restored(self) -> bool:
         """True if the journal reached this server by a restore or a major upgrade.
 
-        If the WAL timelines are unknown, any restart counts too, because it cannot be told from a standby's promotion.
+        If the WAL timelines are unknown, any restart counts too, because it looks like a standby's promotion.
         """
         meta = self.meta
         if "home_table" not in meta:
@@ -61,7 +61,7 @@ class Sighting:
             return True
         if self.timeline and "home_timeline" in meta:
             return self.timeline < meta["home_timeline"]
-        # Without timelines, a restart cannot be told from a promotion.
+        # Without timelines, a restart looks like a promotion.
         return meta.get("home_started_us") != self.started_us
 
     @property

@@ -7,7 +7,7 @@ The interface:
 
 - ``records``: the data that passes between the runtime and a store.
 - ``parts``: one protocol for each subject, and ``parts_of``, the only place that finds out which parts a store has.
-- ``protocols``: the released flat protocols, which combine the parts.
+- ``protocols``: the public protocols, such as ``Store``, which combine the methods of several parts.
 - ``settings``: the limits and timeouts. ``urls``: creates the store that a URL names.
 - ``writer``: the group commit through which a node appends.
 

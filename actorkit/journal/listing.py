@@ -15,7 +15,7 @@ _SCANNED_AT_ONCE: Final = 1_000
 
 
 async def scan_streams(store: Journal, type: str, *, after: str, limit: int) -> list[ScannedStream]:
-    """List a type's streams in any store. Without a ``StreamScan`` part, the result has only the live streams."""
+    """List a type's streams in any store. If the store lacks ``StreamScan``, the result has only live streams."""
     if (scan := parts_of(store).scan) is not None:
         return await scan.scan_streams(type, after=after, limit=limit)
     return [ScannedStream(name) for name in await store.streams(type, after=after, limit=limit)]

@@ -3,9 +3,9 @@
 A **flat** store implements the methods of ``actorkit.journal.protocols.Store`` in one class. A **composed** store
 builds one object for each subject, and inherits its flat methods from ``actorkit.journal.store.ComposedStore``.
 
-The runtime treats both alike. It reaches a released operation through the store's flat method, and looks that method
-up at each call, so a subclass, a proxy or a monkeypatch sees every call. Newer operations have no flat method on a
-composed store, and go straight to the part.
+The runtime treats both alike. It reaches an operation of the public ``Store`` protocol through the store's flat method,
+and looks that method up at each call, so a subclass, a proxy or a monkeypatch sees every call. Newer operations have no
+flat method on a composed store, and go straight to the part.
 
 Only this module may probe a store with ``getattr``, ``hasattr`` or ``isinstance``.
 """
@@ -512,7 +512,7 @@ class Inbox(Protocol):
     async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
         """Move the ``taken`` commands out of the inbox, in one transaction. Skip those that are no longer there.
 
-        Each goes to the outbox, due at ``time_us``, or to the rejected calls if it has a ``refusal``.
+        Each goes to the outbox, due at ``time_us``, or to the rejected calls if its field ``refusal`` is set.
         """
         ...
 
@@ -585,7 +585,7 @@ class Maintenance(Protocol):
 
 @runtime_checkable
 class LocalFile(Protocol):
-    """The file of a store that lives on this machine, as a SQLite journal does."""
+    """The file of a store that keeps its data on this machine, as a SQLite journal does."""
 
     @property
     def file(self) -> Path:
@@ -663,7 +663,9 @@ FLAT_NAMES: Final = {
     "register_release": "enter_release",
     "forget_schemas": "forget_forms",
 }
-"""Maps a method's name in a part's protocol to its released name in ``Store``, where the two differ."""
+"""Maps the name of a method in this module's protocols to the older name of the same method in the public ``Store``
+protocol, which is kept for compatibility. Methods that have one name are not listed.
+"""
 
 WRITES: Final = frozenset(
     {"append", "retry_refused", "drop_refused", "save_snapshot", "delete_snapshots", "acquire", "release"}
@@ -826,7 +828,7 @@ class StoreParts:
 
 
 class _StandardNames:
-    """Wraps a store so that its released methods answer to their newer names: ``heartbeat`` calls ``announce``."""
+    """Wraps a ``Store`` so that its methods can be called by their newer names: ``heartbeat`` calls ``announce``."""
 
     __slots__ = ("_store",)
 
@@ -838,7 +840,7 @@ class _StandardNames:
 
     async def list_members(self) -> list[Presence]:
         members = _shortcut(self._store, "members", "list_members", "announce")
-        # The released protocol has no such read. A heartbeat without a name adds no member, and returns them all.
+        # The ``Store`` protocol has no such read. A heartbeat without a name adds no member, and returns them all.
         found: list[Presence] = await (self._store.announce("", b"") if members is None else members.list_members())
         return found
 

@@ -1,8 +1,8 @@
 """The data that passes between the runtime and a store: appends, their results, and the results of reads.
 
-Some released names differ from the manual's terms. A *lane* is the channel from one stream to another, to *settle* is
-to acknowledge, a *refused* call is a rejected one, and a *form* is an event schema. A ``StreamOrigin`` is a stream
-start: a deletion or a checkpoint.
+Some names are kept for compatibility, and differ from the manual's terms. A *lane* is the channel from one stream to
+another, to *settle* is to acknowledge, a *refused* call is a rejected one, and a *form* is an event schema. A
+``StreamOrigin`` is a stream start: a deletion or a checkpoint.
 """
 
 from __future__ import annotations
@@ -313,7 +313,7 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
 
 
 StoredEvent: TypeAlias = tuple[int, str, int, bytes, int]
-"""The parts of an event that a replay needs, and nothing else: sequence, type, version, payload, time in
+"""The fields of an event that a replay needs, and nothing else: sequence, type, version, payload, time in
 microseconds."""
 
 
@@ -412,8 +412,8 @@ class DuePage(msgspec.Struct, frozen=True, gc=False):
 
     items: list[Due]
     next_us: dict[int, int]
-    """For each requested shard, the earliest due time among the entries that ``read_due`` neither returned nor was told
-    to skip. If that time is not after the read's ``until_us``, more entries can be read at once.
+    """For each requested shard, the earliest due time among the entries that ``read_due`` did not return and was not
+    asked to skip. If that time is not after the read's ``until_us``, more entries can be read at once.
     """
 
 

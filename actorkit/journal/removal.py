@@ -1,7 +1,7 @@
 """Removing records from a journal, and how readers tell removal from corruption.
 
 A **stream start** is an event that replaces everything before it in its stream: a deletion, or a checkpoint of the
-state. Released and stored names call it an *origin*. Recovery begins at the newest stream start, so the records before
+state. The API and the database call it an *origin*. Recovery begins at the newest stream start, so the records before
 it may be removed. A stream that ends with a deletion may be removed whole, and its name then starts again at sequence
 1.
 

@@ -9,7 +9,7 @@ answer depends on its own append, if it has one, and on the appends of the answe
 their events. It leaves when its own append is stored, and by then all earlier answers have left under the same rule.
 Each append names the shard's epoch and the stream's expected sequence, so a stored append also proves that no other
 node had written to the entity. An answer without an append, such as the reply to a query, has no such proof: another
-node may have taken the shard over and changed the entity. So it also needs a valid lease at the moment it leaves. If
+node may have taken the shard over and changed the entity. So it also needs a valid lease when it is sent. If
 an append fails, or its result is unknown, the gate closes and sends nothing more. ``reconciliation.py`` then decides
 which of the held answers are true.
 

@@ -37,7 +37,7 @@ def commands_digest(types: Iterable[EntityType]) -> str:
 
 
 async def check_pending(store: Store, declared: Mapping[str, EntityType | None]) -> None:
-    """Read the whole outbox. Raises ``PendingCallMismatch`` if a call fits no command of its ``declared`` type."""
+    """Read the whole outbox. Raises ``PendingCallMismatch`` if a call matches no command of its ``declared`` type."""
     counts = Counter[tuple[str, str]]()
     first: dict[tuple[str, str], tuple[str, str, str]] = {}
     async for sender, data in _pending(store):

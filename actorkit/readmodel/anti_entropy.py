@@ -37,7 +37,9 @@ _DIGEST_SHARDS: Final = 8_192
 
 _PUSH_WAIT_S: Final = 2.0
 _UPDATES_MAX_BYTES: Final = 1 << 28
-"""The size limit for a peer's list of updates, once reassembled from its pieces. It bounds a shard's view data."""
+"""The maximum total size of the view updates that a peer sends as one list, split over several ``Updates`` messages.
+A larger list is discarded, so a shard whose published values exceed this size cannot be copied to other nodes.
+"""
 
 _OVERHEAD_BYTES: Final = 40
 """An upper bound on the encoded size of an ``Update`` without its data."""

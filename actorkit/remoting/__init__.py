@@ -4,7 +4,7 @@ Start reading at ``remoting``, the interface for the layers above. It runs over 
 production, and a simulated network in tests.
 
 - Interface: ``remoting``, ``events`` (connection events), ``settings`` and ``tls``.
-- Connections: ``peering`` keeps one connection to each peer, and ``connection`` drives one of them.
+- Connections: ``peering`` keeps one connection to each peer, and ``connection`` does the I/O of one of them.
 - Protocol logic, without I/O: ``handshake`` (its messages and keys), ``association`` (the states of one connection),
   ``route`` (the states of one address), ``arbitration`` (which of two connections stays), ``send_queue``, and
   ``security`` (checks of secrets and addresses, and the limit on new connections).

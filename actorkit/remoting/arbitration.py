@@ -3,9 +3,10 @@
 Both nodes may dial at the same time, and either may dial again before the other has noticed that the old connection is
 broken. The accepting node decides, by rules that give the same result on both nodes:
 
-- If two handshakes cross, the one that the smaller node id started stays.
-- A new connection replaces an open one only if the peer knows that the old one has ended. The peer shows this by
-  naming the old session, or by a higher attempt number if it dialed both (it dials one attempt at a time).
+- If both nodes dial at the same time, the connection that the node with the smaller id dialed stays.
+- A new connection replaces an open one only if the dialing peer shows that it knows that the old one has ended. If the
+  accepting node dialed the old connection, the peer must send that connection's id, its *session*. If the peer dialed
+  both, the new one must have a higher attempt number: a node numbers its attempts, and makes one at a time.
 - A connection from a new incarnation at an address replaces any connection with the previous incarnation.
 """
 

@@ -48,7 +48,7 @@ def flattened(value: Any) -> tuple[Any, Any]:
 
 
 def reshaped(plain: Any, shape: Any) -> Any:
-    """Restore the Python types that ``flattened`` recorded in ``shape``. Data that no longer fits is left as it is."""
+    """Restore the Python types that ``flattened`` recorded in ``shape``. Incompatible data is left as it is."""
     with suppress(msgspec.ValidationError, TypeError):
         if isinstance(shape, str):
             return msgspec.convert(plain, _SINGLE[shape]) if shape in _SINGLE else plain

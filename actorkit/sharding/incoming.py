@@ -2,7 +2,7 @@
 
 A call runs only if it names the present tenure of its shard. Any other call is returned to its sender, and so is an
 accepted call whose shard moves before it is answered. The sender restores their order. Replies and returns are never
-dropped while the connection lives, because the sender would wait in vain.
+dropped while the connection is open, because the sender would wait in vain.
 """
 
 from __future__ import annotations

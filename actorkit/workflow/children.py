@@ -65,7 +65,7 @@ class Child:
         if started is not None:
             if (await started.wait_for_outcome()).rejection:
                 return
-            # A child that has ended or committed rejects the cancellation.
+            # A child that has ended or has called ``run.commit()`` rejects the cancellation.
             with suppress(Rejected):
                 await run_call(self._execution, self._pid, run_entity().cancel)
         self._ending = await self._execution.follow(self._pid, has_ended=False)

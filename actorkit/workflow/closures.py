@@ -1,4 +1,4 @@
-"""Runs closures as steps, for ``Run.step`` and for the operations of agents."""
+"""Runs closures as steps: functions passed to ``run.step``, and an LLM agent's model requests and tool calls."""
 
 from __future__ import annotations
 

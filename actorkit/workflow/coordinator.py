@@ -277,8 +277,8 @@ class RunCoordinator:
     def _overtakes(self, summary: HistorySummary) -> bool:
         """Store a pending cancellation so that it takes effect before the workflow function can commit or end.
 
-        This is needed if the newest stored outcome would make the function commit or end. Return True in that case: the
-        run is then replayed. Raises ``NonDeterminismError`` if the function commits before that outcome.
+        This is needed if the newest stored outcome would make the function end or call ``run.commit()``. Return True in
+        that case: the run is then replayed. Raises ``NonDeterminismError`` if the function commits before that outcome.
         """
         cancel = self._signals.cancel
         if (
@@ -299,8 +299,8 @@ class RunCoordinator:
 
     async def _replay(self, summary: HistorySummary) -> HistoryReader:
         self._replayed.is_replaying = summary.version > summary.began_at
-        # A negative number means that the function commits before its first outcome. It is then cancelled before any of
-        # its code runs.
+        # A negative number means that the function calls ``run.commit()`` before its first outcome. It is then
+        # cancelled before any of its code runs.
         cancel = self._signals.cancel if not summary.outcome_count and self._signals_after < 0 else None
 
         def start(began: Began, never_began: bool) -> FunctionExecution:

@@ -51,7 +51,7 @@ class Dependency(Generic[T]):
             ) from None
 
     async def get(self) -> T:
-        """Return the value in a running step, for code that has no ``inject`` parameter, such as an agent's tool.
+        """Return the value in a running step, for code that has no ``inject`` parameter, such as an LLM agent's tool.
 
         Raises ``RuntimeError`` outside of a step, and the error of the dependency's function if that fails.
         """
@@ -154,7 +154,11 @@ def inject(dependency: Dependency[T], /) -> T:
 
 
 def injected_parameters(function: Callable[..., Any]) -> dict[str, Dependency[Any]]:
-    """Return the dependencies of a function by parameter name. Raises ``DeclarationError`` for a misplaced one."""
+    """Map the name of each parameter of ``function`` whose default is ``inject(...)`` to the injected dependency.
+
+    Raises ``DeclarationError`` if such a parameter is positional-only or precedes an ordinary positional parameter, or
+    if a default is a dependency without ``inject``.
+    """
     found: dict[str, Dependency[Any]] = {}
     for name, parameter in signature_of(function).parameters.items():
         if isinstance(parameter.default, Dependency):

@@ -3,8 +3,8 @@
 A waiting node registers with the run's owner, which notifies it. Either message may be lost, so the waiting node also
 polls the run.
 
-When a run is replaced, callers that are already waiting get the end of the old run. Later callers get the end of its
-replacement.
+When ``replace`` restarts a run, callers that are already waiting get the end of the old run. Later callers get the end
+of the new run, its *replacement*.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class RunFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="r
 
 
 class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-ended"):
-    """Notifies a waiting node that a run has ended. Either ``result`` or ``refusal`` is empty."""
+    """Notifies a waiting node that a run has ended. Either ``result`` or ``refusal`` (the rejection) is empty."""
 
     stream: str
     result: bytes
@@ -52,7 +52,7 @@ class RunEnded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-
 
 
 class RunSuperseded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-superseded"):
-    """Notifies a waiting node that the run is going to be replaced."""
+    """Notifies a waiting node that ``replace`` was called on the run, which is going to restart."""
 
     stream: str
 
@@ -114,10 +114,10 @@ class EndWatcher(Follower):
     async def follow(
         self, pid: PersistenceId, *, has_ended: bool, through_replacement: bool = False
     ) -> tuple[bytes, bytes]:
-        """Wait until the run has ended, through any outage, and return its encoded result and rejection.
+        """Wait until the run ``pid`` has ended, and return its encoded result and rejection. One of the two is empty.
 
-        There is no time limit, so a caller that needs one sets a timeout. With ``through_replacement``, a run that is
-        replaced meanwhile is followed to the end of its replacement.
+        The wait survives outages and has no time limit, so a caller that needs one sets a timeout. If ``replace``
+        restarts the run meanwhile, ``through_replacement`` chooses the end of the new run instead of the old one.
         """
         stream, waiter = str(pid), _Waiter(through_replacement=through_replacement)
         waiting = self._waiting.setdefault(stream, {})

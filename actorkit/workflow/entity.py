@@ -153,7 +153,7 @@ class RunEntity(
 
     @command
     def replace(self, beginning: Beginning) -> None:
-        """Restart the run. A run in progress is cancelled first, or finishes first if it has committed."""
+        """Restart the run. A run in progress is cancelled first, or finishes first if it called ``run.commit()``."""
         state = self.state
         if not state.phase or state.is_over:
             self._begin(beginning)
@@ -193,7 +193,7 @@ class RunEntity(
 
     @command
     def cancel(self) -> None:
-        """Cancel the run. Raises ``Rejected`` if it has ended or committed."""
+        """Cancel the run. Raises ``Rejected`` if it has ended or has called ``run.commit()``."""
         state = self.state
         self._check_under_way()
         for_next = state.next is not None

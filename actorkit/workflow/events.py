@@ -67,7 +67,7 @@ class Attempts(msgspec.Struct, frozen=True):
 
 
 class Began(Event):
-    """A new history of the run has begun: at its start, after ``run.again``, or as a replacement."""
+    """A new history of the run has begun: at its start, after ``run.again``, or after ``replace``."""
 
     version: int
     arguments: bytes

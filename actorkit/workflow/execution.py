@@ -182,7 +182,7 @@ class FunctionExecution(Follower):
         self.seed = 0
         """The number that identifies the run's current history. ``again``, ``replace`` and some rewinds change it."""
         self.attached: dict[object, object] = {}
-        """State that limits and agents keep for this execution."""
+        """The state that cluster-wide limits and LLM agents keep for this execution."""
         self.on_rewind: list[Callable[[], None]] = []
         """Callbacks to run on the workflow's event loop when a rewind has given back all the run's permits."""
         self.suspended: set[object] = set()

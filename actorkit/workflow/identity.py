@@ -23,10 +23,10 @@ def first_seed(journal: str, stream: str, removals: int) -> int:
 
 
 def next_seed(seed: int, digest: bytes) -> int:
-    """Return the random seed of a restarted run, from the ``seed`` of its previous history.
+    """Derive the random seed of a run that restarts with an empty history from its previous ``seed``.
 
-    ``digest`` is the hash of the arguments of ``replace``. It is empty for ``run.again``, whose arguments often hold
-    times.
+    If a caller restarts the run with ``replace``, ``digest`` is the hash of the new arguments. If the run restarts
+    itself with ``run.again``, it is empty: those arguments often hold timestamps, and the seed must be reproducible.
     """
     return _seed(b"%d\n%b" % (seed, digest))
 

@@ -71,7 +71,7 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     rejection: bytes = b""
     """The encoded rejection if the step was rejected, or else empty."""
     request: Request | None = None
-    """The hashes of the inputs of a closure or an agent's step. ``digest`` omits them, for release 0.2.0 to match."""
+    """The input hashes of a closure or an LLM agent's step. ``digest`` omits them, for release 0.2.0 to match."""
     took_us: int | None = None
     """The duration of the last attempt, if it is known.
 

@@ -3,9 +3,10 @@
 A reader long-polls the run's owner for the parts after an offset. The owner replies as soon as there are any, or after
 a timeout. So it keeps no state for readers that have gone.
 
-Each reply has a *revision*, which the reader sends back. It names the channel's newest rewind and the attempt that is
-publishing, so the owner can work out which of the reader's parts may have been replaced. After a backup is restored, or
-if the run's id is reused, any part may have been replaced. The revision's last component, its *era*, then changes.
+Each reply has a *revision* (the field ``life``), which the reader sends back. It names the channel's newest rewind and
+the attempt that is publishing, so the owner can work out which of the reader's parts may have been replaced. After a
+backup is restored, or if the run's id is reused, any part may have been replaced. The revision's last component, its
+*era*, then changes.
 """
 
 from __future__ import annotations
@@ -36,7 +37,9 @@ _WAIT_S: Final = 10.0
 """The time that a run's node waits for new parts before it sends an empty reply to a reader."""
 _AGAIN_S: Final = 0.1
 _NO_RUN: Final = "none"
-"""The value of ``PartsReply.life`` for a run that has not started, or that retention has removed."""
+"""The marker that a reader of streamed output gets in ``PartsReply.life``, in place of the output's revision, if the
+run has not started or retention has removed it.
+"""
 
 
 class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-parts-asked"):
@@ -46,7 +49,7 @@ class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     stream: str
     offset: int
     life: str
-    """The ``life`` of the last reply that the reader got. It shows which of the reader's parts may be replaced."""
+    """The output's revision in the reader's last reply. It shows which of the reader's parts may have changed."""
     channel: str = ""
     confirmed: int = -1
     """The offset up to which the reader's parts are known to be stored, or -1 if unknown. Later ones may change."""
@@ -59,7 +62,9 @@ class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
     first: int
     parts: tuple[bytes, ...]
     life: str
-    """A text that changes when the channel's parts may have been replaced. The wire protocol fixes the name."""
+    """The output's revision: a text that changes whenever parts that were already sent may have changed. The wire
+    protocol fixes the field's name.
+    """
     ended: bool = False
     channel: str = ""
     stored: int = -1

@@ -137,8 +137,9 @@ class RunReference(Generic[P, R]):
     def replace(self) -> RunCommand[P]:
         """`replace(*args, **kwargs)` restarts the run with new arguments, such as a new question in a conversation.
 
-        A run in progress is cancelled and compensated first. A run that has committed finishes first. After the call
-        returns, `result`, `signal` and `cancel` refer to the new run.
+        A run in progress is first cancelled and compensated. If it has called `run.commit()`, it cannot be cancelled,
+        so the new run begins once it has finished. After `replace` returns, `result`, `signal` and `cancel` refer to
+        the new run.
 
         To make a repeated call take effect once, use `replace.options(idempotency_key=...)`. The call raises
         `TypeError` if the arguments do not match the signature.
@@ -221,7 +222,7 @@ class RunReference(Generic[P, R]):
     @property
     def cancel(self) -> RunCommand[[]]:
         """`cancel()` cancels the run and compensates its steps. It raises `Rejected` if the run has finished or
-        committed. If it returns, the cancellation takes effect, even if the run was about to finish.
+        has called `run.commit()`. If it returns, the cancellation takes effect, even if the run was about to finish.
 
         A held run stays held, and is cancelled once its code is fixed.
 
@@ -261,8 +262,8 @@ class RunReference(Generic[P, R]):
             The dropped steps.
 
         Raises:
-            Rejected: The run is not held, it has committed after that step, or `force` is needed. A run also
-                needs `force` to relay a run again that retention has removed.
+            Rejected: The run is not held, it called `run.commit()` after that step, or `force` is needed. A run
+                also needs `force` to relay a run again that retention has removed.
             TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Rewinder):

@@ -138,7 +138,11 @@ def _defaults(record: Any) -> dict[str, Any]:
 
 
 class Matcher:
-    """Compares the inputs of closures and agents' steps during one replay with the hashes in the history."""
+    """Checks, during one replay, that each step without declared arguments has the same inputs as the first time.
+
+    Such a step is a function passed to ``run.step``, or an LLM agent's model request or tool call. The run's history
+    stores hashes of its inputs.
+    """
 
     def __init__(self) -> None:
         self._asked: dict[tuple[str, bytes], str] = {}

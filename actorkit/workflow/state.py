@@ -98,7 +98,7 @@ class RunState(State):
     cuts: tuple[Cut, ...] = ()
     """The offsets from which rewinds have dropped parts of the channels, also before the run last restarted."""
     next: Beginning | None = None
-    """The arguments of the replacement that begins when the current history ends, if ``replace`` was called."""
+    """The arguments with which the run restarts when the current history ends, if ``replace`` was called."""
     next_cause: bytes = b""
     next_signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
     result: bytes = b""

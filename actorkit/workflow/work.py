@@ -133,7 +133,7 @@ class Step(Generic[T]):
         self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
         """Returns the hashes that the arguments had under earlier default values. Entity calls do not use it."""
         self.request: Request | None = None
-        """The hashes of the undeclared inputs of a closure or of an agent's operation, which a replay compares."""
+        """The hashes of the undeclared inputs of a closure or of an LLM agent's step, which a replay compares."""
         self.work = work
         self.reply = reply
         """The encoding of the step's result."""

@@ -7,7 +7,7 @@ Each part is one class beside its SQL, in a module with the same name as in ``ac
 ``append`` stores a batch, which ``plan`` works out and ``packing`` encodes. ``setup`` creates and upgrades a journal
 from ``migrations`` and ``functions``. ``links`` is the lineage index.
 
-All parts run their statements through ``connections``, and encode names with ``names``. The client beneath them is
+All parts run their statements through ``connections``, and encode names with ``names``. The PostgreSQL client is
 ``actorkit._postgres``.
 """
 

@@ -1,9 +1,9 @@
-"""Appends a batch in one round trip: the client plans it, and the server checks the plan and stores it.
+"""Appends a batch in one round trip: the node plans it, and the server checks the plan and stores it.
 
-The client remembers each shard's epoch and head, and the sequence of each stream that it writes. From these, ``plan``
+The node remembers each shard's epoch and head, and the sequence of each stream that it writes. From these, ``plan``
 works out every append's result and positions. The server stores the batch only if the shards are still as remembered.
 That check covers the streams too, because every record raises its shard's head. If a shard has changed, nothing is
-stored, and the client looks the shard up and plans again. So no lock is held while the client works, and a batch costs
+stored, and the node looks the shard up and plans again. So no lock is held while the node works, and a batch costs
 the server little more than inserting its rows.
 """
 

@@ -1,6 +1,6 @@
 """The server functions of a PostgreSQL journal, collected from the modules of its parts.
 
-Work that must be atomic is one server function, so that it takes one round trip. A client that stalled between two
+Work that must be atomic is one server function, so that it takes one round trip. A node that stalled between two
 round trips would keep its locks. A function that takes several locks takes them in this order: ``meta``, members by
 name, leases by shard number, and shards by number.
 """

@@ -72,7 +72,11 @@ class PostgresInbox:
         return number
 
     async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
-        """Read the next posted commands. A row that cannot be converted to UTF-8 is returned alone, with the reason."""
+        """Return up to ``limit`` commands from the inbox table whose row numbers are above ``after``.
+
+        The result ends before a row that PostgreSQL cannot convert to UTF-8. If that row is the first, it is the whole
+        result, with its text escaped and the error in ``Posted.fault``.
+        """
         while True:
             try:
                 return list(starmap(Posted, await self._connections.read(_READ, after, limit)))

@@ -69,7 +69,7 @@ CREATE TABLE release(number bigint PRIMARY KEY, digest bytea NOT NULL UNIQUE);
 """
 """The tables of schema 1. ``due`` has a row for each reminder and each lane. ``refused.number`` is null for reminders.
 
-A stream's ``id`` is the ``log`` value of its first record, so that a client can choose it without asking the server.
+A stream's ``id`` is the ``log`` value of its first record, so that a node can choose it without asking the server.
 """
 
 _INBOX: Final = """
@@ -123,7 +123,7 @@ CREATE TYPE batch_note AS (
 """
 """The row types in which a batch is sent to the server. The column ``n`` is an append's index in the batch.
 
-Arrays of rows cost the client less than an array for each column. These types are separate from the tables' own row
+Arrays of rows cost the node less than an array for each column. These types are separate from the tables' own row
 types, so that the tables can get more columns.
 """
 

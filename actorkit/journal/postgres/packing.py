@@ -45,10 +45,11 @@ _layouts: Final[dict[_Shape, tuple[bytes, ...]]] = {}
 
 
 def _layout(shape: _Shape) -> tuple[bytes, ...]:
-    """Return and cache the encoded bytes that are the same in all records with this type, version and field sizes.
+    """Return and cache the six pieces of a binary PostgreSQL row that all records with this ``_Shape`` share.
 
-    They are the row's start, the version, the type with the payload's header, and the headers of the metadata, the key
-    and the outcome.
+    A column's header holds its type and size. The pieces are: the row's size and column count; the ``version`` column;
+    the ``type`` column with the payload's header; and the headers of the metadata, key and outcome columns. The first
+    two pieces include the headers of the integer columns that follow them, and the second also its own.
     """
     is_event, type, version, *sizes_bytes = shape
     name = type.encode()

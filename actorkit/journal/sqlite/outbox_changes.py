@@ -146,9 +146,10 @@ class OutboxChanges:
         return True
 
     def add(self, append: Append, position: int) -> bool:
-        """Add the append's messages and reminders, and set its lanes' due times. Return ``Appended.first_in_lanes``.
+        """Add the append's messages, reminders and delivery retry times to this batch's changes of the outbox.
 
-        ``position`` is the position of the append's last record.
+        Return True if the append sends messages and each is the only undelivered one from its sender to its receiver.
+        The messages are numbered from ``position``, the log position of the append's last record.
         """
         shard, stream, lanes = append.shard, append.stream, self._lanes
         reminders: Sequence[tuple[str, int, bytes]] = append.reminders

@@ -108,7 +108,7 @@ class SqliteJournal(ComposedStore):
             removed_ids=SqliteRemovedIds(database),
             gap_tables=gap_tables,
             archive=self.archive,
-            maintenance=cast("Maintenance", self),  # ``add_rows`` keeps the released name of its parameter
+            maintenance=cast("Maintenance", self),  # ``add_rows`` keeps its public parameter name
             local_file=self,
         )
 
