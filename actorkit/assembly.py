@@ -21,7 +21,7 @@ import structlog
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit.actor.runtime import ActorRuntime
-from actorkit.built_in import BUILT_IN_TYPES
+from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT
 from actorkit.cluster.cluster import Cluster
 from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
@@ -116,7 +116,9 @@ async def open_store(store: Store, options: NodeOptions, opened: AsyncExitStack)
     opened.push_async_callback(store.close)
     declared, read_only = declared_types(options.entities), parts_of(store).read_only
     owns = options.owns and not read_only
-    schemas, newer = await check_schemas(store, declared, built_in=BUILT_IN_TYPES, owns=owns, read_only=read_only)
+    schemas, newer = await check_schemas(
+        store, declared, built_in=BUILT_IN_TYPES, expiring_event=FIRST_RUN_EVENT, owns=owns, read_only=read_only
+    )
     if newer:
         _log.warning("node.newer_events", problems=newer[:_NEWER_SHOWN], count=len(newer), hint=_NEWER)
     return schemas

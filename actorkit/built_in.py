@@ -10,7 +10,10 @@ from typing import Any, Final
 
 from actorkit.persistence.declaration import EntityType, entity_type_of
 
-__all__ = ["BUILT_IN_TYPES"]
+__all__ = ["BUILT_IN_TYPES", "FIRST_RUN_EVENT"]
+
+FIRST_RUN_EVENT: Final = "Began"
+"""The name of every run's first event. A stored entity type that has this event is a workflow."""
 
 
 def _debouncer() -> type[Any]:

@@ -20,7 +20,7 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.importing import OutsideProject, import_from_project
-from actorkit.built_in import BUILT_IN_TYPES
+from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT
 from actorkit.diff.messages import LENGTH_BYTES, Fold, Folded, Load, Loaded, Replay, Request, framed
 from actorkit.diff.reading import open_for_reading
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
@@ -167,7 +167,14 @@ class _Worker:
                 else:
                     found.workflows.append(name)
         try:
-            await check_schemas(self._store, declared, built_in=BUILT_IN_TYPES, owns=True, read_only=True)
+            await check_schemas(
+                self._store,
+                declared,
+                built_in=BUILT_IN_TYPES,
+                expiring_event=FIRST_RUN_EVENT,
+                owns=True,
+                read_only=True,
+            )
         except EventMismatch as mismatch:
             found.problems.extend(what for what, _ in mismatch.problems)
         return found

@@ -34,8 +34,6 @@ _METHOD_VERSION: Final = 0
 """The version number under which a method's schema is stored, to tell it from events, whose versions start at 1."""
 MODULE: Final = "."
 """The name of a special row among the stored schemas that holds the entity class's module, for tools to import."""
-_RUN_BEGAN: Final = "Began"
-"""The name of every run's first event. A stored entity type that has this event is a workflow."""
 
 Problem: TypeAlias = tuple[str, str]
 """The description of an incompatibility, and advice on how to fix it."""
@@ -139,6 +137,7 @@ async def check_schemas(
     declared: Mapping[str, EntityType | None],
     *,
     built_in: Mapping[str, EntityType],
+    expiring_event: str,
     owns: bool = True,
     read_only: bool = False,
 ) -> tuple[KnownSchemas, list[str]]:
@@ -146,7 +145,8 @@ async def check_schemas(
 
     ``declared`` has the program's entity types by name. The value is ``None`` if several classes have that name; such a
     class is checked on first use instead. If ``owns`` is False, the program hosts no shards and need not declare all
-    stored types. The ``built_in`` types are checked only if the journal has their events.
+    stored types. The ``built_in`` types are checked only if the journal has their events. Retention removes whole
+    streams of the types that have an event named ``expiring_event``, so a program may drop such a type when empty.
 
     Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
     ``EventMismatch`` with all incompatibilities.
@@ -162,7 +162,7 @@ async def check_schemas(
     digest = blake2b(repr(program).encode(), digest_size=16).hexdigest()
     # Entries are "events:commands". Earlier versions of actorkit wrote "events" alone.
     release = min((n for entry, n in found.releases.items() if entry.partition(":")[0] == digest), default=None)
-    retired = await _retired_workflows(store, found.forms, declared)
+    retired = await _retired(store, found.forms, declared, expiring_event)
     needed = [schema for schema in found.forms if schema.type not in retired]
     problems, newer = _compared(needed, declared, inf if release is None else release)
     if problems:
@@ -177,9 +177,9 @@ async def check_schemas(
     return KnownSchemas(found.forms, release), newer
 
 
-async def _retired_workflows(store: Store, schemas: Iterable[EventForm], declared: Container[str]) -> set[str]:
-    """Return the names of workflows that have stored schemas, but are no longer declared and have no runs left."""
-    lacking = sorted({schema.type for schema in schemas if schema.event == _RUN_BEGAN and schema.type not in declared})
+async def _retired(store: Store, schemas: Iterable[EventForm], declared: Container[str], event: str) -> set[str]:
+    """Return the stored types with this ``event`` that the program does not declare and that have no streams left."""
+    lacking = sorted({schema.type for schema in schemas if schema.event == event and schema.type not in declared})
     return {type for type in lacking if not await store.streams(type, after="", limit=1)}
 
 
