@@ -57,7 +57,10 @@ class Memory:
         self._package = str(getattr(self.function, "__module__", "")).partition(".")[0]
 
     def is_shared(self, value: object) -> bool:
-        """Return True for a value that outlives the run: a global or enclosing variable, its value, or an attribute."""
+        """Return True if the value is shared state that outlives the run.
+
+        That covers the workflow function's global and enclosing variables, their values, and those values' attributes.
+        """
         return id(value) in self._shared
 
     @cached_property
@@ -80,7 +83,7 @@ class Memory:
         return not issubclass(type(value), (type, FunctionType))
 
     def is_object(self, cls: Any) -> bool:
-        """Return True for a class whose instances consist of attributes: a dataclass or similar, or a user's class."""
+        """Return True for a dataclass or similar class, and for any class of the user's own code."""
         return _is_record(cls) or _is_own(cls.__module__, self._package)
 
     def contents(self, value: Any, *, objects: bool = False) -> Contents | None:
@@ -124,7 +127,7 @@ class Place(NamedTuple):
 
 
 class Snapshot:
-    """Shallow copies of the collections and data objects that some variables reach, to detect and revert changes."""
+    """Keeps shallow copies of the data that is reachable from some variables, to detect and revert changes to it."""
 
     def __init__(
         self,
@@ -140,7 +143,7 @@ class Snapshot:
         """
         self._memory, self._objects = memory, objects
         self.places: dict[int, Place] = {}
-        """The shortest path from a variable to each reachable object other than a scalar, by the object's ``id``."""
+        """Maps the ``id`` of each reachable object to its shortest path from a variable. Scalars are left out."""
         self._copies: list[tuple[Place, Contents]] = []
         left = deque(Place(value, None, name) for name, value in variables)
         while left and len(self.places) < places_max:

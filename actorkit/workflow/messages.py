@@ -31,11 +31,11 @@ TOO_LONG: Final = "its history has grown too long"
 
 
 class StaleExecution(Rejected, code="actorkit.run-late", remembered=False):
-    """Rejects a run's progress that builds on an outdated history, because another node is executing the run."""
+    """Rejects a save that builds on an outdated history. This happens when another node is executing the run."""
 
 
 class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered=False):
-    """Rejects progress that would commit, finish or restart a run whose cancellation was accepted first."""
+    """Rejects a save that would commit, finish or restart the run, because a cancellation was accepted first."""
 
 
 class Activity(msgspec.Struct, frozen=True):
@@ -66,7 +66,7 @@ class RunProgress(msgspec.Struct, frozen=True):
     """The numbers of the signals that the new outcomes consume."""
     committed_after: int | None = None
     waits: tuple[tuple[str, bytes], ...] = ()
-    """The signals that the run waits for: pairs of a name and the hash of ``about``."""
+    """The signals that the run waits for. Each is a name and the hash of the value passed as ``run.wait(about=)``."""
     attempts: tuple[Attempts, ...] = ()
     compensations: tuple[tuple[str, str], ...] = ()
     channels: tuple[ChannelParts, ...] = ()
@@ -74,7 +74,7 @@ class RunProgress(msgspec.Struct, frozen=True):
     wake_us: int = 0
     """The time at which to wake a run that is being passivated, or 0 for no timer."""
     children: tuple[str, ...] = ()
-    """The streams of the child runs whose end wakes this run."""
+    """The streams of the awaited child runs. This run is woken when one of them ends."""
     result: bytes = b""
     rejection: bytes = msgspec.field(default=b"", name="refusal")
     not_compensated: tuple[tuple[str, str], ...] = msgspec.field(default=(), name="not_undone")
@@ -84,7 +84,7 @@ class RunProgress(msgspec.Struct, frozen=True):
 
 
 class HistorySummary(msgspec.Struct, frozen=True):
-    """The facts about a run's current history that a replay or a reader of parts needs, without the outcomes."""
+    """Describes a run's current history without its outcomes. Replays and readers of streamed output need it."""
 
     began_at: int
     """The sequence number of the ``Began`` event of the current history."""
@@ -103,7 +103,7 @@ class HistorySummary(msgspec.Struct, frozen=True):
     extended_at: int = 0
     rewinds: tuple[int, ...] = ()
     channels: dict[str, tuple[int, int]] = {}
-    """For each named channel, the number of its stored parts, and how many the workflow function itself published."""
+    """Two counts for each named channel: all its stored parts, and those published by the workflow function itself."""
     cuts: tuple[Cut, ...] = ()
     signalled: int = 0
     """The number of the newest signal that the run has accepted."""
@@ -138,7 +138,7 @@ class Expiry(msgspec.Struct, frozen=True):
     parents: tuple[str, ...] = ()
     """The streams of the parent runs that may still ask for this run's result."""
     removals: int | None = None
-    """The number of runs with this id that retention had removed when this one began, or ``None`` if unknown."""
+    """How many runs with this id retention had removed before this run began, or ``None`` if that is unknown."""
 
 
 def summary_of(state: RunState, version: int) -> HistorySummary:

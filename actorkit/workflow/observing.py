@@ -14,13 +14,16 @@ __all__ = ["Observer", "run_continues", "run_ended"]
 
 
 class Observer(Protocol):
-    """The commands through which a run notifies a schedule or a limit that has registered with ``observe``."""
+    """The commands that a run sends to its observers. A schedule or a limit becomes one by sending ``observe``."""
 
     def run_ended(self, run: str, seed: int) -> None:
-        """Handle the end of a run. A nonzero ``seed`` names one history that has ended: the run may have restarted."""
+        """Handle the end of a run.
+
+        A nonzero ``seed`` means that the history with this random seed has ended. The run itself may have restarted.
+        """
 
     def run_continues(self, run: str, probe: int) -> None:
-        """Handle a run's reply that it had not ended when it received the ``observe`` message with this ``probe``."""
+        """Handle the reply that a run has not ended. ``probe`` echoes the number in the ``observe`` message."""
 
 
 def _handler(method: Callable[..., None]) -> Handler:

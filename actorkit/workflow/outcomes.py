@@ -33,9 +33,15 @@ TIME: Final = "time"
 CANCELLED: Final = "cancelled"
 """The name of the outcome that cancels the workflow function."""
 OVERTAKING: Final = 2
-"""The ``number`` of a cancellation that is delivered with the previous outcome, before the workflow reacts to it."""
+"""The ``number`` that marks a cancellation as overtaking the previous outcome.
+
+A replay delivers the two together, so the workflow function is cancelled before it can react to that outcome.
+"""
 REWOUND: Final = "rewound"
-"""The name of the outcome that a rewind adds when it gives back the run's permits. It holds the history's new seed."""
+"""The name of the outcome that records that a rewind has returned the run's permits.
+
+The outcome holds the history's new random seed.
+"""
 GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 """The size limit of a run's arguments, signals, result and rejection. It leaves room for the event's other fields."""
 
@@ -71,7 +77,10 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     rejection: bytes = b""
     """The encoded rejection if the step was rejected, or else empty."""
     request: Request | None = None
-    """The input hashes of a closure or an LLM agent's step. ``digest`` omits them, for release 0.2.0 to match."""
+    """The hashes of the inputs of a closure or an LLM agent's step.
+
+    They are not part of ``digest``, so that release 0.2.0 can still replay the step.
+    """
     took_us: int | None = None
     """The duration of the last attempt, if it is known.
 
@@ -80,7 +89,7 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     failed: int = 0
     """The number of failed attempts."""
     compensates: str = ""
-    """If a compensation requested this step, the key of the step that it compensates."""
+    """If this step is part of a compensation, the key of the step that is being compensated."""
 
     @property
     def is_time(self) -> bool:

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 __all__ = ["Parking"]
 
 _OUTCOMES_MIN: Final = 32
-"""The fewest outcomes for which a waiting run is cached. A shorter history replays in less than a millisecond."""
+"""A waiting run is cached only if it has at least this many outcomes. Fewer replay in less than a millisecond."""
 _OUTCOMES_MAX: Final = 200_000
-"""The most outcomes of all cached runs together. It bounds their memory, which grows with their outcomes."""
+"""The limit on the total number of outcomes of all cached runs. It bounds the cache's memory."""
 _RUNS_MAX: Final = 1_000
 _PARKED_MAX_S: Final = 3_600.0
 _PROTECTED_S: Final = 60.0
@@ -31,7 +31,7 @@ class _Entry(NamedTuple):
 
 
 class Parking:
-    """One node's cache of the suspended workflow functions of waiting runs, oldest first. It saves their replay."""
+    """Keeps the suspended executions of a node's waiting runs, oldest first, so that they wake without a replay."""
 
     def __init__(self) -> None:
         self.outcomes_min = _OUTCOMES_MIN

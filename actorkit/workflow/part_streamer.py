@@ -37,8 +37,9 @@ _WAIT_S: Final = 10.0
 """The time that a run's node waits for new parts before it sends an empty reply to a reader."""
 _AGAIN_S: Final = 0.1
 _NO_RUN: Final = "none"
-"""The marker that a reader of streamed output gets in ``PartsReply.life``, in place of the output's revision, if the
-run has not started or retention has removed it.
+"""A marker for a run that has not started, or that retention has removed.
+
+It is sent in ``PartsReply.life``, in place of the revision of the run's output.
 """
 
 
@@ -49,7 +50,7 @@ class PartsRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
     stream: str
     offset: int
     life: str
-    """The output's revision in the reader's last reply. It shows which of the reader's parts may have changed."""
+    """The revision from the last reply that the reader got. It shows which of the reader's parts may have changed."""
     channel: str = ""
     confirmed: int = -1
     """The offset up to which the reader's parts are known to be stored, or -1 if unknown. Later ones may change."""
@@ -68,7 +69,7 @@ class PartsReply(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="ru
     ended: bool = False
     channel: str = ""
     stored: int = -1
-    """The number of the channel's stored parts, which only a rewind can replace, or -1 if unknown."""
+    """The number of stored parts in the channel, or -1 if unknown. Only a rewind can replace a stored part."""
 
 
 class PartStreamer:
@@ -89,7 +90,7 @@ class PartStreamer:
         self._number = 0
         self._pending: dict[int, asyncio.Future[PartsReply]] = {}
         self._listeners: dict[str, dict[asyncio.Future[None], str]] = {}
-        """The futures of the requests that wait for new parts, each with its channel, by the run's stream."""
+        """The requests that wait for new parts. For each run's stream, it maps a request's future to its channel."""
         remoting.register(PartsRequest, self._on_request)
         remoting.register(PartsReply, self._on_reply)
 
@@ -265,9 +266,9 @@ def _revision(cuts: Sequence[Cut], tail: Tail | None, era: str) -> str:
 
 
 def _era(journal: Journal, removals: int) -> str:
-    """Return a text that changes when all parts may have been replaced: after lost commits, or when the id is reused.
+    """Return the *era*: a text that changes whenever all of a run's parts may have been replaced.
 
-    The text is empty until either happens.
+    That happens when the journal may have lost commits, or when the run's id is reused. Until then the text is empty.
     """
     # The first copy of a journal raises its generation, but loses nothing.
     losses = journal.generation - 1 - bool(parts_of(journal).identity)
@@ -280,9 +281,9 @@ def _is_of_another_era(revision: str, era: str) -> bool:
 
 
 def _cuts_since(revision: str, cuts: Sequence[Cut]) -> list[Cut]:
-    """Return the ``cuts`` of the rewinds that happened after a reader got its last reply, which had ``revision``.
+    """Return the ``cuts`` that rewinds have made since a reader got the reply with this ``revision``.
 
-    There are none for a new reader, or for one that an earlier release has served.
+    The list is empty if the reader is new, or if its last reply came from an earlier release.
     """
     at, found, _ = revision.partition("_")
     return [cut for cut in cuts if cut.at > int(at)] if found and at.isdecimal() else []

@@ -54,8 +54,8 @@ decode_part: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 Mark: TypeAlias = tuple[int, int, int]
 """Three numbers that describe a group of consecutive parts, so that a rewind knows whether to drop them.
 
-They are the number of outcomes on which the parts depend, the number of parts, and how many of those the workflow
-function itself has published.
+The first is the number of outcomes on which the parts depend. The second is the number of parts. The third says how
+many of these parts the workflow function itself has published.
 """
 
 
@@ -114,13 +114,13 @@ class Cut(msgspec.Struct, frozen=True):
     channel: str
     offset: int
     from_function: int = msgspec.field(name="said")
-    """The number of parts before ``offset`` that the workflow function, not a step, has published in this history."""
+    """How many parts before ``offset`` the workflow function itself has published in the current history."""
     at: int = 0
     """The sequence number of the run's last event before the rewind."""
 
 
 def with_cut(cuts: tuple[Cut, ...], cut: Cut) -> tuple[Cut, ...]:
-    """Return ``cuts`` with ``cut`` added, and without its channel's cuts at the same or a later offset."""
+    """Return ``cuts`` with ``cut`` added. It replaces any cut of the same channel at the same or a later offset."""
     return (*(each for each in cuts if each.channel != cut.channel or each.offset < cut.offset), cut)
 
 
@@ -177,9 +177,9 @@ class Tail:
     )
 
     def __init__(self, first: int, from_function: int, prefix: str, changed: Callable[[], None]) -> None:
-        """Create the empty buffer of a channel that has ``first`` stored parts.
+        """Create an empty buffer for a channel that already has ``first`` stored parts.
 
-        A replay of the workflow function publishes ``from_function`` of those again, and they are skipped.
+        ``from_function`` says how many of them a replay of the workflow function will publish again. Those are skipped.
         """
         self.first = first
         """The offset of the first unstored part. The parts before it are stored, or on their way to the journal."""
@@ -198,7 +198,10 @@ class Tail:
         self._begun = 0
         """The index in ``parts`` of the publishing step's first part."""
         self._later: list[tuple[bytes, int]] = []
-        """The workflow function's parts that wait while a step publishes here, each with its number of outcomes."""
+        """Parts from the workflow function that are held back while a step publishes in this channel.
+
+        Each comes with the number of outcomes on which it depends.
+        """
 
     @property
     def revision(self) -> str:
@@ -248,7 +251,8 @@ class Tail:
     def ended(self, source: str, outcome_count: int, *, again: bool) -> None:
         """Release the channel after the step ``source`` has ended, so that the step's parts can be stored.
 
-        If the step will run ``again``, its parts are withdrawn instead. ``outcome_count`` outcomes precede the step's.
+        If the step will run ``again``, its parts are withdrawn instead. ``outcome_count`` is the number of outcomes
+        before the step's own.
         """
         if source != self._source:
             return
@@ -287,7 +291,10 @@ class Channels:
         self.changed = changed
         """Wakes the readers of one channel, or of all channels if it is called with ``None``."""
         self.stored: Mapping[str, tuple[int, int]] = {}
-        """For each channel, the number of parts stored when the run was loaded, and how many a replay repeats."""
+        """Two counts for each channel, taken when the run was loaded.
+
+        The first counts the stored parts. The second says how many of them a replay will publish again.
+        """
         self.tails: dict[str, Tail] = {}
         self.outcome_count: Callable[[], int] = int
         """Returns the number of outcomes that the workflow function has received."""

@@ -106,7 +106,7 @@ def _handlers() -> dict[str, Handler]:
 
 
 def _is_serialized(command: str, arguments: str) -> bool:
-    """Return True if an inbox row's JSON has its values as base64 MessagePack, the format of earlier releases."""
+    """Return True if an inbox row uses the format of earlier releases, whose values are MessagePack in base64."""
     try:
         args = _handlers()[command].signature.from_json(arguments)
         value, digest = args[1:] if command == "signal" else (args[0].arguments, args[0].digest)
@@ -123,7 +123,7 @@ def _enclosed(function: FunctionType) -> Iterator[object]:
 
 
 def _imported(values: Iterable[object]) -> Iterator[object]:
-    """Yield the globals of each module in ``values``, and of the module of each function in ``values``."""
+    """Yield the globals of each module in ``values``. For a function, yield the globals of its module."""
     namespaces: dict[int, dict[str, Any]] = {}
     for value in values:
         # ``isinstance`` would evaluate lazy proxies, such as Flask's ``request``.

@@ -26,10 +26,10 @@ __all__ = ["UNSAVED_MAX", "ProgressFields", "ProgressSaver"]
 _log = structlog.get_logger("actorkit.workflow")
 
 UNSAVED_MAX: Final = 64
-"""The number of unsaved outcomes at which a run saves its progress. It bounds the steps reissued after a crash."""
+"""A run saves its progress once this many outcomes are unsaved. That bounds the steps reissued after a crash."""
 _UNSAVED_MAX_BYTES: Final = 1 << 16
 _IN_FLIGHT_MAX: Final = 4
-"""The most saves of one run in flight. Further progress waits for one of them, and is then sent as one save."""
+"""A run has at most this many saves in flight. Further progress waits until one ends, and is sent as one save."""
 _MANY_OUTCOMES: Final = 10_000
 _ADVANCE: Final = RunEntity.advance
 
@@ -81,7 +81,7 @@ class ProgressSaver:
         self._waits: tuple[tuple[str, bytes], ...] = ()
         self._waits_changes = -1
         self.compensated: set[str] = set()
-        """The keys of the steps that have a pending compensation according to the stored history."""
+        """The keys of the steps whose compensation is pending, according to the stored history."""
 
     def resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
         """Continue from a stored history. If the run is woken from the cache, ``parked`` is its previous saver."""
@@ -94,12 +94,15 @@ class ProgressSaver:
             self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
 
     def has_stored(self, summary: HistorySummary) -> bool:
-        """Return True if the stored history is exactly as this saver's last save has left it."""
+        """Return True if the stored history is unchanged since this saver's last save."""
         own = self.began_at, self._chain, self._commit_is_sent
         return own == (summary.began_at, summary.chain, summary.committed)
 
     def compare_compensations(self, execution: FunctionExecution, stored: dict[str, str]) -> None:
-        """After a replay, make the next save drop the ``stored`` compensations that are no longer pending."""
+        """Compare the ``stored`` compensations with those of a replayed execution.
+
+        The next save then drops the stored ones that are no longer pending.
+        """
         self.compensated = {step for step, name in stored.items() if name}
         execution.compensations.changed.update(dict.fromkeys(sorted(self.compensated)))
 

@@ -1,9 +1,11 @@
-"""Finds the step that crashes its node, among the steps that were running at several crashes.
+"""Finds out which step crashes its node, when several steps were running at each crash.
 
-Such *suspects* start one after the other, the most suspected first. Each has a turn, which ends with its attempt or
-when its share of the round is over. A crash counts double against the suspect whose turn it is, so that one goes first
-on the next node. Only a suspect that ran alone can be found guilty. Each further crash doubles the length of the round,
-so a step that takes long to kill its node is found too, and innocent steps wait only briefly for a quick one.
+Such *suspects* start one after the other, the most suspected first. They share a period called a *round*. A suspect's
+*turn* ends when its attempt ends, or when its share of the round is over.
+
+A crash counts double against the suspect whose turn it is, so that suspect goes first on the next node. Only a suspect
+that ran alone can be found guilty. Each further crash doubles the length of the round. So a step that takes long to
+kill its node is found too, and innocent steps wait only briefly if the guilty one crashes quickly.
 """
 
 from __future__ import annotations
@@ -17,15 +19,16 @@ from typing import Final
 __all__ = ["Quarantine", "Standing"]
 
 _GATHER_S: Final = 1.0
-"""The delay before the first step that is suspected of crashes starts, so that other suspects can be replayed."""
+"""The delay before the quarantine starts its first step. It lets the runs of other suspects replay and queue up."""
 _ROUND_FIRST_S: Final = 10.0
 _DOUBLINGS_MAX: Final = 12
 
 
 class Standing(IntEnum):
-    """The state of a running step that is suspected of crashing its node: alone, past its turn, or in its turn.
+    """Says how much a crash would count against a running step that is suspected of crashing its node.
 
-    The value is the number of interruptions that are stored in advance, and count against the step if the node crashes.
+    The step runs alone, has had its turn, or is in its turn (see the module's docstring). The value is a number of
+    interruptions. They are stored in advance, and count against the step if the node crashes.
     """
 
     ALONE = 0
@@ -55,7 +58,10 @@ class Quarantine:
         self._timer: asyncio.TimerHandle | None = None
 
     def enter(self, suspect: object, suspicion: int, notify: Callable[[Standing], None]) -> None:
-        """Queue a step that is suspected of crashes. ``suspicion`` counts its interruptions as a suspect."""
+        """Queue a step that is suspected of crashes. A step with a higher ``suspicion`` starts earlier.
+
+        ``suspicion`` is the number of interruptions counted against the step since it became a suspect.
+        """
         self._entered += 1
         self._waiting[suspect] = notify
         heappush(self._queue, (-suspicion, self._entered, suspect))

@@ -251,7 +251,7 @@ class RunReference(Generic[P, R]):
         """Rewind a held run to the point before a step, and resume it.
 
         The outcomes of that step and all later ones are dropped. Signals among them become pending again. The run
-        returns its permits, and blocks under a limit that are open at that point wait for new ones.
+        returns its permits. If it is inside a block under a limit at that point, the block waits for a new permit.
 
         Args:
             step: A numbered step such as `charge#2`, or a name such as `charge` or `Wallet.hold` for the last step with
@@ -262,8 +262,8 @@ class RunReference(Generic[P, R]):
             The dropped steps.
 
         Raises:
-            Rejected: The run is not held, it called `run.commit()` after that step, or `force` is needed. A run
-                also needs `force` to relay a run again that retention has removed.
+            Rejected: The run is not held, it called `run.commit()` after that step, or `force` is needed. `force` is
+                also needed if a dropped step relays the parts of a run that retention has removed.
             TypeError: Called inside an entity or a workflow.
         """
         if not isinstance(self._target, Rewinder):

@@ -1,4 +1,7 @@
-"""A registry of other libraries' errors that reject a run instead of holding it. Integrations add to it."""
+"""A registry of errors from other libraries. If uncaught, they reject a run instead of holding it.
+
+Integrations add their errors to it.
+"""
 
 from __future__ import annotations
 

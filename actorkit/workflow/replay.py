@@ -36,11 +36,15 @@ class HistoryReader:
         """The history's first event. It is set once ``outcomes`` has yielded its first item or ended."""
         self.attempts: dict[str, Attempts] = {}
         self.compensations: dict[str, str] = {}
-        """The key of each step that ever had a compensation, with the compensation's name if it is still pending."""
+        """Maps the key of each step that ever had a compensation to the compensation's name.
+
+        The name is empty if the compensation is no longer pending.
+        """
         self.dropped: dict[str, bytes] = {}
-        """The keys of the steps that a rewind has dropped, each with the hash of the inputs that it first had."""
+        """Maps the key of each step that a rewind has dropped to the hash of the step's original inputs."""
         self.dropped_ends: dict[str, bytes] = {}
-        """The results of child runs that a rewind has dropped from the history, by the name of the awaiting step."""
+        """The child runs' results that a rewind has dropped. Each is listed under the name of the step that awaited it.
+        """
         self.committed_after: int | None = None
 
     async def outcomes(self) -> AsyncGenerator[StepOutcome]:
@@ -115,9 +119,10 @@ def prepare(
 
 
 async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution]) -> None:
-    """Deliver the stored history to a new execution, and stop if that is closed. Raises ``NonDeterminismError``.
+    """Deliver the stored history to a new execution. Stop early if the execution is closed.
 
     ``start`` creates and runs the execution. Its second argument is True if the run was cancelled before it began.
+    Raises ``NonDeterminismError`` if the code does not match the history.
     """
     outcomes = reader.outcomes()
     try:

@@ -1,8 +1,11 @@
 """Checks on replay that a step without declared arguments, such as a closure or an LLM request, has the same inputs.
 
-A ``Request`` has two kinds of hashes. Its *subjects* leave out what may differ on replay, such as timestamps, generated
-ids and an agent's instructions; a replay that replaces a subject does not match. Its *exact* hash leaves nothing out
-and may differ, unless the history has that hash for another step: then the two steps have changed places.
+A ``Request`` has two kinds of hashes:
+
+- The hashes of its *subjects* leave out what may differ on replay, such as timestamps, generated ids and an agent's
+  instructions. If a subject is replaced by another value, the replay does not match.
+- Its *exact* hash leaves nothing out, so it may differ on replay. But if the history has that hash for another step,
+  the two steps have changed places, and the replay does not match.
 
 The hashes of subjects are stored, so what they cover must never change. Does no I/O.
 """
@@ -36,7 +39,10 @@ _GENERATED: Final = re.compile(
 _EPOCH_MIN_S: Final = 1e9
 _DEPTH_MAX: Final = 50
 VALUES_MAX: Final = 1_000
-"""The most values in a captured variable that a replay compares. Each step of a loop over it reads them all."""
+"""A replay does not compare a captured variable that holds more than this many values.
+
+Otherwise a loop over a large collection would hash the whole collection in each step.
+"""
 
 
 def request_of(
@@ -146,9 +152,12 @@ class Matcher:
 
     def __init__(self) -> None:
         self._asked: dict[tuple[str, bytes], str] = {}
-        """The inputs in this replay that differed from the history: the first step's key, by step name and hash."""
+        """Remembers the new inputs of steps that differ from the history, to detect steps that have changed places.
+
+        It maps a step's name and exact hash to the key of the first such step.
+        """
         self._stored: dict[tuple[str, bytes], str] = {}
-        """The stored inputs that differed from this replay: the first step's key, by step name and hash."""
+        """Like ``_asked``, but with the hashes that the history has stored for those steps."""
 
     def difference(self, outcome: StepOutcome, asked: Request) -> str | None:
         """Describe how a step's inputs differ from those of its stored outcome, or return ``None`` if they match."""

@@ -1,7 +1,8 @@
 """Removes old records from the journal.
 
-These are finished runs, earlier histories of runs, old records of built-in entities, the events of deleted entities
-with ``keep_deleted``, and the expired idempotency keys of ids that are deleted or have no events.
+It removes finished runs, earlier histories of runs, and old records of built-in entities. It removes the events of a
+deleted entity if its type sets ``keep_deleted``. It also removes expired idempotency keys if their entity is deleted or
+has no events.
 
 Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
 deletion is ordered with every other call to it. From then on it is like any stream with a *stream start* (a deletion or
@@ -48,7 +49,10 @@ _INTERVAL_MAX_S: Final = 3600.0
 _FIRST_SWEEP_MAX_S: Final = 30.0
 """The longest delay of the first sweep, so that a node that restarts often still sweeps."""
 _LEFTOVERS_INTERVAL_S: Final = 6 * 3600.0
-"""The interval of ``_LeftoverSweeper``. It is long because a sweep lists every entity, and keys last over a day."""
+"""How often ``_LeftoverSweeper`` runs.
+
+The interval is long because each sweep lists every entity, and idempotency keys last for over a day anyway.
+"""
 _LISTED_AT_ONCE: Final = 1_000
 _STREAMS_AT_ONCE: Final = 32
 _POSTPONED_MAX: Final = 100_000
@@ -193,7 +197,10 @@ class _Sweeper(ABC):
 
 
 class _HistorySweeper(_Sweeper):
-    """Removes finished runs, and records before a deletion or checkpoint, once they are older than ``__keep__``."""
+    """Removes finished runs once they are older than ``__keep__``.
+
+    It does the same for the records that precede an entity's deletion or checkpoint.
+    """
 
     def __init__(
         self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType, keep: timedelta
@@ -261,7 +268,10 @@ class _HistorySweeper(_Sweeper):
         return await self._each(list(needless), expire)
 
     async def _trim(self, trimmer: Trimmer, starts: Mapping[str, int]) -> None:
-        """Remove each entity's unneeded records before the deletion or checkpoint whose sequence is in ``starts``."""
+        """Remove the unneeded records that precede each entity's deletion or checkpoint.
+
+        ``starts`` maps each entity's stream to the sequence number of that event.
+        """
 
         async def plan(stream: str) -> Removal | None:
             shard = self._region.shard_of(stream)
@@ -275,7 +285,7 @@ class _HistorySweeper(_Sweeper):
 class _LeftoverSweeper(_Sweeper):
     """Removes the expired command outcomes of entities that are deleted or have no events.
 
-    Late calls to removed runs leave such outcomes, for example.
+    For example, a call leaves such an outcome if it arrives after its run was removed.
     """
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:

@@ -21,7 +21,7 @@ __all__ = ["rewind"]
 _SHOWN_MAX: Final = 10
 _SIGNAL: Final = "signal "
 _OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
-"""The prefixes of the names of the steps by which ``limits.permit`` requests and returns permits."""
+"""The prefixes that identify the steps with which ``limits.permit`` requests and returns permits."""
 _RELAYED: Final = " relayed"
 
 

@@ -21,9 +21,10 @@ class AfterRewind:
         self._withheld: list[Step[Any]] = []
 
     def admit(self, execution: FunctionExecution, asked: list[Step[Any]]) -> list[Step[Any]]:
-        """Return those of the ``asked`` steps, and of the steps held back earlier, that may start.
+        """Return the steps that may start now, out of the newly ``asked`` steps and those held back earlier.
 
-        A step is held back while its block under a limit waits for a new permit after the rewind.
+        A rewind returns the run's permits. So a step in a block under a limit is held back until the block has a new
+        permit.
         """
         steps, self._withheld = self._withheld + asked, []
         admitted: list[Step[Any]] = []
@@ -35,10 +36,14 @@ class AfterRewind:
         return admitted
 
     def forget_steps(self) -> None:
-        """Forget the steps that wait for a permit, before the caller passes all unfinished steps to ``admit``."""
+        """Forget the steps that are held back. The caller then passes all unfinished steps to ``admit`` again."""
         self._withheld = []
 
     def restored(self, outcome: StepOutcome) -> StepOutcome:
-        """Return ``outcome``. If it reports a removed child run, return that child's result from before the rewind."""
+        """Replace the rejection for an awaited child run, such as a removed one, with its result from before the
+        rewind.
+
+        Any other outcome is returned unchanged.
+        """
         reply = self._dropped_ends.get(outcome.name) if outcome.rejection and not outcome.digest else None
         return outcome if reply is None else msgspec.structs.replace(outcome, reply=reply, rejection=b"")

@@ -245,9 +245,9 @@ class Run:
 
 
 def current_run() -> Run:
-    """Return the run whose workflow function is executing, for helpers that are not given it as an argument.
+    """Return the ``Run`` of the executing workflow function, so that a helper need not take it as an argument.
 
-    Raises ``RuntimeError`` anywhere else, also in a step.
+    Raises ``RuntimeError`` outside of a workflow function, and in a step.
     """
     execution = current_execution()
     if execution is None or not isinstance(execution.handle, Run):

@@ -24,7 +24,7 @@ from actorkit.workflow.work import FunctionCall, Slot
 __all__ = ["RunServices", "Slots"]
 
 _SEEN_ALIVE_MAX: Final = 50_000
-"""The most runs that are remembered as not interrupted by a crash. Forgetting one only costs an extra commit."""
+"""The size limit of ``RunServices.seen_alive``. Forgetting one of its runs only costs an extra commit."""
 
 
 class Slots:
@@ -74,7 +74,10 @@ class RunServices:
     """
     begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
     execute_later: Callable[[str, float, int], None]
-    """Schedules the replay of a run, given the run, the delay in seconds, and ``RunCoordinator._signals_after``."""
+    """Schedules the replay of a run. It takes the run's stream, a delay in seconds, and a number of outcomes.
+
+    The replay no longer holds back signals after that many outcomes (see ``RunCoordinator._signals_after``).
+    """
     set_idle: Callable[[str, bool], None]
     """Records whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
     left: Callable[[str], None]

@@ -18,8 +18,9 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     waiting_in_memory_max: int = 2_000
-    """The maximum number of waiting runs whose entity stays in memory until `ShardingSettings.passivate_after_s`, at
-    about 2 KiB each. Beyond that, the longest waiting ones are passivated at once, and waking them takes one more read.
+    """The maximum number of waiting runs whose entities stay in memory, at about 2 KiB each. They stay until
+    `ShardingSettings.passivate_after_s` has passed. Beyond this number, the runs that have waited longest are
+    passivated at once, and waking them takes one more read.
     """
 
     functions_max: int = 1_000
@@ -31,8 +32,9 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     stop_timeout_s: float = 10.0
-    """The grace period of running steps when their node stops or hands off their shard. Results that arrive in time are
-    stored. The other steps are cancelled, and run again on the next node. Each dependency then gets as long to close.
+    """The time that running steps get to finish when their node stops or hands off their shard. Results that arrive in
+    time are stored. The other steps are cancelled, and run again on the next node. When the node stops, each dependency
+    then gets the same time to close.
     """
 
     open_timeout_s: float = 300.0
@@ -41,9 +43,9 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     interruptions_max: int = 5
-    """A run is held when this many crashes or stalls of a node have interrupted one of its steps. At the last one, no
-    other step that is suspected of crashes may have been running on that node. Clean stops and hand-offs do not count.
-    At least 3.
+    """A run is held when this many crashes or stalls of a node have interrupted one of its steps. It is held only if,
+    at the last crash, the node ran no other step that is suspected of crashes. Clean stops and hand-offs do not count.
+    The value must be at least 3.
     """
 
     call_deadline_s: float = 10.0

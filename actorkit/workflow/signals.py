@@ -24,7 +24,10 @@ __all__ = ["Signals", "waiting_for"]
 
 _SHOWN_MAX: Final = 20
 _WAKE_US: Final = 100_000
-"""The margin by which a signal may be later than a timer and still be delivered first, as waking a run takes time."""
+"""A signal that arrives less than this long after a timer was due is still delivered before the timer.
+
+The margin allows for the time that waking a run takes.
+"""
 
 
 class Signals:
@@ -37,7 +40,10 @@ class Signals:
         self.newest = 0
         """The number of the newest signal that this run has seen."""
         self._unmatched_at = -1
-        """The value of ``FunctionExecution.waits_changes`` at the last search that matched no signal to a wait."""
+        """The value of ``FunctionExecution.waits_changes`` when a search last found no awaited signal.
+
+        The search is skipped until the waits or the pending signals change.
+        """
 
     @property
     def cancel(self) -> PendingSignal | None:
@@ -59,7 +65,10 @@ class Signals:
     def next_outcome(
         self, execution: FunctionExecution, now_us: int, *, timers_only: bool, cancel_first: bool, step_has_ended: bool
     ) -> tuple[StepOutcome, PendingSignal | None] | None:
-        """Return the next signal or due timer as an outcome, together with the consumed signal, or else ``None``.
+        """Return the outcome for the next signal or due timer, together with the signal that it consumes, if any.
+
+        Return ``None`` if there is no such outcome. With ``timers_only``, signals are held back. With ``cancel_first``,
+        a pending cancellation goes before timers and other signals.
 
         ``step_has_ended`` means that a step's outcome is ready too. That outcome goes before a timer, but after a
         signal, because it might end the wait for that signal.
@@ -81,7 +90,11 @@ class Signals:
         return StepOutcome(step.name, step.number, step.digest, now_us, signal.value), signal
 
     def _first_awaited(self, execution: FunctionExecution) -> tuple[PendingSignal | None, Step[Any] | None]:
-        """Return the oldest pending cancellation or awaited signal, with the step that has waited longest for it."""
+        """Return the oldest pending signal that the run can take, and the step that has waited longest for it.
+
+        A cancellation counts as a signal unless the run has committed, and has no step. Return ``(None, None)`` if
+        there is no such signal.
+        """
         if self._unmatched_at == execution.waits_changes:
             return None, None
         for signal in self.pending:

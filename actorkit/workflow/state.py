@@ -83,7 +83,10 @@ class RunState(State):
     watchers: list[str] = field(default_factory=list[str])
     """The streams of the passivated parent runs to wake when this run ends."""
     observers: dict[str, int] = field(default_factory=dict[str, int])
-    """The schedules and limits to notify of the run's end, each with the seed of one history to observe, or 0."""
+    """The schedules and limits to notify when the run ends.
+
+    Each maps to the random seed of the one history that it observes, or to 0 if it observes the whole run.
+    """
     seed: int = 0
     began_seed: int = 0
     """The random seed with which the current history began. Unlike ``seed``, it is not changed by a rewind."""
@@ -94,9 +97,9 @@ class RunState(State):
     published: int = 0
     from_function: int = field(default=0, name="said")
     channels: dict[str, tuple[int, int]] = field(default_factory=dict[str, tuple[int, int]])
-    """For each named channel, the number of its stored parts, and how many the workflow function itself published."""
+    """Two counts for each named channel: all its stored parts, and those published by the workflow function itself."""
     cuts: tuple[Cut, ...] = ()
-    """The offsets from which rewinds have dropped parts of the channels, also before the run last restarted."""
+    """The offsets at which rewinds have cut the run's channels. This includes rewinds of its earlier histories."""
     next: Beginning | None = None
     """The arguments with which the run restarts when the current history ends, if ``replace`` was called."""
     next_cause: bytes = b""
@@ -245,9 +248,9 @@ class RunState(State):
 
 
 def chained(chain: bytes, outcomes: bytes) -> bytes:
-    """Return the running hash ``chain`` extended by these encoded outcomes. The hash identifies a history.
+    """Add these encoded outcomes to the running hash ``chain``, and return the new hash. It identifies a history.
 
-    A count would not: two nodes may have delivered equally many outcomes, but different ones.
+    A count would not identify it, because two nodes may have delivered equally many outcomes, but different ones.
     """
     for start in range(0, len(outcomes), PIECE_BYTES):
         chain = blake2b(chain + outcomes[start : start + PIECE_BYTES], digest_size=8).digest()

@@ -40,12 +40,15 @@ _SHOWN_FAILURES: Final = 3
 _RECORDED_FAILURES: Final = 100
 """A step with unlimited attempts stores each failure up to this count, and after that only every hundredth."""
 _SUSPECT_ROUNDS: Final = 2
-"""The number of interruptions before ``interruptions_max`` from which a step runs in the ``Quarantine``."""
+"""A step runs in the ``Quarantine`` once it is at most this many interruptions short of ``interruptions_max``."""
 _ABANDONED: Final = rejection_as_stored(StepFailed("the run has abandoned this step, which may have happened"))
 
 
 class StepDispatcher:
-    """Starts and tracks the unfinished steps of one run, except waits for signals. Implements ``RunSteps``."""
+    """Starts and tracks the unfinished steps of one run. Implements ``RunSteps``.
+
+    It does not handle ``run.wait`` steps.
+    """
 
     def __init__(
         self, services: RunServices, stream: str, fence: tuple[int, int], saver: ProgressSaver, channels: Channels
@@ -56,22 +59,27 @@ class StepDispatcher:
         self._saver = saver
         self._channels = channels
         self.changed: Callable[[], None] = _nothing
-        """Called when there is a new outcome, something to save or a reason to hold the run, or the shard is lost."""
+        """Wakes the run's coordinator.
+
+        It is called when there is a new outcome, progress to save or a reason to hold the run, and when the shard is
+        lost.
+        """
         self.outcomes: deque[StepOutcome] = deque()
-        """The outcomes of finished steps that have not been delivered to the workflow function."""
+        """The outcomes of finished steps, queued until they are delivered to the workflow function."""
         self.why_held = ""
         self.surely_new = 0
-        """The number of outcomes from which on a requested step cannot have been started by the run's previous owner.
+        """Steps requested after this many outcomes are certainly new: the run's previous owner cannot have started
+        them.
 
-        It is the number of stored outcomes plus the most that an owner can leave unstored. Commands that are requested
-        earlier are sent as retries, so that their entity looks for their idempotency key.
+        It is the number of stored and rewound outcomes, plus the most that an owner can leave unstored. Commands that
+        are requested earlier are sent as retries, so that their entity looks for their idempotency key.
         """
         self.children: dict[Step[Any], str] = {}
         """The steps that only wait for a child run, each with the child's stream."""
         self._jobs: dict[Step[Any], Job] = {}
         self._forwarding: set[Job] = set()
         self._notable: dict[Job, None] = {}
-        """The steps to show first in the run's status: those that have failed, or run on with nothing awaiting them."""
+        """The steps to show first in the run's status. They have failed, or were abandoned and keep running."""
         self._blocked: deque[Job] = deque()
         """The steps that wait for earlier outcomes to be stored, in the order in which they can start."""
         self._dropped: dict[str, bytes] = {}
@@ -79,7 +87,7 @@ class StepDispatcher:
         self._resumed_at = -1
         """The number of stored outcomes when the run was replayed after a possible crash, or else -1.
 
-        A step that needs no later outcome to be stored may have begun before the crash.
+        A step that depends only on those outcomes may have begun before the crash.
         """
         self._deferred: list[Job] = []
         """The steps that do not start because the run's shard is leaving this node."""
@@ -90,7 +98,7 @@ class StepDispatcher:
 
     @property
     def is_busy(self) -> bool:
-        """True if the run has a step other than a wait for a child run."""
+        """True if the run has an unfinished step that does more than wait for a child run."""
         return len(self._jobs) > len(self.children)
 
     @property
@@ -149,7 +157,7 @@ class StepDispatcher:
                 yield job
 
     def begin(self, outcome_count: int) -> None:
-        """Start the queued steps, in order, as far as the outcomes that they depend on are stored."""
+        """Start the queued steps in order. Stop at the first one that must wait for more progress to be stored."""
         saver, blocked = self._saver, self._blocked
         while blocked:
             job = blocked[0]
@@ -396,7 +404,9 @@ class StepDispatcher:
     # ------------------------------------------------------------------------------------ functions and waits for runs
 
     def _start_suspect(self, job: Job) -> None:
-        """Start a step that has been interrupted more than once, or hold the run if that step causes the crashes."""
+        """Start a step that has been interrupted more than once. If it is the cause of the crashes, hold the run
+        instead.
+        """
         step, most = job.step, self._services.settings.interruptions_max
         if job.limit is None and job.has_crashed_alone and job.interrupted >= most:
             # A retry of the run allows one more attempt.

@@ -61,7 +61,10 @@ def _remaining(event: PartsPublished, sequence: int, cuts: Sequence[Cut]) -> tup
 
 
 async def planned_cuts(journal: Journal, stream: str, summary: HistorySummary, keep: int) -> tuple[Cut, ...]:
-    """Return the offset in each channel from which a rewind to the first ``keep`` outcomes must drop the parts."""
+    """Plan the cuts for a rewind that keeps the first ``keep`` outcomes.
+
+    Each cut is the offset in one channel from which the stored parts must be dropped.
+    """
     cuts: dict[str, Cut] = {}
     from_function, marked_until, outcome_count = Counter[str](), Counter[str](), 0
     names = PartsPublished.event_name, Progressed.event_name, Rewound.event_name

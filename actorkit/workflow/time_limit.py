@@ -10,7 +10,7 @@ from typing import Final
 __all__ = ["TimeLimit"]
 
 _CLEANUP_S: Final = 10.0
-"""The interval at which an attempt that keeps running after its cancellation is cancelled again."""
+"""If an attempt keeps running after its cancellation, it is cancelled again at this interval."""
 
 
 class TimeLimit:

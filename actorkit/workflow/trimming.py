@@ -1,7 +1,8 @@
 """Decides which records of a stream retention may remove next. It only reads the journal.
 
-Age is not enough. A record also stays while a retry could still look for it: the outcome under a caller's idempotency
-key, and the outcome of a workflow step whose run may issue the step again.
+Age is not enough, because a record must stay while a retry could still look for it. This applies to an outcome that is
+stored under a caller's idempotency key. It also applies to a workflow step's outcome, while the run may repeat the
+step.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from actorkit.workflow.stored_state import stored_state
 __all__ = ["Trimmer"]
 
 _RECORDS_AT_ONCE: Final = 100
-"""The most records that retention removes in one transaction, which commands of other entities may wait for."""
+"""The most records that retention removes in one transaction. Commands of other entities may have to wait for it."""
 _SMALL_BYTES: Final = 1 << 16
 _STEP_KEY_CHARS: Final = 32
 _KEYS_MAX: Final = 1_000
@@ -48,7 +49,7 @@ class Trimmer:
         self._runs: dict[str, _Run | None] = {}
 
     async def has_live_keys(self, stream: str) -> bool:
-        """Return True if a caller or an unfinished run may still repeat an idempotency key that this run has stored."""
+        """Return True if this run has stored an idempotency key that a caller or an unfinished run may still repeat."""
         for record in await self._store.recent_keys(stream, since_us=0, limit=_KEYS_MAX):
             if await self._is_needed(record, by_waiting_runs=True):
                 return True
@@ -64,11 +65,11 @@ class Trimmer:
     async def next_removal(
         self, shard: int, epoch: int, stream: str, start: int, *, keeps_deletion: bool = False
     ) -> Removal | None:
-        """Select the next records to remove before the deletion or checkpoint with the sequence number ``start``.
+        """Select the next records to remove before a deletion or checkpoint. ``start`` is that event's sequence number.
 
-        If the entity's events end with that deletion, remove it too, unless ``keeps_deletion`` is set. The work
-        is done when the returned ``Removal`` has ``completes`` or ``whole``. Return ``None`` if the next record is
-        still needed.
+        If the entity's last event is that deletion, remove it too, unless ``keeps_deletion`` is set. The work is done
+        when the returned ``Removal`` has ``completes`` or ``whole`` set. Return ``None`` if the next record is still
+        needed.
         """
         events = await self._store.read_stream(stream, after=0, limit=_RECORDS_AT_ONCE + 1)
         found = [event for event in events if event.sequence == start]
@@ -102,8 +103,8 @@ class Trimmer:
     async def next_leftovers(self, shard: int, epoch: int, stream: str, *, is_deleted: bool) -> Removal | None:
         """Select the next expired command outcomes to remove, for an entity that is deleted or has no events.
 
-        An entity without events is removed with its last outcomes. The oldest go first, because an entity that is
-        activated learns from its newest outcome that the archive may hold more idempotency keys.
+        An entity without events is removed together with its last outcomes. The oldest outcomes go first, because an
+        activation needs the newest one: it shows that the archive may hold more idempotency keys.
         """
         outcomes = await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=_RECORDS_AT_ONCE + 1)
         free: list[Recorded] = []
@@ -137,8 +138,8 @@ class Trimmer:
     async def _is_needed(self, record: Recorded, *, by_waiting_runs: bool = False) -> bool:
         """Return True if a caller or an unfinished run may still repeat the idempotency key of ``record``.
 
-        A waiting run has stored the outcomes of all its steps, so it repeats none. It may still await another run's
-        result, so it counts if ``by_waiting_runs`` is set.
+        A run in the phase ``waiting`` has stored the outcomes of all its steps, so it repeats none. But it may still
+        need another run's result. Set ``by_waiting_runs`` to count such runs too.
         """
         if record.key is None:
             return False
@@ -167,9 +168,9 @@ class Trimmer:
 
 
 def _cut(events: Sequence[Recorded], needless: int) -> int:
-    """Return how many of the oldest ``events`` to remove, at most ``needless``.
+    """Return how many of the oldest ``events`` to remove. Only the first ``needless`` events may be removed.
 
-    The remaining events begin with a deletion or a checkpoint, unless that is too far away for one transaction.
+    The remaining events begin with a deletion or a checkpoint, unless that event is too far away for one transaction.
     """
     most = min(needless, len(events) - 1)
     at_start = max((n for n in range(most + 1) if events[n].type in STREAM_START_NAMES), default=0)

@@ -38,9 +38,9 @@ class Versions:
         self._share()
 
     def of_new_run(self, workflow: str, own: int, asked: int) -> int:
-        """Return the version for a new run.
+        """Return the version for a new run: the lowest of ``asked``, ``own`` and the versions of all shard owners.
 
-        ``own`` is the version of this node's code, and ``asked`` is the caller's.
+        ``own`` is the workflow's version on this node, and ``asked`` is its version in the caller's code.
         """
         if self._own.get(workflow) != own:
             # The workflow was declared after the node had started.

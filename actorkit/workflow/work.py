@@ -31,9 +31,12 @@ __all__ = [
 T = TypeVar("T")
 
 scopes: Final[ContextVar[tuple[object, ...]]] = ContextVar("actorkit_scopes", default=())
-"""The blocks of workflow code, such as those under a limit, in which the current task runs or was created."""
+"""The enclosing blocks of the current task, such as ``async with`` blocks under a limit.
+
+A task inherits the blocks in which it was created.
+"""
 compensating: Final[ContextVar[str]] = ContextVar("actorkit_compensating", default="")
-"""The key of the step whose compensation the current task runs, or was created by."""
+"""The key of the step that the current task is compensating. Tasks that a compensation creates inherit it."""
 
 Slot: TypeAlias = Literal["task", "thread"]
 """The limit that a running function counts against: ``functions_max`` or ``threads_max``."""
@@ -91,7 +94,7 @@ Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | PartForwarding | Wait
 
 
 class Step(Generic[T]):
-    """One piece of work that the workflow function has requested, and awaits or has abandoned."""
+    """One piece of work that the workflow function has requested. The function may have stopped waiting for it."""
 
     __slots__ = (
         "asked_at",
@@ -131,7 +134,11 @@ class Step(Generic[T]):
         self.number = number
         self.digest = digest
         self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
-        """Returns the hashes that the arguments had under earlier default values. Entity calls do not use it."""
+        """Returns other hashes that the history may have stored for the same arguments. Entity calls do not use it.
+
+        For example, an argument may have a field with the default factory ``date.today``. That field had another value
+        when the step first ran.
+        """
         self.request: Request | None = None
         """The hashes of the undeclared inputs of a closure or of an LLM agent's step, which a replay compares."""
         self.work = work
@@ -146,7 +153,7 @@ class Step(Generic[T]):
         self.committed = False
         """True if the step was requested after ``run.commit()``, and so starts only once that commit is stored."""
         self.is_needed = False
-        """True if the step runs on when nothing awaits it, because a compensation or cleanup needs its outcome."""
+        """True if the step keeps running after it is abandoned, because a compensation or cleanup needs its outcome."""
         self.is_idempotent = False
         """True for an entity command that is safe to repeat, and so is sent without an idempotency key."""
         self.scopes = scopes.get()
@@ -154,9 +161,10 @@ class Step(Generic[T]):
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
         self.suspect: object = None
-        """The step's place in the code, if it was requested while handling an error that may be a bug.
+        """Set if the step was requested while handling an error that may be a bug, and otherwise ``None``.
 
-        The module ``defects`` then checks whether the step may run.
+        The value identifies the step, the error's type and its place in the code. The module ``defects`` then checks
+        whether the step may run.
         """
         self.trace = NO_TRACE
         self.outcome: StepOutcome | None = None
@@ -182,7 +190,10 @@ class Step(Generic[T]):
         return self.future.cancelled()
 
     def has_digest(self, stored: bytes) -> bool:
-        """Return True if ``stored`` is the hash of this step's arguments, under current or earlier default values."""
+        """Return True if ``stored`` is the hash of this step's arguments.
+
+        The hash also matches if it differs only because a default such as ``date.today`` had another value then.
+        """
         if stored == self.digest:
             return True
         if isinstance(work := self.work, Call):
