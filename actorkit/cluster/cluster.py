@@ -141,7 +141,7 @@ class Cluster:
 
     @property
     def owned(self) -> dict[str, dict[int, int]]:
-        """For each other member's address, the shards that it last reported serving, each with its tenure."""
+        """Maps each other member's address to the shards that it last reported serving, as ``{shard: tenure}``."""
         return self._membership.owned
 
     @property
@@ -237,7 +237,7 @@ class Cluster:
     def expects(self, address: str) -> bool:
         """Return whether a member has this ``address``, and so may connect to this node.
 
-        The check keeps out a process that has opened a copy of the journal, and so knows the cluster's secret. An
+        A process that has opened a copy of the journal knows the cluster's secret, and this check keeps it out. An
         unknown address triggers a read of the store, because its node may just have joined.
         """
         # A member whose record this release cannot decode has an empty address here, and may have any address.
@@ -247,16 +247,19 @@ class Cluster:
         return known
 
     def serves(self, shards: dict[int, int]) -> None:
-        """Include in this node's heartbeats the ``shards`` that it serves, each with its tenure."""
+        """Set the shards that this node's heartbeats report as served. ``shards`` maps each shard to its tenure."""
         self._membership.serves(shards)
 
     def share(self, name: str, fact: str) -> None:
-        """Publish the text ``fact`` under ``name`` in the heartbeats, if this node may own shards. Internal."""
+        """Publish the text ``fact`` to the other nodes, under ``name``. Internal.
+
+        The text travels in this node's heartbeats. A node that may not own shards publishes nothing.
+        """
         if self._owns:
             self._membership.facts[name] = fact
 
     def facts_of_owners(self, name: str) -> list[str]:
-        """Return the texts that the other shard owners have published under ``name`` with ``share``. Internal."""
+        """Return the texts that the other shard owners have published by calling ``share(name, ...)``. Internal."""
         return self._membership.facts_of_owners(name)
 
     def look(self) -> None:

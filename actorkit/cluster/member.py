@@ -57,11 +57,11 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     labels: dict[str, str] = {}
     """The key-value pairs given as `ActorSystem(labels=...)`, such as the node's HTTP address."""
     unreached: tuple[str, ...] = ()
-    """The other members, apart from joining ones, to which this member has no connection."""
+    """The members to which this member has no connection. Members that are still joining are not listed."""
     number: int = 0
     """The member's position in the order of joining, assigned by the store."""
     reachable: bool = True
-    """Whether the node that returned this `Member` has a connection to the member."""
+    """Whether the local node has a connection to this member."""
     protocol: int = 1
     """The newest version of the wire protocol that the node supports."""
     client: bool = False

@@ -56,7 +56,10 @@ _INTERVAL_MIN_S: Final = 0.01
 """The minimum time between two heartbeats, so that a burst of changes causes only one."""
 
 _FACT: Final = "actorkit.fact."
-"""The prefix of the labels that carry ``Membership.facts``. Unlike a new field, a label is readable by any release."""
+"""The prefix of the labels that carry ``Membership.facts``.
+
+The facts travel as labels because every release can read those, whereas older releases would not know a new field.
+"""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[Member, dict[int, int]]).decode
@@ -72,7 +75,7 @@ async def present_members(store: Store) -> list[tuple[Presence, Member]]:
 
 
 def _split(member: Member) -> tuple[Member, dict[str, str]]:
-    """Separate a stored member's internal labels (``Membership.facts``) from it. Return the member and the facts."""
+    """Return a stored member without its internal labels, and the ``Membership.facts`` that those labels carry."""
     facts = {name.removeprefix(_FACT): text for name, text in member.labels.items() if name.startswith(_FACT)}
     labels = {name: text for name, text in member.labels.items() if not name.startswith(_FACT)}
     return msgspec.structs.replace(member, labels=labels), facts
@@ -90,7 +93,7 @@ class Heartbeat(NamedTuple):
 
 
 class _OtherMember:
-    """The last known record of another member, and the time since which its heartbeat counter has not changed."""
+    """What this node knows about another member: its last record, and when its heartbeat counter last changed."""
 
     __slots__ = ("beats", "facts", "heartbeat_s", "member", "record", "seen_since_s", "shards", "stalled_since_s")
 
@@ -149,11 +152,14 @@ class Membership:
 
     @property
     def owned(self) -> dict[str, dict[int, int]]:
-        """For each other member's address, the shards that it last reported serving, each with its tenure."""
+        """Maps each other member's address to the shards that it last reported serving, as ``{shard: tenure}``."""
         return {other.member.address: other.shards for other in self._others.values()}
 
     def facts_of_owners(self, name: str) -> list[str]:
-        """Return the value of ``facts[name]`` in each other member that has one, may own shards and is not leaving."""
+        """Return the texts that the other members have published as ``facts[name]``.
+
+        Only members that may own shards and are not leaving are included.
+        """
         return [
             other.facts[name]
             for other in self._others.values()
@@ -179,8 +185,8 @@ class Membership:
     def shared_addresses(self) -> dict[str, tuple[str, ...]]:
         """The addresses that several running nodes advertise, each with the names of those nodes.
 
-        A new node may reuse the address of a crashed one. So a node counts only if it has sent a heartbeat since the
-        last of the nodes with that address appeared.
+        A new node may reuse the address of a crashed one. So a node counts as running only if it has sent a heartbeat
+        since the newest node with that address appeared.
         """
         by_address: dict[str, list[_OtherMember]] = {}
         for other in self._others.values():
@@ -286,9 +292,10 @@ class Membership:
 
     @property
     def _outage_s(self) -> float:
-        """The time between the store's last answer and the last heartbeat sent, beyond half a lease.
+        """The estimated duration of a store outage, which does not count toward the expiry of other members' leases.
 
-        It is taken for an outage of the store, so it does not count toward the expiry of other members' leases.
+        It is the time from the store's last answer to this node's latest heartbeat, minus half a lease. It is never
+        negative.
         """
         return max(0.0, self._sent_s - self._answered_s - self._settings.lease_s / 2)
 
@@ -346,7 +353,10 @@ class Membership:
 
 
 def _partition_losers(numbers: dict[str, int], broken: frozenset[frozenset[str]]) -> set[str]:
-    """Return the members that must leave so that all remaining members can reach each other."""
+    """Return the members that must leave so that all remaining members can reach each other.
+
+    ``numbers`` has each member's position in the order of joining. ``broken`` has the pairs that are not connected.
+    """
     gone: set[str] = set()
     while True:
         left = Counter(name for pair in broken if not pair & gone for name in pair)

@@ -10,7 +10,7 @@ from actorkit._util.deprecation import DeprecatedName
 __all__ = ["DEPRECATED_EVENTS", "GONE_ADVICE", "MEMBERSHIP_ADVICE", "ROLES_LABEL", "FinalStatus", "Reachability"]
 
 ROLES_LABEL: Final = "roles"
-"""The label in which a node that was configured with ``ClusterNode(roles=...)`` lists its roles."""
+"""The name of the label that lists a node's roles, as given in ``ClusterNode(roles=...)``."""
 GONE_ADVICE: Final = "a member that is gone is simply missing from ActorSystem.members"
 MEMBERSHIP_ADVICE: Final = "the journal decides membership; use ActorSystem.members and ActorSystem.follow_members()"
 
@@ -34,7 +34,7 @@ class Reachability(IntEnum):
 
 
 class FinalStatus(IntEnum):
-    """The removed ``Status`` values of 0.1.0, which only members in ``MemberLeft`` and ``MemberDown`` events have."""
+    """``Status`` values that only 0.1.0 had. They still appear in ``MemberLeft`` and ``MemberDown`` events."""
 
     LEFT = 3
     DOWN = 4

@@ -29,8 +29,9 @@ class ClusterSettings(RetiredClusterSettings, frozen=True, kw_only=True):
     """
 
     patience_s: float = 1.5
-    """How long two nodes may reach the journal but not each other before one of them must leave. With a longer time,
-    short network interruptions move no shards, but calls between the two nodes wait longer.
+    """How long the cluster tolerates two nodes that reach the journal but not each other. After this time, one of them
+    must leave. With a longer time, short network interruptions move no shards, but calls between the two nodes wait
+    longer.
     """
 
 

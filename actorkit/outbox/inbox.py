@@ -1,4 +1,4 @@
-"""Moves the commands that other programs have inserted into the SQL inbox to the outbox.
+"""Moves commands from the SQL inbox to the outbox. Other programs insert these commands as rows.
 
 The node that serves the target entity's shard converts each row to a message, and deletes the row in the same
 transaction. From then on ``relay`` delivers it like any other message. Every node reads all rows and skips those of

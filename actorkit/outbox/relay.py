@@ -62,21 +62,22 @@ Key: TypeAlias = tuple[str, str, bool]
 _NEVER_US: Final = 1 << 62
 _PAGE_MESSAGES: Final = 64
 _PAGE_BYTES: Final = 1 << 15
-"""The size from which more messages may wait behind a delivery, since the next one can fill nearly a whole read."""
+"""A delivery of at least this size may be incomplete: the channel's next message may not have fitted in the read."""
 _IN_PROGRESS_MAX_BYTES: Final = 256 << 20
-"""The total size of the deliveries in progress at which the relay stops reading more."""
+"""The relay stops reading the outbox when the deliveries in progress reach this total size."""
 _CHANNELS_MAX: Final = 1_000
-"""The maximum number of sender and receiver pairs per shard whose undelivered messages are counted."""
+"""The relay counts the undelivered messages of at most this many ordered channels per shard."""
 _DURING_READ_MAX: Final = 100_000
-"""The maximum number of ordered channels and reminders whose changes are tracked during one read of the outbox. Beyond
-it, a delivery may be attempted twice, or wait for the next poll.
+"""The maximum number of entries in ``Relay._during_read``.
+
+Beyond it, changes during a read are missed. A delivery may then be attempted twice, or wait for the next poll.
 """
 _FAILING_MAX: Final = 10_000
-"""The maximum number of ordered channels and reminders whose failed deliveries are tracked for metrics."""
+"""Metrics track failed deliveries for at most this many ordered channels and reminders."""
 _UNAVAILABLE_MAX_S: Final = 10.0
 """The longest wait before a delivery to an unavailable receiver is retried."""
 _TRIES_OF_UNREADABLE: Final = 6
-"""The number of failures assumed for a reminder that cannot be decoded, so that it is retried in about 30 s."""
+"""An undecodable reminder is treated as if it had failed this many times. It is then retried in about 30 s."""
 
 
 class Relay:
@@ -94,28 +95,40 @@ class Relay:
         self._next_us: dict[int, int] = {}
         """By shard, the earliest time at which a message or reminder may be due. A missing shard is due now."""
         self._in_progress: dict[Key, int] = {}
-        """The deliveries in progress, each with the number of writes to its channel or reminder since it began."""
+        """The deliveries in progress. Each value counts the later writes to the same channel or reminder.
+
+        If there were any, the outbox is read again when the delivery ends.
+        """
         self._starting: list[Due] = []
         """The deliveries that will start in the next iteration of the event loop."""
         self._in_progress_bytes = 0
         self._during_read: dict[Key, Literal["taken", "changed"]] = {}
-        """The ordered channels and reminders for which the outbox read in progress is outdated, each with the cause."""
+        """The ordered channels and reminders that changed while the relay was reading the outbox.
+
+        "taken" means that a delivery has started from memory, so the rows that were read must be skipped. "changed"
+        means that a row was written that the read may have missed, so another read must follow.
+        """
         self._calls: dict[Key, Call[Any]] = {}
         """The unanswered call to the receiving entity, for each delivery that has one."""
         self._backlogs: dict[int, dict[tuple[str, str], int]] = {}
         """The approximate number of undelivered messages, by shard and ordered channel, for backpressure."""
         self._failing: dict[Key, tuple[int, int]] = {}
-        """The deliveries whose last attempt failed, each with its shard and the time until which metrics count it."""
+        """The deliveries whose last attempt failed, for metrics. Each value is ``(shard, expiry time in
+        microseconds)``.
+        """
         self._timer: asyncio.TimerHandle | None = None
         self._wake_us = _NEVER_US
         self._reading = False
         self._is_full = False
-        """True from when the deliveries in progress reach their limit until half have ended. No rows are read then."""
+        """True while the relay reads no rows because too many deliveries are in progress.
+
+        It is set when they reach their limit, and cleared when they fall below half of it.
+        """
         self._closed = False
         self.delivered = 0
         """The number of messages and reminders that this node has delivered, including rejected ones."""
         self.delay_seconds = Histogram(LONG_BOUNDS_S)
-        """A histogram of the time from when a delivery was due until the receiver had handled it."""
+        """A histogram of delivery delays, each from the due time until the receiver has handled the delivery."""
         self.failed = 0
         """The number of delivery attempts that failed and were scheduled for a retry."""
 
@@ -154,7 +167,7 @@ class Relay:
         self._schedule(shard, 0)
 
     def decided(self, append: Append, result: Appended) -> None:
-        """Schedule the delivery of the messages and reminders in a committed append, and the retries that it sets."""
+        """Schedule the deliveries that a committed append causes: its messages, its reminders and its retries."""
         due_us, in_progress, sender = _NEVER_US, self._in_progress, append.stream
         backlog = self._backlogs.setdefault(append.shard, {})
         for number, sending in enumerate(append.sends, result.position << NUMBER_BITS):
@@ -202,7 +215,10 @@ class Relay:
         )
 
     def check_channel(self, shard: int, sender: str, receiver: str) -> None:
-        """Raise ``Overloaded`` if too many messages from ``sender``, in ``shard``, to ``receiver`` are undelivered."""
+        """Raise ``Overloaded`` if too many messages from ``sender`` to ``receiver`` are undelivered.
+
+        ``shard`` is the sender's shard.
+        """
         limit = self._settings.lane_max_messages
         if self._backlogs.get(shard, {}).get((sender, receiver), 0) >= limit:
             what = f"the outbox from {sender} to {receiver}"
@@ -234,7 +250,7 @@ class Relay:
             self._region.begin_task(self._read(), "actorkit.courier")
 
     def _poll(self) -> None:
-        """Read the outbox periodically, to find rows that other processes add, such as retried dead letters."""
+        """Read the outbox periodically. This finds rows that other processes add, as when they retry a dead letter."""
         if self._closed:
             return
         if self._failing:
@@ -293,7 +309,10 @@ class Relay:
     # ------------------------------------------------------------------------------------------------------- delivery
 
     def _start_delivery(self, due: Due, added_since: int = 0) -> None:
-        """Start a delivery in the next loop iteration, since the receiver may be the entity that is running now."""
+        """Start a delivery in the next loop iteration. It cannot start now, because its receiver may be running.
+
+        ``added_since`` is 1 if the channel or reminder was written to while ``due`` was being read.
+        """
         key = due.stream, due.name, due.lane
         if key in self._in_progress or not self._region.shards[due.shard].direct:
             self._schedule(due.shard, 0)
@@ -388,7 +407,10 @@ class Relay:
             self._append(due, settles=_acknowledgement(due), reminders=(Reminder(due.name, at_us, again),))
 
     def _dead_letter(self, due: Due) -> Settlement | None:
-        """Return a dead letter for the first message in ``due`` that matches no command of this program, if any."""
+        """Check that each message in ``due`` matches a command of this program.
+
+        Return a dead letter for the first message that does not, or ``None`` if all do.
+        """
         for each in due.calls:
             try:
                 pid = PersistenceId.checked(*PersistenceId.parse(due.name))
@@ -399,7 +421,10 @@ class Relay:
         return None
 
     def _append(self, due: Due, stream: str = "", **what: Any) -> None:
-        """Change the outbox rows of a delivery, in an append that fails if the shard's epoch has changed."""
+        """Submit an append that changes the outbox rows of a delivery. ``what`` has further fields of the ``Append``.
+
+        The append fails if the shard's epoch has changed.
+        """
         shard = self._region.shards[due.shard]
         now_us = self._clock.wall_us()
         # A message creates a record, and every record needs a stamp: a shard's next owner reads only the last one.
@@ -411,7 +436,7 @@ class Relay:
             self._appended(due, append, error)
 
     def _appended(self, due: Due, append: Append, result: object) -> None:
-        """End a delivery when its ``_append`` has finished: at once if that was committed, or else after a pause."""
+        """End the delivery after ``_append``: at once if the append was committed, and otherwise after a pause."""
         if type(result) is Appended:
             self._end_delivery(due, may_have_more=due.lane and _may_have_more(due))
             self.decided(append, result)
@@ -444,7 +469,7 @@ def _acknowledgement(due: Due) -> Settlement:
 
 
 def _may_have_more(due: Due) -> bool:
-    """Return whether the delivery may have been cut short by the limit on a read, leaving messages behind."""
+    """Return whether the delivery is so large that the read may have left further messages in the channel."""
     return len(due.calls) >= _PAGE_MESSAGES or _size_bytes(due) >= _PAGE_BYTES
 
 

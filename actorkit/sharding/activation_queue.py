@@ -25,9 +25,9 @@ from actorkit.sharding.shard import Shard
 __all__ = ["ActivationQueue"]
 
 _INTERVALS: Final = 30
-"""The number of recent intervals between calls of ``tick`` from which the rate of activations is estimated."""
+"""The rate of activations is estimated from this many recent intervals. Each ``tick`` ends one interval."""
 _HORIZON: Final = 2
-"""How far ahead the measured rate of activations is trusted, as a multiple of the duration of the measurement."""
+"""How far ahead the measured rate of activations is trusted: 2 means twice as long as it was measured."""
 
 
 class _ShardQueue:
@@ -58,7 +58,7 @@ class ActivationQueue:
         self._done = 0
         self._tick_at_s: float | None = None
         self._intervals: deque[tuple[float, int]] = deque(maxlen=_INTERVALS)
-        """The duration and the number of activations of each recent ``tick`` interval in which entities waited."""
+        """The recent intervals between ticks while entities waited, each as ``(seconds, number of activations)``."""
 
     def __bool__(self) -> bool:
         return bool(self._queues)
@@ -66,7 +66,8 @@ class ActivationQueue:
     def add(self, shard: Shard, call: Call[Any]) -> list[Call[Any]]:
         """Queue a call for an inactive entity, and return the calls that must be rejected for lack of room.
 
-        If the shard's queue is full, those are the calls of the entity in the middle, which would wait longest.
+        If the shard's queue is full, the entity in the middle is dropped, because it would wait longest. Its calls are
+        returned.
         """
         queue = self._queues.get(shard)
         if queue is None:
@@ -89,7 +90,7 @@ class ActivationQueue:
         return self._remove(shard, queue, queue.middle)
 
     def next(self) -> tuple[Shard, list[Call[Any]]] | None:
-        """Remove the next entity to activate, and return its shard and calls. Skips shards that accept no calls."""
+        """Remove the next entity to activate, and return its shard and calls. Skip shards that accept no calls."""
         while (shard := next((each for each in self._queues if each.direct), None)) is not None:
             queue = self._queues[shard]
             if calls := self._remove(shard, queue, -1 if queue.newest_next else 0):

@@ -35,10 +35,10 @@ _CHECKS: Final = 64
 _QUEUE_TICK_S: Final = 0.1
 """The interval between checks for calls that have waited too long for an activation."""
 _READS_MAX: Final = 2
-"""The most groups of entities that are recovered at once. With two, one is read while the other is replayed."""
+"""The maximum number of entity groups that are recovered at once. One is read while the other is replayed."""
 _ENTITY_BYTES: Final = 1_500
 _MEMORY_PER_STORED_BYTE: Final = 5
-"""Rough estimates of memory: the bytes of an entity without its state, and the bytes per byte of serialized state."""
+"""Rough estimates of an entity's memory: 1,500 bytes, plus 5 bytes for each byte of its serialized state."""
 
 
 class Entities:
@@ -96,7 +96,7 @@ class Entities:
         )
 
     def is_reconciling(self, shard: Shard) -> bool:
-        """Return True if the shard's epoch was raised, and an entity is still finding out which appends were stored."""
+        """Return True if an entity of the shard is still finding out which appends were stored before the new epoch."""
         if shard.doubtful:
             shard.doubtful = any(entity.predecessor is not None for entity in self._by_shard[shard].values())
         return shard.doubtful
@@ -225,10 +225,10 @@ class Entities:
         self._sweeper = self._services.loop.call_later(self._sweep_s, self._sweep) if self.here else None
 
     def _shrink(self, checks: int) -> None:
-        """Passivate the least recently used entities while there are too many, or while they have long been unused.
+        """Passivate the least recently used entities if a limit is exceeded, and any that have been idle for too long.
 
-        At most ``checks`` entities are checked. A busy entity counts as just used, so the next pass starts with the
-        ones after it.
+        One pass checks at most ``checks`` entities. A busy entity counts as just used, so the next pass does not start
+        with it again.
         """
         here = self.here
         before, long_ago = len(here), self._sweeps - self._settings.passivate_after_s / self._sweep_s
@@ -252,7 +252,7 @@ class Entities:
         entity.end()
 
     def drop(self, shard: Shard) -> list[Call[Any]]:
-        """Drop the entities of a shard that another node may write to, or may have written to.
+        """Drop a shard's entities from memory, because another node may own the shard or may have owned it meanwhile.
 
         Return their unanswered calls, which the caller must route again or fail.
         """

@@ -1,4 +1,4 @@
-"""The items that ``ActorSystem.events`` yields. They are here so that ``import actorkit`` can skip ``following``."""
+"""Defines ``EventEnvelope``. It has its own module so that ``import actorkit`` need not load ``following``."""
 
 from __future__ import annotations
 

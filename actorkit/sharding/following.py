@@ -47,10 +47,13 @@ class _Feed:
     shard: Shard
     readers: int = 0
     changes: int = 0
-    """The number of notifications and polls of the entity. If it grows during a read, the reader reads again."""
+    """A counter that each notification and each poll raises. If it grows during a read, the reader reads again."""
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     reads: dict[tuple[int, int], asyncio.Task[list[Recorded]]] = field(default_factory=dict[Any, Any])
-    """The journal reads in progress, by start version and ``changes``. Readers at the same version share one read."""
+    """The journal reads in progress, so that readers at the same version can share one.
+
+    The key is the version after which the read starts, and the value of ``changes`` at that time.
+    """
 
     def wake(self) -> None:
         self.changes += 1
@@ -63,7 +66,10 @@ class _ShardFeeds:
     """The followed entities of one shard."""
 
     owner: tuple[str, int] | None
-    """The address and tenure of the owner that notifies this node of new events; ``None`` if no owner can."""
+    """The address and tenure of the shard's owner, which notifies this node of new events.
+
+    The address is ``_HERE`` if this node is the owner. The value is ``None`` if no owner can send notifications.
+    """
     feeds: dict[str, _Feed]
 
 
@@ -124,7 +130,10 @@ class Following:
             self._leave(feed)
 
     def stored(self, appends: Sequence[Append]) -> None:
-        """Wake the local and remote readers of the entities in a batch of appends that may have been committed."""
+        """Wake the local and remote readers of the entities that have events in ``appends``.
+
+        The appends may have been committed, but that need not be certain.
+        """
         if self._feeds or self._subscribers.by_address:
             streams = {append.stream for append in appends if append.events}
             self._subscribers.changed(streams)
@@ -159,7 +168,7 @@ class Following:
                     await asyncio.sleep(_TICK_S)
 
     async def _last_version(self, stream: str, missing: int) -> int:
-        """Find the entity's current version by binary search, given that version ``missing`` is not reached yet."""
+        """Find the entity's current version by binary search. ``missing`` is a version that it has not reached."""
         reached = 0
         while missing - reached > 1:
             middle = (reached + missing) // 2

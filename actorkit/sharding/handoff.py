@@ -36,13 +36,15 @@ class Handoffs:
     ) -> None:
         self._may_go = may_go
         self.is_delayed = False
-        """True if the ``may_go`` callback kept a shard from starting its hand-off in the last ``poll``."""
+        """True if ``may_go`` delayed a hand-off during the last ``poll``."""
         self._shards = shards
         self._settings = settings
         self._quiet = quiet
         self.moving: dict[Shard, float] = {}
-        """The shards that are being handed off, each with the deadline for draining it or for its next owner to acquire
-        it. ``poll`` must be called repeatedly while there are any, and otherwise when the placement changes.
+        """The shards that are being handed off, each with a deadline.
+
+        The deadline first limits the draining, and then the wait for the next owner. While this dict has entries,
+        ``poll`` must be called repeatedly. Otherwise it is needed only when the placement changes.
         """
 
     def poll(self, now: float) -> list[Shard]:
@@ -64,5 +66,8 @@ class Handoffs:
         return [shard for shard, until_s in moving.items() if shard.draining and (until_s <= now or self._quiet(shard))]
 
     def given_up(self, now: float, shards: Iterable[Shard]) -> None:
-        """Record that these shards were given up, even if the store did not answer, and await their next owners."""
+        """Start waiting for the next owners of shards that this node has given up.
+
+        Call it even if the store did not confirm the release.
+        """
         self.moving.update(dict.fromkeys(shards, now + self._settings.handoff_confirm_s))

@@ -27,13 +27,19 @@ __all__ = ["Incoming"]
 _SMALL_BYTES: Final = 1_000
 """Replies up to this size are sent even if the send queue is full, because an error would be as large."""
 _FILL_REPEATABLE: Final = 0.5
-"""The fraction of a send queue's limits that large query replies may use. It is low, as a query can be repeated."""
+"""A large reply to a query is sent only if the send queue stays within this fraction of its limits.
+
+The fraction is low, because a query can be repeated.
+"""
 _FILL_STORED: Final = 4.0
-"""The multiple of a send queue's limits that large command replies may use. It is high, as the command has run."""
+"""A large reply to a command may fill the send queue up to this multiple of its limits.
+
+The multiple is high, because the command has already run.
+"""
 
 
 class _Sending(msgspec.Struct, eq=False):
-    """The sender of a received call, and the number under which it was sent. Implements ``RemoteCaller``."""
+    """Identifies a received call by its sender and the sender's number for it. Implements ``RemoteCaller``."""
 
     incoming: Incoming
     sender: str
@@ -153,7 +159,10 @@ class Incoming:
         return OutcomeUnknown(str(call.pid), f"the call was executed, but {why}")
 
     def _fail(self, sender: str, number: int, pid: PersistenceId, error: BaseException) -> None:
-        """Send a call's error, even if the send queue is full. Each call gets one answer, which bounds the excess."""
+        """Send a call's error to its sender, even if the send queue is full.
+
+        The queue still cannot grow without bound, because each call gets only one answer.
+        """
         stamp = self._region.stamps.last
         try:
             self._remoting.send(sender, RemoteReply(number, b"", failure_of(error, str(pid)), stamp), inf)

@@ -48,13 +48,13 @@ _log = structlog.get_logger("actorkit.sharding")
 _BACKOFF_FIRST_S: Final = 0.05
 _BACKOFF_MAX_S: Final = 1.0
 _SHARDS_PER_TURN: Final = 16
-"""The number of newly acquired shards whose waiting calls are delivered before other tasks get to run."""
+"""Other tasks get to run each time that this many newly acquired shards have been given their waiting calls."""
 _POLL_S: Final = 0.005
 """The interval at which hand-offs are polled. They are rare and depend on many conditions, so polling is simplest."""
 _DOUBTFUL_S: Final = 30.0
-"""The time for which the store is assumed to be able to still carry out a request that has failed or timed out."""
+"""How long a failed or timed-out request is assumed to remain in doubt. The store may still carry it out meanwhile."""
 _LOG_INTERVAL_S: Final = 60.0
-"""The interval between repeated log lines saying that this node still waits for other nodes to give up shards."""
+"""The interval between ``leases.waiting`` log events, while this node waits for other nodes to give up shards."""
 
 
 class Leases:
@@ -76,9 +76,11 @@ class Leases:
     ) -> None:
         """Create the shards. Nothing is acquired until the tasks ``keep_acquiring`` and ``keep_handing_off`` run.
 
-        ``acquired(shard, unbroken, head)`` is called for each acquired shard. ``unbroken`` says that this node owned it
-        just before, and ``head`` is the last position in its log. ``lost(shard)`` is called for each shard that is lost
-        or handed off. ``quiet`` and ``may_go`` are passed to ``Handoffs``.
+        ``acquired(shard, unbroken, head)`` is called for each acquired shard. ``unbroken`` is true if this node has
+        only raised the epoch of a shard that it already owned. ``head`` is the last position in the shard's log.
+
+        ``lost(shard)`` is called for each shard that is lost or handed off. ``quiet`` and ``may_go`` are passed to
+        ``Handoffs``.
         """
         self._store = store
         self._cluster = cluster
@@ -92,7 +94,7 @@ class Leases:
         self.shards = [Shard(number, cluster.valid, self._ask_store) for number in range(store.shards)]
         self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet, may_go=may_go)
         self._up: dict[str, str] = {}
-        """The addresses, by name, of the members among which the shards were last distributed."""
+        """The members that were up when the placement was last computed. Maps each name to its address."""
         self._placed = asyncio.Event()
         self._may_acquire = asyncio.Event()
         self._is_giving_up = False
@@ -105,7 +107,7 @@ class Leases:
         self.handed_off = 0
         """The number of shards that this node has handed off to other nodes."""
         self.taken = 0
-        """The number of times that this node has acquired a shard, except to raise the epoch of its own shard."""
+        """How often this node has acquired a shard. Raising the epoch of its own shard does not count."""
         remoting.register(ShardGivenUp, lambda peer, message: self._may_acquire.set())
         cluster.subscribe(self._place)
 
@@ -122,7 +124,8 @@ class Leases:
     async def wait_until_handed_off(self) -> None:
         """Wait until this leaving node has handed off all of its shards, or no other node is up to take them.
 
-        The wait ends at the latest ``ShardingSettings.drain_timeout_s`` after the grace period of running steps.
+        The wait is limited to ``ShardingSettings.drain_timeout_s``. That time starts again whenever a hand-off is
+        delayed, as it is during the grace period of running steps.
         """
         until_s = self._loop.time() + self._settings.drain_timeout_s
         while self._is_giving_up or any(shard.epoch for shard in self.shards):
@@ -141,7 +144,7 @@ class Leases:
     # --------------------------------------------------------------------------------------------------- the members
 
     def _place(self) -> None:
-        """Recompute which node should own each shard, if the members that are up have changed and there are any."""
+        """Recompute the placement if the members that are up have changed. If none is up, keep the old placement."""
         up = {member.node.name: member.address for member in self._cluster.up}
         if up and up != self._up:
             self._up = up
@@ -250,7 +253,10 @@ class Leases:
         await self._give_up(unwanted)
 
     def _log_awaited_owners(self, of_shards: list[str]) -> None:
-        """Log the owners whose shards this node is waiting for: when a new one appears, and then once a minute."""
+        """Log the nodes that still own shards that this node wants. ``of_shards`` has the owner of each such shard.
+
+        The line is written when a new owner appears, and then once a minute.
+        """
         owners, now_s = set(of_shards), self._loop.time()
         if not owners <= self._logged_owners or (owners and now_s >= self._log_again_s):
             self._log_again_s = now_s + _LOG_INTERVAL_S
@@ -295,7 +301,10 @@ class Leases:
             await self._request(self._store.release(epochs, owner=owner), "leases.not_released")
 
     async def _give_up_unknown(self, owner: str) -> None:
-        """Give up the shards that the store lists under ``owner``, but that this node neither holds nor wants."""
+        """Give up the shards that this node owns without knowing it, as after a request that timed out.
+
+        ``owner`` is this node's name in the store. Shards that this node wants are kept.
+        """
         statuses = await self._request(self._store.status(), "leases.not_compared") or ()
         others = {shard.number for shard in self.shards if not shard.epoch and not shard.wanted}
         await self._give_up(

@@ -77,11 +77,15 @@ class RemoteCall(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="sh
     age_s: _Seconds = 0.0
     """The time since the caller began the call, and so an upper bound on the age of any earlier attempt."""
     digest: bytes = b""
-    """A hash of the arguments, by which an older release checks that those it does not know have their defaults."""
-    driver: tuple[_Count, _Count] | None = None
-    """The caller's shard and tenure, so that a late call from that shard's former owner is rejected.
+    """A hash of the arguments that differ from their defaults.
 
-    ``persistence/fencing.py`` calls this pair a fence. The field keeps its name from the released protocol.
+    An older release may not know all parameters. It uses the hash to check that the unknown ones have their defaults.
+    """
+    driver: tuple[_Count, _Count] | None = None
+    """Set if the calling node makes the call as the owner of a shard: that shard's number and the node's tenure.
+
+    The receiver uses it to reject a late call from that shard's former owner. ``persistence/fencing.py`` calls this
+    pair a fence. The field keeps its name from the released protocol.
     """
     stamp: _Count = 0
     """The time on the sender's hybrid logical clock. The receiver advances its own clock to at least this time."""
@@ -92,9 +96,9 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     kind: str
     target: str = ""
-    """The name of the called entity, the name of the full queue, or the code of a rejection."""
+    """The called entity's name. For ``Overloaded`` it names the full queue, and for ``Rejected`` it is the code."""
     why: str = ""
-    """The error's explanation. For ``Overloaded`` it is the name of the setting for the limit that was reached."""
+    """The error's explanation. For ``Overloaded`` it names the setting whose limit was reached."""
     limit: int = 0
     retry_after_s: float = 0.0
     details: bytes = b""
@@ -141,7 +145,7 @@ class RemoteReturn(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="
 
 
 class ShardsOwned(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="shards-owned"):
-    """A message to all nodes that lists the shards that the sender serves, each with its tenure."""
+    """A message that tells all other nodes which shards the sender serves. ``shards`` maps each to its tenure."""
 
     shards: dict[_Count, _Count]
 

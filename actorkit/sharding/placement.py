@@ -29,7 +29,10 @@ _POINT_BYTES = 6
 """The size of a point on the hash ring. With 48 bits collisions are very rare, and member names break the tie."""
 _POINTS_OF_A_DIGEST = _DIGEST_BYTES // _POINT_BYTES
 _DIGESTS = 3
-"""The hashes per member. Their 30 ring points keep its share within about 20% of even, before the load is capped."""
+"""The number of hashes per member. Three hashes give 30 points on the ring.
+
+That keeps a member within about 20% of its fair share of shards, even before the load is capped.
+"""
 _MEMBERS_CACHED = 4_096
 
 

@@ -58,7 +58,7 @@ class Views(Publisher, Protocol):
         ...
 
     def unread(self, pid: PersistenceId, /) -> None:
-        """Replay an entity whose recovery failed, because the views may lack its last commit."""
+        """Replay an entity to update the views. Its recovery has failed, so they may lack its last commit."""
         ...
 
 
@@ -295,9 +295,10 @@ class Region:
         return self.memory.is_quiet(self.shards[shard])
 
     def owned_since(self, shard: int) -> int:
-        """Return this node's tenure of the shard, or 0 if its entities in memory may not reflect the whole log.
+        """Return the epoch at which this node's tenure of the shard began, or 0.
 
-        The result is 0 if the lease is not valid, or while an entity is reconciling a commit in doubt.
+        0 means that the entities in memory may not reflect the whole log: the lease is not valid, or an entity is
+        reconciling a commit in doubt.
         """
         owned = self.shards[shard]
         return owned.tenure if owned.lease_is_valid() and not self.memory.is_reconciling(owned) else 0
@@ -347,7 +348,7 @@ class Region:
         return _enter(self._types, entity_type)
 
     def known(self, name: str) -> EntityType:
-        """Return the entity type with this stored name, among all classes that the program has defined.
+        """Return the entity type with this stored name. All classes that the program has defined are searched.
 
         Raises ``ConfigurationError`` if there is none, or more than one.
         """
@@ -378,9 +379,11 @@ class Region:
 
 
 def declared_types(registered: Iterable[type[Any]]) -> dict[str, EntityType | None]:
-    """Return the program's entity types by name. A name that several unregistered classes share maps to ``None``.
+    """Return the program's entity types by name.
 
-    Raises ``DeclarationError`` if a registered class is not a concrete entity class, or shares its name with another.
+    If several classes share a name, the one in ``registered`` wins. If none of them is registered, the name maps to
+    ``None``. Raises ``DeclarationError`` if a registered class is not a concrete entity class, or if two registered
+    classes share a name.
     """
     types: dict[str, EntityType | None] = {}
     for entity_type in _declared(PersistentActor):

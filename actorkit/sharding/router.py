@@ -23,7 +23,10 @@ __all__ = ["Router"]
 
 
 class Router:
-    """Sends a region's calls to the owners of their shards. Call ``carry_out`` after each input to ``routing``."""
+    """Sends a region's calls to the owners of their shards.
+
+    Call ``carry_out`` after each change to ``routing``, so that its decisions take effect.
+    """
 
     def __init__(
         self,
@@ -38,7 +41,8 @@ class Router:
     ) -> None:
         """Register the handlers for messages from the owners of shards.
 
-        ``deliver`` passes a call to a local entity. ``margin_s`` of a remote call's deadline is reserved for the reply.
+        ``deliver`` passes a call to a local entity. ``margin_s`` is subtracted from a remote call's deadline, to leave
+        time for the reply.
         """
         self._routing = routing
         self._cluster = cluster

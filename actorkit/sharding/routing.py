@@ -73,7 +73,7 @@ def _may_follow(shard: Shard, node: str | None) -> bool:
 
 
 class Routing:
-    """The calls from this node that wait for their shard's owner or are in flight to another node."""
+    """Tracks this node's calls while they wait for a shard's owner or are in flight to another node."""
 
     def __init__(self, shards: Sequence[Shard], *, settings: ShardingSettings, randomness: Randomness) -> None:
         self._shards = shards
@@ -81,7 +81,7 @@ class Routing:
         self._connected: set[str] = set()
         self._has_owners = True
         self._in_flight: defaultdict[str, dict[int, Dispatch]] = defaultdict(dict)
-        """The calls that were sent and are unanswered, by node and the number they were sent under, oldest first."""
+        """The unanswered calls that were sent to each node, by call number, oldest first."""
         # Start at a random number, so that a restarted node does not accept replies meant for its last incarnation.
         self._number = int.from_bytes(randomness.token(_NUMBER_BYTES), "big")
         self.effects: list[Dispatch | Shed] = []
@@ -155,7 +155,7 @@ class Routing:
             self.out += 1
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
-        """Stop tracking a call that was answered or could not be sent. Return it, or ``None`` if not tracked."""
+        """Stop tracking a call that was answered or could not be sent. Return it, or ``None`` if it is unknown."""
         sent = self._remove_in_flight(node, number)
         if sent is None:
             return None
@@ -164,7 +164,10 @@ class Routing:
         return sent.call
 
     def returned(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> None:
-        """Requeue the calls that ``node`` sent back unanswered. Those with numbers in ``acted`` may have run there."""
+        """Requeue the calls that ``node`` sent back unanswered.
+
+        ``numbers`` identifies the calls. ``acted`` has the numbers of those that may already have run.
+        """
         for sent in self._requeue(node, numbers, acted):
             shard = sent.shard
             shard.owner_returns_calls |= (shard.owner, shard.owner_tenure) == (node, sent.tenure)
@@ -223,9 +226,10 @@ class Routing:
         self._requeue_all(node)
 
     def members(self, addresses: Collection[str], *, has_owners: bool) -> None:
-        """Set the addresses of all members, including leaving ones, and whether any member may own shards.
+        """Update the list of members. ``addresses`` includes the members that are leaving.
 
-        Calls in flight to a node that is not a member any more are requeued, as if its connection were lost.
+        ``has_owners`` is true if any member may own shards. If a node is not a member any more, the calls in flight to
+        it are requeued, as if its connection were lost.
         """
         self._has_owners = has_owners
         for shard in self._shards:

@@ -19,13 +19,13 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """The longest wait before a node tries again to acquire a shard that another node still owns."""
 
     buffer_max_calls: int = 10_000
-    """The maximum number of calls that wait for one shard to become ready or for its entities to be activated. Beyond
-    it, the call that would wait longest gets `Overloaded`.
+    """The maximum number of waiting calls per shard. Calls wait until the shard is ready and their entity is activated.
+    Beyond this limit, the call that would wait longest gets `Overloaded`.
     """
 
     calls_max: int = 100_000
-    """The maximum number of calls on one node that wait for a shard's owner or for another node's reply, at about 1 KiB
-    each. Further calls get `Overloaded`.
+    """The maximum number of a node's calls that wait for a shard's owner or for another node's reply. Each takes about
+    1 KiB. Further calls get `Overloaded`.
     """
 
     remote_margin_s: float = 0.02
@@ -44,7 +44,9 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """
 
     handoff_confirm_s: float = 1.0
-    """How long a shard that was given up counts toward `handoffs_max`, unless its next owner reports it sooner."""
+    """How long a node waits for the next owner to report that it has acquired a shard. During this wait, the hand-off
+    still counts toward `handoffs_max`.
+    """
 
     passivate_after_s: float = 120.0
     """The idle time after which an entity is passivated (removed from memory). A longer time means fewer recoveries and
@@ -57,14 +59,14 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """
 
     entities_max_bytes: int = 512 << 20
-    """The total memory of active entities, estimated from their states, above which the least recently used are
-    passivated.
+    """The memory limit for active entities. Above it, the least recently used are passivated. Their memory is estimated
+    from the size of their states.
     """
 
     deliveries_max: int = 4_000
-    """The maximum number of reminders and ordered channels (sender and receiver pairs) that a node delivers
-    concurrently. A higher value gives more throughput, and more load on the store and the receivers after an outage.
-    Below half of this limit, new messages are delivered without a journal read.
+    """The maximum number of concurrent deliveries on a node. A delivery carries one reminder, or messages from one
+    sender to one receiver. A higher value gives more throughput, and more load on the store and the receivers after an
+    outage. While less than half of this limit is in use, new messages are delivered without a journal read.
     """
 
     delivery_deadline_s: float = 30.0
@@ -75,8 +77,9 @@ class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     Later messages from the same sender to the same receiver wait too.
     """
     redelivery_max_s: float = 3600.0
-    """The longest wait between retries of a message or reminder whose command failed. If the receiver was unavailable
-    or runs on a release that is too old for the command, the longest wait is `due_poll_s` instead, and at most 10 s.
+    """The longest wait between retries of a message or reminder whose command failed. It does not apply if the receiver
+    was unavailable, or runs on a release that is too old for the command. The longest wait is then `due_poll_s` or 10
+    s, whichever is shorter.
     """
 
     lane_max_messages: int = 100_000

@@ -25,7 +25,8 @@ class Shard:
     def __init__(self, number: int, is_member: Callable[[], bool], ask_store: Callable[[], None]) -> None:
         """Create a shard that this node does not own yet.
 
-        ``is_member()`` returns whether the node's lease is valid. ``ask_store()`` requests its renewal, or a new epoch.
+        ``is_member()`` returns whether the node's lease is valid. ``ask_store()`` asks the store to renew the lease or
+        to grant a new epoch.
         """
         self.number = number
         self.belongs_here = False
@@ -44,17 +45,23 @@ class Shard:
         self.doubtful = False
         """True after the epoch was raised, while the entities may not know yet which of their appends are stored."""
         self.owner: str | None = None
-        """The address of the other node that owns the shard; ``None`` if unknown, gone or succeeded by this node."""
+        """The address of the other node that owns the shard.
+
+        It is ``None`` if the owner is unknown or has left the cluster, or if this node has taken the shard over.
+        """
         self.owner_tenure = 0
-        """The newest known tenure of the shard on any node, as the epoch at which that tenure began."""
+        """The shard's newest tenure that this node knows of, whichever node holds it. A tenure is its first epoch."""
         self.owner_returns_calls = False
-        """True if the current owner has sent a call back, as a stopping node does. Calls wait for the next retry."""
+        """True if the owner has sent a call back, as a stopping node does. Calls then wait for ``Routing.tick``."""
         self.waiting: list[Call[Any]] = []
         """The calls that can be neither delivered locally nor sent to another node at present."""
         self.out = 0
         """The number of calls that were sent to another node and are not answered yet."""
         self.out_to: tuple[str | None, int] | None = None
-        """The node and tenure that the unanswered calls went to; ``None`` once one came back, so later calls wait."""
+        """The node and tenure to which the unanswered calls were sent.
+
+        It becomes ``None`` when one of those calls is requeued. Later calls then wait, so that they cannot overtake it.
+        """
         self._is_member = is_member
         self._ask_store = ask_store
         self._waiters: dict[Callable[[], None], None] = {}
@@ -84,7 +91,10 @@ class Shard:
         return unbroken
 
     def drain(self) -> None:
-        """Stop accepting calls, for a hand-off. This is final, so that no call overtakes one that was sent back."""
+        """Stop accepting calls, to prepare a hand-off.
+
+        This cannot be undone, because a new call could then overtake one that was already sent back.
+        """
         self.draining, self.direct = True, False
 
     def lost(self) -> None:

@@ -13,20 +13,20 @@ __all__ = ["EntitiesChanged", "EntitiesFollowed", "Subscribers"]
 
 
 class EntitiesFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-followed"):
-    """A message that subscribes its sender to entities' new events, or unsubscribes it. Disconnecting does so too."""
+    """A message that changes which entities its sender follows. A lost connection ends all of its subscriptions."""
 
     added: tuple[str, ...]
     removed: tuple[str, ...]
 
 
 class EntitiesChanged(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-changed"):
-    """A message to a subscriber that these entities may have new events. It also confirms a new subscription."""
+    """A message that tells a subscriber which entities may have new events. It also confirms a new subscription."""
 
     streams: tuple[str, ...]
 
 
 class Subscribers:
-    """The entities whose events other nodes follow, up to ``limit`` per node. A node must poll any further ones."""
+    """Tracks which entities each other node follows, up to ``limit`` per node. Beyond that, the node must poll."""
 
     def __init__(self, remoting: Remoting, *, limit: int) -> None:
         self._remoting = remoting
