@@ -37,8 +37,9 @@ _DIGEST_SHARDS: Final = 8_192
 
 _PUSH_WAIT_S: Final = 2.0
 _UPDATES_MAX_BYTES: Final = 1 << 28
-"""The maximum total size of the view updates that a peer sends as one list, split over several ``Updates`` messages.
-A larger list is discarded, so a shard whose published values exceed this size cannot be copied to other nodes.
+"""The maximum size of one encoded list of updates from a peer, which may arrive in several ``Updates`` messages.
+
+A larger list is discarded. So a shard whose published values exceed this size cannot be copied to other nodes.
 """
 
 _OVERHEAD_BYTES: Final = 40
@@ -56,13 +57,13 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """An instruction to put ``values``, the encoded values by key that a peer has sent, into the local views."""
+    """An instruction to put values from a peer into the local views. ``values`` maps keys to encoded values."""
 
     values: Mapping[str, bytes]
 
 
 class Discarded(msgspec.Struct, frozen=True):
-    """A report, for the log, that a message from the peer at ``address`` was unusable and has been discarded."""
+    """An instruction to log that an unusable message from the peer at ``address`` was discarded."""
 
     address: str
     why: str
@@ -72,7 +73,7 @@ Effect: TypeAlias = Send | Changed | Discarded
 
 
 class _PeerProgress:
-    """The state of read model replication to and from one peer."""
+    """The progress of replication between this node and one peer, in both directions."""
 
     __slots__ = ("asked_s", "begin", "has_answered", "incoming", "number", "outgoing", "pending", "sent_s")
 
@@ -115,16 +116,19 @@ class AntiEntropy:
         self._changed: set[int] = set()
         """The shards whose published values this node has changed since the last ``flush``."""
         self._flushed: dict[int, Version] = {}
-        """The version of each shard's CRDT document at the last ``flush``. The next one sends the later changes."""
+        """The version of each shard's CRDT document at the last ``flush``. The next flush sends what changed since."""
         self._wanted: dict[int, tuple[str, float]] = {}
-        """The shards whose updates this node has requested, each with the peer's address and the request's time."""
+        """The shards for which this node has requested an update. Each maps to the peer's address and the time."""
 
     @property
     def peers(self) -> Collection[str]:
         return self._peers.keys()
 
     def expects(self, shard: int) -> bool:
-        """Return whether the shard's values may still arrive: they were requested, or a new peer has yet to answer."""
+        """Return whether a peer may still send the shard's values.
+
+        That is so if this node has requested them, or if a new peer has not yet reported which shards it has.
+        """
         return shard in self._wanted or not all(peer.has_answered for peer in self._peers.values())
 
     # ---------------------------------------------------------------------------------------------------------- peers
@@ -159,7 +163,10 @@ class AntiEntropy:
             self.lost_contact(address)
 
     def round(self, now_s: float) -> list[Effect]:
-        """Ask a few random peers for their shard versions, and reset the peers whose acknowledgement is overdue."""
+        """Run one round of the protocol: ask a few random peers which version of each shard they have.
+
+        If a peer's acknowledgement is overdue, first reset the state of replication with that peer.
+        """
         since_s = now_s - self._settings.answer_timeout_s
         for address, peer in list(self._peers.items()):
             if peer.number and peer.sent_s < since_s:
@@ -183,7 +190,7 @@ class AntiEntropy:
         self._changed.add(shard)
 
     def flush(self, now_s: float) -> list[Effect]:
-        """Return the messages that send this node's changes of published values to all peers."""
+        """Return the messages that push this node's changed values to all peers."""
         for shard in sorted(self._changed):
             before = self._flushed.get(shard, NOTHING)
             self._flushed[shard] = self._catalog.version(shard)
@@ -209,7 +216,10 @@ class AntiEntropy:
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
     def _missing(self, peer: _PeerProgress, size_max: int) -> bytes:
-        """Encode updates that the peer lacks: as many as ``size_max`` bytes can hold, or a single larger one."""
+        """Encode the next updates that the peer lacks, up to ``size_max`` bytes in total.
+
+        An update that is larger than ``size_max`` is encoded alone.
+        """
         updates: list[Update] = []
         size = 0
         while peer.pending:
@@ -311,7 +321,10 @@ class AntiEntropy:
         return [*effects, Send(address, Want(self._generation(), message.number, known))]
 
     def _take_update(self, address: str, update: Update, effects: list[Effect]) -> bool:
-        """Apply a peer's update, adding any effects to ``effects``. Return ``False`` if it must be requested again."""
+        """Apply a peer's update, and append the resulting effects to ``effects``.
+
+        Return ``False`` if the update could not be applied, so that the shard must be requested again.
+        """
         self._counters.updates_received += 1
         try:
             values = self._catalog.take(update)

@@ -26,7 +26,7 @@ class _Claim(NamedTuple):
 
     version: Version
     fresh_s: float
-    """The time before which all commits are included in the reported version."""
+    """The reported version includes every value that was committed before this time."""
     reported_s: float
 
 
@@ -35,7 +35,7 @@ class _Replica:
 
     def __init__(self) -> None:
         self.entries: dict[str, bytes] = {}
-        """The newest encoded value or deletion of each key, prefixed with its version, whichever node computed it."""
+        """The newest encoded value or deletion of each key, from any node. Each one starts with its version."""
         self.document: Copy | None = None
         self.fresh_s = float("-inf")
         """Every value that was committed before this time is known to be in this replica."""
@@ -52,7 +52,8 @@ class Catalog:
     def __init__(self, shards: int, *, owned_since: Callable[[int], int], views: int = 0) -> None:
         """Create empty replicas. ``views`` is a hash of the names and versions of this program's views.
 
-        ``owned_since(shard)`` returns this node's tenure of the shard if it is certain to own it, and otherwise 0.
+        ``owned_since(shard)`` returns the epoch at which this node acquired the shard. It returns 0 unless this node is
+        certain that it still owns the shard.
         """
         self._shards = [_Replica() for _ in range(shards)]
         self.owned_since = owned_since
@@ -67,12 +68,12 @@ class Catalog:
 
     @property
     def documents(self) -> int:
-        """The number of shards whose CRDT document of published values this node has."""
+        """The number of shards for which this node has a CRDT document."""
         return sum(shard.document is not None for shard in self._shards)
 
     @property
     def uncovered(self) -> int:
-        """The number of shards whose CRDT document of published values this node does not have yet."""
+        """The number of shards for which this node has no CRDT document yet."""
         return self.shards - self.documents
 
     @property
@@ -100,9 +101,10 @@ class Catalog:
     # -------------------------------------------------------------------------------------------------------- changing
 
     def begin(self, shard: int, epoch: int, position: int) -> bool:
-        """Start writing a CRDT document for an acquired shard, whose values reflect its log up to ``position``.
+        """Start writing a CRDT document for a shard that this node has acquired under ``epoch``.
 
-        Return ``False``, and do nothing, if there already is a document of this or a later epoch.
+        The local values must reflect the shard's log up to ``position``. Return ``False``, and do nothing, if there
+        already is a document of this or a later epoch.
         """
         known = self._shards[shard]
         if known.version.epoch >= epoch:
@@ -177,10 +179,12 @@ class Catalog:
     # ------------------------------------------------------------------------------------------------------- freshness
 
     def note_peer_version(self, state: DocumentVersion, asked_s: float, now_s: float, patience_s: float) -> bool:
-        """Compare a peer's version of a shard with the local one, and update the bound on the local replica's lag.
+        """Compare a peer's version of a shard with the local one, and return whether to request an update.
 
-        ``asked_s`` is when the peer was asked. Return whether to request the shard's values: the peer is ahead, and
-        this node has no CRDT document of the shard or has been behind for ``patience_s``.
+        An update is needed only if the peer is ahead. It is requested at once if this node has no CRDT document of the
+        shard, and otherwise after this node has been behind for ``patience_s``.
+
+        The comparison also updates the bound on the local replica's lag. ``asked_s`` is when the peer was asked.
         """
         shard = self._shards[state.shard]
         fresh_s = asked_s - state.age_ms / 1000 if state.age_ms >= 0 else float("-inf")

@@ -46,7 +46,10 @@ class _TakenOver(NamedTuple):
 
 
 class CatchingUp:
-    """Replays the shards and entities whose committed values the views may lack, in a background task."""
+    """Brings the views up to date from the journal, in a background task.
+
+    It replays the entities that may have committed a value without publishing it, as after a crash.
+    """
 
     def __init__(
         self,
@@ -62,8 +65,9 @@ class CatchingUp:
         """Create an instance with nothing to read yet.
 
         ``position(shard)`` returns the log position up to which the views reflect the shard, or ``None`` if unknown.
-        ``expects_document(shard)`` returns whether a peer may still supply that position, which is awaited for up to
-        ``wait_max_s``. ``caught_up(shard, epoch, head)`` is called when an acquired shard has been read up to ``head``.
+        ``expects_document(shard)`` returns whether a peer may still supply that position. If so, reading waits for up
+        to ``wait_max_s``. ``caught_up(shard, epoch, head)`` is called when an acquired shard has been read up to
+        ``head``.
         """
         self._store = store
         self._reader = reader
@@ -75,9 +79,12 @@ class CatchingUp:
         self._loop = asyncio.get_running_loop()
         self._shards: dict[int, _TakenOver] = {}
         self._streams: dict[str, object] = {}
-        """The entities to replay, each with a token of the latest request, so that one made during a replay is kept."""
+        """The entities to replay, each with a token that identifies the latest request to replay it.
+
+        If the token changes during a replay, the entity is replayed again.
+        """
         self._deferred: dict[int, dict[str, None]] = {}
-        """By shard, the entities whose replay was postponed because some of their events are in the archive."""
+        """The postponed entities of each shard. They are replayed last, because they need the archive."""
         self.failure = ""
         """The reason why the last read failed; empty once everything has been read."""
         self._read_to: dict[int, int] = {}
@@ -92,7 +99,7 @@ class CatchingUp:
 
     @property
     def in_doubt(self) -> bool:
-        """Whether an entity whose last append may or may not have been committed remains to be replayed."""
+        """Whether an entity still has to be replayed because its last append may or may not have been committed."""
         return bool(self._streams)
 
     @property
@@ -102,11 +109,17 @@ class CatchingUp:
 
     @property
     def is_partial(self) -> bool:
-        """Whether a journal read has failed while an acquired shard has no usable values from another node either."""
+        """Whether the views may be missing a whole shard because a journal read has failed.
+
+        That is so if an acquired shard is still unread, and no other node has supplied usable values for it.
+        """
         return bool(self.failure) and any(self._position(shard) is None for shard in self._shards)
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """Start replaying the entities of an acquired shard that the views may lack, up to log position ``head``."""
+        """Start bringing the views up to date with a shard that this node has acquired under ``epoch``.
+
+        ``head`` is the last position of the shard's log at that time.
+        """
         self._shards[shard] = _TakenOver(epoch, head, self._loop.time())
         self._begin()
 
@@ -169,7 +182,10 @@ class CatchingUp:
         return True
 
     async def _read_deferred(self) -> None:
-        """Try once to replay each entity that needs the archive. Stop if a whole batch fails; failed ones go last."""
+        """Try once to replay each entity that needs the archive.
+
+        An entity that fails moves to the end of the queue. If a whole batch fails, the attempt stops.
+        """
         for shard, streams in list(self._deferred.items()):
             untried = iter(list(streams))
             while batch := list(islice(untried, _ENTITIES_AT_ONCE)):
@@ -230,7 +246,10 @@ class CatchingUp:
 def start_task(
     work: Coroutine[Any, Any, None], name: str, fatal: Callable[[JournalFailed], None]
 ) -> asyncio.Task[None]:
-    """Start a background task of the read model. A crash calls ``fatal``, since views would silently go stale."""
+    """Start a background task of the read model.
+
+    If the task crashes, ``fatal`` is called, because the views would otherwise go stale unnoticed.
+    """
 
     def ended(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:

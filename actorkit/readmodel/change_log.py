@@ -16,7 +16,7 @@ class ChangeLog:
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
-        """The number of each key's latest change, in ascending order."""
+        """The number of each key's latest change. The dict is ordered by these numbers, oldest first."""
         self.newest = 0
         self.closed = False
         self._waiters: set[Callable[[], None]] = set()

@@ -68,9 +68,16 @@ class Changes(Generic[V]):
         """The ids of the entities to yield next. Their entries are looked up only when they are yielded."""
         self._present = yields_present
         self._yielded: dict[str, int] = {}
-        """By id, the number of a change that was yielded before it was fetched from the log, so it is not repeated."""
+        """Prevents a change from being yielded twice.
+
+        An entity may change again while its id is in ``_pending``, and is then yielded with its newest entry. This dict
+        maps its id to the number of that change, so that the next read of the log skips it.
+        """
         self._known: set[str] | None = None
-        """The ids that the reader may have seen, whose removal must be reported; ``None`` if there is no filter."""
+        """The ids that the reader may have seen. A removal is reported only for these ids.
+
+        It is ``None`` if there is no filter. Every removal is then reported.
+        """
         if filtered:
             self._known = set() if yields_present else {*matching, *log.since(self._fetched)}
 
@@ -116,7 +123,10 @@ class Changes(Generic[V]):
 
     @property
     def position(self) -> int | None:
-        """A cursor for `View.changes(after=...)` in this process; `None` while the existing entries are yielded."""
+        """The cursor to pass to `View.changes(after=...)` to resume from here. It is valid only in this process.
+
+        It is `None` while the iterator is still yielding the existing entries, as requested by `present=True`.
+        """
         if not self._pending:
             return self._fetched
         return None if self._present else self._yielded_to

@@ -32,7 +32,7 @@ __all__ = ["NOTHING", "Copy", "Document", "Update", "Version"]
 
 _ROOT: Final = "m"
 _WRITER: Final = 1
-"""The Yjs client id of every node that writes a CRDT document. One is enough, as each document has one writer."""
+"""The Yjs client id with which all nodes write CRDT documents. One id is enough, as a document has one writer."""
 _READER: Final = 2
 """The Yjs client id of read-only copies of a CRDT document. A random id would make simulations non-deterministic."""
 _MARKER: Final = ""
@@ -42,32 +42,35 @@ _REPLACED_PER_KEY: Final = 2
 
 
 class Version(NamedTuple):
-    """The version of the CRDT document with a shard's published values. Compared as tuples, the greater is newer."""
+    """The version of a shard's CRDT document. Versions compare as tuples, and the greater one is newer."""
 
     epoch: int
     rotation: int
     clock: int
-    """The number of values written to the document since it was last rebuilt, which ``rotation`` counts."""
+    """The number of values written since the document was last rebuilt. ``rotation`` counts the rebuilds."""
 
 
 NOTHING: Final = Version(0, 0, 0)
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """The changes of a shard's CRDT document from write count ``first`` to ``last``, as they are sent to a peer."""
+    """A set of changes to a shard's CRDT document, in the form that is sent to a peer.
+
+    It advances the document's write count (``Version.clock``) from ``first`` to ``last``.
+    """
 
     shard: int
     epoch: int
     rotation: int
     first: int
-    """The document's write count (``Version.clock``) before these changes. A copy below it cannot apply them."""
+    """The document's write count before these changes. A copy with a lower count cannot apply them."""
     last: int
     data: bytes
     """The changes, in the update format of the CRDT library Yjs."""
 
 
 class Copy:
-    """A read-only copy of the CRDT document in which another node writes a shard's published values."""
+    """A read-only copy of another node's CRDT document, which holds the published values of one shard."""
 
     def __init__(self, shard: int, epoch: int, client: int = _READER) -> None:
         self.shard = shard
@@ -75,7 +78,7 @@ class Copy:
         self.rotation: int = 0
         self.clock: int = 0
         self.position = 0
-        """The position in the shard's log up to which the document has all values of its writer's views."""
+        """The document reflects the shard's log up to this position. That holds only for the writer's views."""
         self.views = 0
         self._client = client
         self._latest: Update | None = None
@@ -88,7 +91,7 @@ class Copy:
 
     @property
     def version(self) -> Version:
-        """The version of this copy, which a peer also has once it has received all of the copy's changes."""
+        """The version of this copy. A peer that has received all of its changes has the same version."""
         return Version(self.epoch, self.rotation, self.clock)
 
     def missing(self, known: Version) -> Update | None:

@@ -221,9 +221,10 @@ class _ByWindow:
             order.add((start, key))
 
     def select(self, starts: Range, ends: Range) -> Candidates | None:
-        """Return a superset of the entries whose intervals start in the range ``starts`` and end in ``ends``.
+        """Return the candidates for a query that restricts both the start and the end of an interval.
 
-        Return ``None`` unless the query bounds the start from above and the end from below.
+        The candidates include every entry that starts in the range ``starts`` and ends in the range ``ends``. Return
+        ``None`` unless ``starts`` has an upper bound and ``ends`` has a lower bound.
         """
         if starts.high is None or ends.low is None:
             return None
@@ -249,7 +250,7 @@ class Candidates:
         return sum(last - first for _, first, last in self._found)
 
     def steps(self) -> int:
-        """Estimate the cost of going through the candidates in key order, in units of one key check."""
+        """Estimate the cost of going through the candidates in key order. Checking one key costs 1."""
         return _SORTING * len(self)
 
     def in_order(self) -> Sequence[str]:
@@ -279,7 +280,7 @@ def _in_utc(time: datetime) -> datetime:
 
 
 def _check_zone(field: IndexedField, asked: Any) -> None:
-    """Raise ``TypeError`` if a query has a naive datetime for an aware field, or an aware one for a naive field."""
+    """Raise ``TypeError`` if a query's datetime is naive and the field's is aware, or the other way round."""
     if not isinstance(asked, datetime) or (asked.utcoffset() is not None) == field.zoned:
         return
     if field.zoned:

@@ -31,7 +31,7 @@ _RECORDS_AT_ONCE: Final = 1_000
 
 
 class JournalReader:
-    """Replays the entities of the types that have ``@published`` methods, and publishes their values."""
+    """Replays entities from the journal and publishes their values. It skips types without ``@published`` methods."""
 
     def __init__(
         self,
@@ -43,10 +43,11 @@ class JournalReader:
         defer: Callable[[str], None],
         skipped: Callable[[PersistenceId, str], None],
     ) -> None:
-        """Create a reader for ``types``, a mapping by name that may grow later.
+        """Create a reader. ``types`` maps names to entity types, and may grow later.
 
-        ``publish(shard, type, view, id, sequence, shown)`` receives each computed value. ``defer(stream)`` receives
-        each entity that needs the archive, and ``skipped(entity, view)`` each value that cannot be computed.
+        ``publish(shard, type, view, id, sequence, shown)`` receives each computed value. ``defer(stream)`` is called
+        for each entity that needs the archive. ``skipped(entity, view)`` is called for each value that cannot be
+        computed.
         """
         self._store = store
         self._types = types

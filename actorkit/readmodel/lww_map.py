@@ -39,9 +39,13 @@ class LwwMap(Generic[V]):
         waiting_max: int = _DEFAULTS.waiting_max,
         subscribers_max: int = _DEFAULTS.subscribers_max,
     ) -> None:
-        """Create an empty map, with limits on the callbacks that wait for a version and on the subscribers."""
+        """Create an empty map.
+
+        ``waiting_max`` limits the number of callbacks that wait for a version, and ``subscribers_max`` limits the
+        number of subscribers.
+        """
         self.view_version = view_version
-        """The version of this program's ``@published`` method. Nodes of another release may have another."""
+        """The version of the ``@published`` method in this program. It may differ on nodes of another release."""
         self._entries: dict[str, Entry[V]] = {}
         self._value_versions: dict[str, int] = {}
         self._waiting: dict[str, dict[Callable[[], None], int]] = {}
@@ -61,11 +65,14 @@ class LwwMap(Generic[V]):
         self._is_reloading = False
 
     def publish(self, key: str, sequence: int, value: V | None) -> bool:
-        """Call ``put`` with the value that this program computed for an entity at the version ``sequence``."""
+        """Store a value that this program computed, as ``put`` does. ``sequence`` is the entity's version."""
         return self.put(key, value_version_of(sequence, self.view_version), value)
 
     def put(self, key: str, value_version: int, value: V | None) -> bool:
-        """Store a value (``None`` deletes) if ``value_version`` is the key's highest yet. Return True if stored."""
+        """Store a value, unless the key already has the same or a higher ``value_version``. Return True if stored.
+
+        A value of ``None`` deletes the entry.
+        """
         if value_version <= self._value_versions.get(key, -1):
             return False
         self._value_versions[key] = value_version
@@ -78,7 +85,10 @@ class LwwMap(Generic[V]):
         return True
 
     def begin_reload(self) -> None:
-        """Keep the entries, but let values of any version replace them, because the journal may have lost events."""
+        """Start a reload, because the journal may have lost events.
+
+        The entries stay, but their versions are forgotten, so that a value of any version can replace them.
+        """
         self._value_versions.clear()
         self._is_reloading = True
 
@@ -101,7 +111,10 @@ class LwwMap(Generic[V]):
             watcher(key)
 
     def value_version(self, key: str) -> int:
-        """Return the packed entity version and view version of a key's newest value or deletion; 0 if it has none."""
+        """Return the version of a key's newest value or deletion, or 0 if the key has neither.
+
+        The result combines the entity's version and the view's version; see ``value_version_of``.
+        """
         return self._value_versions.get(key, 0)
 
     def version(self, key: str) -> int:

@@ -16,7 +16,7 @@ __all__ = ["Digest", "DigestRequest", "DocumentVersion", "Message", "Updates", "
 
 
 class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
-    """A request for the receiver's ``Digest``, which lists its version of each shard's published values."""
+    """A request for a ``Digest``. It asks the receiver which version of each shard's published values it has."""
 
     generation: int
     asked_s: float
@@ -24,7 +24,7 @@ class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel
 
 
 class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The version and the lag of the sender's copy of one shard's published values, as a ``Digest`` lists them."""
+    """One shard's entry in a ``Digest``: which version the sender has, and how far it lags behind the journal."""
 
     shard: int
     epoch: int
@@ -40,7 +40,10 @@ class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest"):
-    """The sender's version of each shard's published values, in answer to a ``DigestRequest``. It may be split."""
+    """The reply to a ``DigestRequest``. It lists the sender's version of each shard's published values.
+
+    A long list is split over several ``Digest`` messages.
+    """
 
     generation: int
     asked_s: float
@@ -50,7 +53,10 @@ class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest
 
 
 class Updates(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-updates"):
-    """A message with one piece of an encoded list of ``Update``. The next follows when a ``Want`` acknowledges it."""
+    """A message that carries one piece of an encoded list of ``Update`` objects.
+
+    The next piece is sent after the receiver has acknowledged this one with a ``Want``.
+    """
 
     generation: int
     number: int

@@ -55,7 +55,7 @@ class Selection(Protocol):
     def __contains__(self, key: object, /) -> bool: ...
 
     def steps(self, total: int, limit: int) -> int:
-        """Estimate the cost of going through the keys in order until ``limit`` are found, in units of one key check."""
+        """Estimate the cost of going through the keys in order until ``limit`` are found. Checking one key costs 1."""
         ...
 
     def in_order(self) -> Sequence[str]:

@@ -68,8 +68,10 @@ class ReadModel:
         self._was_ready = False
         self._is_reloading = False
         self._skipped: dict[tuple[PersistenceId, str], int] = {}
-        """The pairs of entity and view whose value could not be computed, each with the version of the value that the
-        view held at that time. The number of entities and views bounds its size.
+        """The values that could not be computed, by entity and view name.
+
+        Each key maps to the value version that the view held at the time of the failure. The dict has at most one item
+        for each entity and view.
         """
         reader = JournalReader(
             store,
@@ -137,7 +139,10 @@ class ReadModel:
     # --------------------------------------------------------------------------------------------------------- reading
 
     def view(self, entity_type: EntityType, published: Published[Any, Any]) -> View[Any]:
-        """Return the view of a ``@published`` method. Raises ``ConfigurationError`` for a type defined after start."""
+        """Return the view of a ``@published`` method.
+
+        Raises ``ConfigurationError`` if the entity type was defined after the system had started.
+        """
         self.add(entity_type)
         table = self._tables.get(entity_type.name, published.name)
         assert table is not None
@@ -193,7 +198,10 @@ class ReadModel:
             )
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
-        """Start updating the views from the log of a shard acquired under ``epoch``, up to the position ``head``."""
+        """Start bringing the views up to date with a shard that this node has acquired under ``epoch``.
+
+        ``head`` is the last position of the shard's log at that time.
+        """
         self._follow_generation()
         if self._is_reloading:
             # Start the document at once, so that new values reach the other nodes while the old ones are read.

@@ -37,11 +37,14 @@ class OwnedShards(Protocol):
     """The facts about this node's shards that replication needs."""
 
     def owned_since(self, shard: int) -> int:
-        """Return this node's tenure of the shard while its lease is valid, and otherwise 0."""
+        """Return the epoch at which this node acquired the shard.
+
+        Return 0 if this node has no valid lease on the shard, or if an entity is reconciling a commit in doubt.
+        """
         ...
 
     def idle(self, shard: int) -> bool:
-        """Return whether no entity of the shard has work in progress, so that all of its commits are published."""
+        """Return whether no entity of the shard has work in progress. If so, all commits are published."""
         ...
 
 
@@ -71,7 +74,10 @@ class Replicator:
         unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each comparison.
         """
         self.generation = store.generation
-        """The ``Store.generation`` that the replicated values stem from. The store raises it if commits may be lost."""
+        """The journal's generation from which the replicated values come.
+
+        It falls behind ``Store.generation`` when the journal may have lost commits.
+        """
         self._tick = tick
         self._remoting = remoting
         self._ownership = ownership
@@ -93,7 +99,7 @@ class Replicator:
         """The cache of ``oldest_s``: the time at which it was computed, and its value."""
         self._log_again_s = float("-inf")
         self._is_off = is_off
-        """True in a client, which keeps no read model and ignores the changes that nodes of release 0.1 send to it."""
+        """True in a client, which keeps no read model. Nodes of release 0.1 still send it changes, which it ignores."""
         self._tasks: list[asyncio.Task[None]] = []
         for message_type in (DigestRequest, Digest, Updates, Want):
             remoting.register(message_type, self._take)
@@ -131,18 +137,21 @@ class Replicator:
             self._flush_later(shard)
 
     def begin(self, shard: int, epoch: int, position: int) -> None:
-        """Start replicating a shard acquired under ``epoch``, whose values reflect its log up to ``position``."""
+        """Start replicating a shard that this node has acquired under ``epoch``.
+
+        The local values must reflect the shard's log up to ``position``.
+        """
         if self.catalog.begin(shard, epoch, position):
             self._flush_later(shard)
 
     def forget(self) -> None:
-        """Discard all replicated values and adopt the store's new ``generation``, after it may have lost commits."""
+        """Discard all replicated values, because the journal may have lost commits. Adopt its new ``generation``."""
         self.generation = self._store.generation
         self._core.forget()
         self._oldest = (float("-inf"), float("inf"))
 
     def expects_document(self, shard: int) -> bool:
-        """Return whether a peer may have published values of the shard that have not arrived here yet."""
+        """Return whether a peer may still send this node the shard's published values."""
         return self._core.expects(shard)
 
     def oldest_s(self) -> float:
@@ -218,7 +227,7 @@ class Replicator:
                 await asyncio.sleep(0)
 
     def _note_position(self, status: ShardStatus) -> None:
-        """Record that a shard's values are published up to ``status.head``, the end of its log, if it is idle.
+        """If the shard is idle, record that its values are published up to ``status.head``, the end of its log.
 
         The order matters: if the shard is idle *after* the head was read, every commit up to that head is published.
         """

@@ -11,8 +11,9 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     """Settings for replicating published values to all nodes of a cluster."""
 
     flush_s: float = 0.01
-    """How long changes of views are collected before they are sent to the other nodes. With more than ten peers the
-    time grows in proportion. A longer time sends fewer, larger messages, and other nodes see changes later.
+    """How long a node collects changes to its views before it sends them to the other nodes. With more than ten peers,
+    the time grows in proportion to their number. A longer time means fewer and larger messages, but other nodes see
+    changes later.
     """
     round_s: float = 0.25
     """The interval at which a node compares the versions of its views with `round_peers` other nodes. It determines how
@@ -22,21 +23,24 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     round_peers: int = 2
     """The number of random peers with which a node compares the versions of its views every `round_s`."""
     batch_bytes: int = 1 << 16
-    """The maximum unacknowledged data sent to one peer. Changes that wait are merged by key, so the backlog is bounded
-    by the number of keys. Larger batches let a distant node catch up sooner, but block its event loop for longer (about
-    5 ms for 64 KiB of small values).
+    """The maximum number of bytes that a node sends to one peer before it waits for an acknowledgement. Unsent changes
+    are merged by key, so the backlog is bounded by the number of keys. Larger batches let a distant node catch up
+    sooner, but block its event loop for longer (about 5 ms for 64 KiB of small values).
     """
     answer_timeout_s: float = 5.0
-    """How long a node waits for a peer's reply before it treats its updates to that peer as lost, and asks others."""
+    """How long a node waits for a peer's reply. After that, it treats the updates that it sent to that peer as lost,
+    and may request missing values from other peers.
+    """
     position_s: float = 2.0
-    """The interval at which a node records how much of each shard's log the read model reflects, so that a new owner
-    can skip that part. Each time, the node reads the last position of its shards from the journal.
+    """The interval at which a node records how far the read model has got in each shard's log. A new owner of the shard
+    reads the log only from that position on. Each time, the node reads the last position of its shards from the
+    journal.
     """
     waiting_max: int = 10_000
     """The maximum number of callers that wait for a version in one view. Further ones get `Overloaded`."""
     subscribers_max: int = 1_000
     """The maximum number of open `changes()` subscriptions to one view. Further ones get `Overloaded`."""
     adoption_wait_s: float = 2.0
-    """How long the new owner of a shard waits to learn from other nodes how much of the shard's log the read model
-    reflects. If no node tells it in time, it replays all entities of the shard.
+    """How long the new owner of a shard waits for another node's copy of the shard's published values. With a copy, it
+    replays only the entities that have changed since. If no copy arrives in time, it replays all entities of the shard.
     """

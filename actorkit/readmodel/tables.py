@@ -37,7 +37,7 @@ class ReadModelCounters(msgspec.Struct):
     values_refused: int = 0
     """The number of values from peers that could not be decoded as the type that this program declares."""
     adopted: int = 0
-    """The number of acquired shards whose views this node has brought up to date from the journal."""
+    """The number of times that this node has brought the views up to date after acquiring a shard."""
 
 
 class ViewTable(NamedTuple):

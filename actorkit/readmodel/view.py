@@ -193,7 +193,7 @@ class Derived(Generic[V, T]):
         weakref.finalize(self, values.unwatch, forget)
 
     def of(self, entries: Mapping[str, Entry[V]]) -> list[T]:
-        """Return the derived value of each of the `entries`, in order. They must be current entries of the view."""
+        """Return the derived value of each entry in `entries`, in order. Pass only current entries of the view."""
         kept = self._kept
         try:
             return [kept[key] for key in entries]

@@ -40,7 +40,10 @@ _CLOSE_S: Final = 2.0
 
 
 class _Stranger(asyncio.Protocol):
-    """An incoming TCP connection. It passes data on to aiohttp, and limits time and bytes until the handshake ends."""
+    """An incoming TCP connection, which passes its data on to aiohttp.
+
+    Until the handshake ends, the client has limited time and may send only a limited number of bytes.
+    """
 
     def __init__(self, strangers: _Strangers, protocol: asyncio.Protocol) -> None:
         """Wrap ``protocol``, which is aiohttp's HTTP protocol for this connection."""
@@ -87,7 +90,10 @@ class _Stranger(asyncio.Protocol):
         self._protocol.resume_writing()
 
     def upgraded(self) -> None:
-        """Cancel the WebSocket upgrade's time limit, on success or close. The handshake has a limit of its own."""
+        """Cancel the time limit for the WebSocket upgrade, because the upgrade succeeded or the connection closed.
+
+        The handshake that follows has its own time limit.
+        """
         self._strangers.end(self)
         if self._deadline is not None:
             self._deadline.cancel()
@@ -254,7 +260,7 @@ class AiohttpTransport:
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Stops listening, and closes all links after at most two seconds for their pending data."""
+        """Stops listening, and closes all links. Each link gets at most two seconds to send its pending data."""
         self._closing = True
         self._acceptor = None
         links = list(self._links)

@@ -28,18 +28,18 @@ class Applicant(msgspec.Struct, frozen=True):
 
 
 class Existing(msgspec.Struct, frozen=True):
-    """An open connection to an address from which a second connection is being requested."""
+    """The connection that is already open when a second one arrives from the same address."""
 
     node: NodeId
     session: bytes
     attempt: int | None
-    """The peer's number for the attempt that opened this connection, or ``None`` if this node dialed."""
+    """The attempt number that the peer sent when it dialed this connection; ``None`` if this node dialed."""
 
 
 def admits(local: NodeId, incoming: Applicant, existing: Existing | None, *, greeting: bool) -> bool:
-    """Return whether to accept the incoming connection, in place of any other connection to that address.
+    """Return whether to accept an incoming connection. If accepted, it replaces any other one to the peer's address.
 
-    ``greeting`` is true while this node's own handshake with that address is in progress.
+    ``greeting`` is true if this node has dialed that address too, and its own handshake is still in progress.
     """
     if existing is not None and existing.node == incoming.node:
         if existing.attempt is None:

@@ -80,7 +80,10 @@ class Association:
         self.peer: Peer | None = None
         """The node at the other end. Its identity is unverified until the state is ``JUDGING`` or ``OPEN``."""
         self.incoming: Applicant | None = None
-        """The dialing peer's details, used to choose between duplicate connections; ``None`` if this node dialed."""
+        """The details that the dialing peer sent; ``None`` if this node dialed.
+
+        They decide which connection stays if there are two between the same nodes.
+        """
         self.session = b""
         self.outgoing: list[bytes] = []
         """The frames to send, in order. ``Connection`` removes them when it sends them."""
@@ -138,7 +141,10 @@ class Association:
             return ()
 
     def seal_batch(self, now_s: float, payloads: Sequence[bytes]) -> bytes:
-        """Return one frame with these encoded messages. Send it before any other, because frames are numbered."""
+        """Pack these encoded messages into one frame, and return it.
+
+        Frames are numbered, so the caller must send this frame before any later one.
+        """
         assert self._sealer is not None
         assert self.state is AssociationState.OPEN
         self._sent_s = now_s

@@ -34,20 +34,23 @@ class RemotingCounters(msgspec.Struct):
     """Exceptions raised by the receivers of messages or events."""
     connected: int = 0
     reconnected: int = 0
-    """Connections that were opened to an address to which this node had been connected before."""
+    """Connections to an address that this node had already been connected to."""
     disconnected: int = 0
     unreachable: int = 0
     handshakes_failed: int = 0
     """Incoming connections that failed the handshake."""
     connections_turned_away: int = 0
-    """Connections refused by the limits on their rate and number."""
+    """Incoming connections that were rejected because there were too many, or because they came too fast."""
 
 
 class ConnectionOwner(Protocol):
     """The callbacks through which a ``Connection`` asks for decisions about its peer and reports changes."""
 
     def met(self, connection: Connection) -> None:
-        """Decide whether to continue with a dialed peer, now identified: call ``association.prove`` or ``end``."""
+        """Decide whether to continue the handshake, now that the dialed peer has identified itself.
+
+        The implementation must call ``association.prove`` or ``association.end``.
+        """
         ...
 
     def judge(self, connection: Connection) -> None:
@@ -92,7 +95,10 @@ class Connection:
         *,
         stalled_max_s: float,
     ) -> None:
-        """Start the timer for heartbeats and timeouts. A peer may accept no data for at most ``stalled_max_s``."""
+        """Start the timer for heartbeats and timeouts.
+
+        The connection ends if the peer accepts no data for ``stalled_max_s``.
+        """
         self.link = link
         self.association = association
         self.opened_at_s: float | None = None
@@ -127,7 +133,10 @@ class Connection:
             self.advance()
 
     def advance(self) -> None:
-        """Act on the protocol's state: call the ``ConnectionOwner``, send queued frames, and close if it has ended."""
+        """Do what the state machine now requires.
+
+        Call the ``ConnectionOwner``, send the queued frames, and close the link if the connection has ended.
+        """
         association, owner = self.association, self._owner
         if association.decode_errors:
             errors, association.decode_errors = association.decode_errors, []

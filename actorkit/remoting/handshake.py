@@ -73,12 +73,16 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     incarnation: Name
     address: Name
     authenticated: bool
-    """True if the dialing node has a cluster secret, and so requires the listening node to have one."""
+    """True if the dialing node has a cluster secret. The listening node must then have one too."""
     nonce: Nonce
     attempt: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """The number of this connection attempt, by which the listening node tells a delayed attempt from a new one."""
+    """The number of this connection attempt. It lets the listening node distinguish a delayed attempt from a new one.
+    """
     last_session: Digest = b""
-    """The id of the dialing node's previous connection to this peer, which it knows to have ended; or empty."""
+    """The id of the dialing node's previous connection to this peer, or empty if there was none.
+
+    By sending the id, the dialing node confirms that the previous connection has ended.
+    """
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
@@ -99,7 +103,10 @@ class Proof(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Accepted(msgspec.Struct, frozen=True, array_like=True):
-    """The handshake's last message, with the listening node's proof that it knows the cluster's secret, if any."""
+    """The last message of the handshake, in which the listening node proves that it knows the cluster's secret.
+
+    The proof is empty if there is no secret.
+    """
 
     proof: Digest
 
@@ -162,7 +169,7 @@ class Secrets:
     __slots__ = ("_secret", "_transcript", "session")
 
     def __init__(self, secret: bytes, hello: bytes, challenge: bytes) -> None:
-        """Hash the first two handshake messages, given as the frame bodies exactly as they were sent."""
+        """Hash the first two handshake messages. Pass the bodies of their frames exactly as they were sent."""
         self._secret = secret
         sized = len(hello).to_bytes(4, "big") + hello + len(challenge).to_bytes(4, "big") + challenge
         self._transcript = sha256(sized).digest()
@@ -170,7 +177,10 @@ class Secrets:
         """An id of this connection that is the same on both nodes. It is not secret."""
 
     def proof_of(self, role: str) -> bytes:
-        """Return the HMAC by which the ``"initiator"`` or the ``"acceptor"`` proves that it knows the secret."""
+        """Return the HMAC by which one side proves that it knows the secret.
+
+        ``role`` is ``"initiator"`` for the dialing node, and ``"acceptor"`` for the listening node.
+        """
         return self._derived(f"proof of {role}")
 
     def proves(self, role: str, proof: bytes) -> bool:
@@ -178,7 +188,7 @@ class Secrets:
         return compare_digest(proof, self.proof_of(role))
 
     def key_of(self, role: str) -> bytes:
-        """Return the key that authenticates the frames that this role sends."""
+        """Return the key that authenticates one side's outgoing frames. ``role`` is as for ``proof_of``."""
         return self._derived(f"frames of {role}")
 
     def _derived(self, purpose: str) -> bytes:

@@ -45,7 +45,7 @@ class Upper(Protocol):
 
     @property
     def expects(self) -> Callable[[str], bool]:
-        """A function that returns whether a node that advertises a given address may connect."""
+        """A function that takes the address that a peer advertises, and returns whether the peer may connect."""
         ...
 
     def receiver_failed(self, message: msgspec.Struct, error: Exception) -> None:
@@ -172,7 +172,7 @@ class Peering:
     # --------------------------------------------------------------------------------------------------------- routes
 
     def _route(self, address: str) -> Route | None:
-        """Find or create the ``Route`` for an address. Return ``None`` if ``peers_max`` of them are in use."""
+        """Find or create the ``Route`` for an address. Return ``None`` if all ``peers_max`` routes are in use."""
         address = self._aliases.get(address, address)
         route = self.routes.get(address)
         if route is None:
@@ -305,7 +305,10 @@ class Peering:
             self._rename(self.routes[address], peer.address)
 
     def _rename(self, route: Route, address: str) -> None:
-        """Move queued messages to the address that a dialed peer advertises, and make the dialed address its alias."""
+        """Switch to ``address``, because the dialed peer advertises it instead of the address that was dialed.
+
+        The queued messages move to the new address, and the dialed address becomes an alias for it.
+        """
         old = route.address
         self._abandon(old, f"it is known as {address}")
         del self.routes[old]

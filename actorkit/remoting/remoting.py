@@ -81,7 +81,7 @@ class Remoting:
                 "as a node. Set the same secret on all nodes, use mutual TLS, or listen on 127.0.0.1."
             )
         self.expects: Callable[[str], bool] = lambda address: True
-        """Decides whether a node that has the secret and advertises a given address may connect."""
+        """Takes the address that an authenticated peer advertises, and returns whether the peer may connect."""
         self._codec = Codec(settings.wire)
         self.receivers: dict[type[msgspec.Struct], Callable[[Peer, Any], None]] = {}
         """The receiver function for each message type. ``register`` adds to it."""
@@ -106,7 +106,7 @@ class Remoting:
         self.receivers[message_type] = receive
 
     def subscribe(self, changed: Callable[[PeerEvent], None]) -> None:
-        """Registers `changed` for connection events. They arrive in order with the peer's messages."""
+        """Registers the callback `changed` for connection events. A peer's events and messages arrive in order."""
         self._subscribers.append(changed)
 
     def send(self, address: str, message: msgspec.Struct, fill: float = 1.0, *, urgent: bool = False) -> bool:
@@ -115,13 +115,14 @@ class Remoting:
         Args:
             address: The receiving node.
             message: An instance of a registered type.
-            fill: The fraction of the send buffer's limits that may be used. Below 1 leaves room for other messages,
-                above 1 is for replies that the peer waits for, and `inf` always accepts.
-            urgent: For small messages that overtake the others, and are accepted even when the buffer is full.
+            fill: How full the send buffer may get, as a fraction of its limits. A value below 1 leaves room for other
+                messages. A value above 1 is for replies that the peer waits for, and `inf` disables the limits.
+            urgent: Whether the message overtakes the others, and is accepted even when they have filled the buffer. Use
+                it only for small messages.
 
         Returns:
-            `False` if the message was not sent, because the buffer is full or the node was just unreachable. After
-            `True`, either the message arrives or a `Disconnected` or `Unreachable` event follows.
+            `False` if the message was not sent, because the buffer is full or a connection to the node has recently
+            failed. After `True`, either the message arrives or a `Disconnected` or `Unreachable` event follows.
 
         Raises:
             UnknownMessage: The type is not registered.

@@ -24,11 +24,10 @@ __all__ = ["Backoff", "Route", "RouteInput", "RouteState"]
 
 
 class Backoff:
-    """The waits between attempts to reach one peer. They grow exponentially, with jitter so that nodes do not
-    synchronize.
+    """Computes how long to wait between attempts to reach one peer.
 
-    The wait before attempt n + 1 is ``min(max, min * 2**n)``, less a random part of up to a half ("equal jitter";
-    Brooker, "Exponential backoff and jitter", 2015).
+    After n failures in a row, the wait is ``min(max_s, min_s * 2**(n - 1))``. It is shortened at random by up to half,
+    so that nodes do not synchronize ("equal jitter"; Brooker, "Exponential backoff and jitter", 2015).
     """
 
     __slots__ = ("_failures", "_max_s", "_min_s", "_uniform")
@@ -103,9 +102,9 @@ class Route:
         )
         self.backoff = Backoff(settings.backoff_min_s, settings.backoff_max_s, uniform)
         self.wanted = False
-        """True if a send was rejected during the backoff, so that the address is dialed again when the wait ends."""
+        """True if a message was rejected during the backoff. The address is then dialed again when the wait ends."""
         self.last_session = b""
-        """The handshake's id for the most recent connection to this address; empty if there has been none."""
+        """The id of the most recent connection to this address, from its handshake; empty if there has been none."""
 
     def step(self, event: RouteInput) -> None:
         """Move to the next state. Raises ``KeyError`` if the event cannot occur in this state, which is a bug."""

@@ -1,4 +1,4 @@
-"""Checks of secrets and addresses, and the limit on the rate of new connections, which protect a listening node."""
+"""Protects a listening node: checks secrets and addresses, and limits the rate of new connections."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _HOSTS_MAX = 1_000
 
 
 def checked_secret(secret: str | bytes | None) -> bytes:
-    """Return the secret as bytes, which are empty for ``None``. Raises ``ConfigurationError`` if it is too short."""
+    """Return the secret as bytes, or ``b""`` for ``None``. Raises ``ConfigurationError`` if it is too short."""
     if secret is None:
         return b""
     data = secret.encode() if isinstance(secret, str) else secret
@@ -35,7 +35,7 @@ def host_and_port(address: str) -> tuple[str, int]:
 
 
 def is_loopback(address: str) -> bool:
-    """Return whether only this machine can reach the address. Of host names, only ``localhost`` counts."""
+    """Return whether only this machine can reach the address. The only host name that counts is ``localhost``."""
     host, _ = host_and_port(address)
     if host == "localhost":
         return True

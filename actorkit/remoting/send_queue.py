@@ -64,7 +64,7 @@ class SendQueue:
         return count
 
     def move_to(self, other: SendQueue) -> int:
-        """Move all messages to another queue in order, and return the number that did not fit and were discarded."""
+        """Move all messages to another queue, in order. Discard those that do not fit, and return their number."""
         lost = sum(not other.offer(payload, urgent=True) for payload in self._urgent)
         lost += sum(not other.offer(payload) for payload in self._payloads)
         self.clear()

@@ -19,8 +19,8 @@ class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The idle time after which a heartbeat of 28 bytes is sent on a connection."""
 
     idle_timeout_s: float = 3.0
-    """The time without incoming data after which a connection counts as broken. A shorter time also disconnects nodes
-    that have only paused. The connections of a killed process close at once regardless.
+    """How long a connection may receive no data before it counts as broken. A shorter time also disconnects nodes that
+    have only paused. The connections of a killed process close at once, whatever this setting is.
     """
 
     stalled_max_s: float = 10.0
@@ -46,8 +46,8 @@ class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum number of messages that wait to be sent to one peer. Further calls get `Overloaded`."""
 
     outbox_max_bytes: int = 16 << 20
-    """The maximum size of the messages that wait to be sent to one peer. Large query replies may use half of it.
-    Replies to commands, which have already been executed, may use four times as much.
+    """The maximum total size of the messages that wait to be sent to one peer. Large query replies may fill only half
+    of it. Replies to commands may fill four times as much, because their commands have already been executed.
     """
 
     link_buffer_bytes: int = 1 << 18
@@ -62,8 +62,8 @@ class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum number of incoming connections. Further ones are closed."""
 
     unauthenticated_max: int = 64
-    """The maximum number of connections with an unfinished handshake. A further one closes the oldest, so that silent
-    clients cannot lock out real nodes.
+    """The maximum number of connections with an unfinished handshake. When one more arrives, the oldest is closed, so
+    that silent clients cannot lock out real nodes.
     """
 
     connect_rate_per_s: float = 50.0

@@ -17,7 +17,7 @@ class Link(Protocol):
 
     @property
     def source(self) -> str:
-        """The remote host, without a port. Connection limits apply per source."""
+        """The remote host, without a port. The rate of new connections is limited for each host."""
         ...
 
     def send(self, frame: bytes) -> bool:
@@ -29,7 +29,10 @@ class Link(Protocol):
         ...
 
     def close(self, *, abort: bool = False) -> None:
-        """Closes the link after its pending data, or at once with `abort`. `LinkHandler.closed` is not called."""
+        """Closes the link after sending its pending data, or at once with `abort`.
+
+        `LinkHandler.closed` is not called.
+        """
         ...
 
 
@@ -45,7 +48,10 @@ class LinkHandler(Protocol):
         ...
 
     def closed(self, why: str) -> None:
-        """Called once, and last, when the link broke or the peer closed it. `why` is the cause in words."""
+        """Called when the link has broken or the peer has closed it. `why` describes the cause.
+
+        It is called only once, and no other callback follows.
+        """
         ...
 
 
@@ -97,5 +103,5 @@ class Transport(Protocol):
         ...
 
     async def close(self) -> None:
-        """Stops listening, and closes all links after their pending data."""
+        """Stops listening, and closes all links once their pending data is sent."""
         ...

@@ -14,7 +14,10 @@ from actorkit.remoting.transport import LinkHandler
 __all__ = ["WebSocketLink"]
 
 _AT_ONCE_MAX_BYTES: Final = 32 << 10
-"""The largest frame that is written synchronously: half of what an asyncio transport buffers before it pauses."""
+"""The size of the largest frame that is written synchronously.
+
+It is half of the amount that an asyncio transport buffers before it pauses.
+"""
 
 
 class WebSocketLink:
