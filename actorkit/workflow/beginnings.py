@@ -17,7 +17,7 @@ from actorkit.serialization.signatures import Signature
 __all__ = ["Beginning", "earlier_beginnings", "has_digest"]
 
 _VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
-"""How many workflow versions below and above the current one are tried, to recognize a repeated ``start``."""
+"""To recognize a repeated ``start``, this many older and newer workflow versions are tried."""
 
 
 class Beginning(msgspec.Struct, frozen=True):
@@ -29,12 +29,18 @@ class Beginning(msgspec.Struct, frozen=True):
 
 
 def has_digest(signature: Signature, beginning: Beginning, stored: bytes) -> bool:
-    """Return whether ``stored`` is the hash of the run's arguments, under current or earlier default values."""
+    """Return True if ``stored`` is the hash of the arguments in ``beginning``.
+
+    A default such as ``date.today`` may have had another value when the hash was stored. Such a hash matches too.
+    """
     return stored == beginning.digest or stored in _earlier_digests(signature, beginning)
 
 
 def earlier_beginnings(signature: Signature, beginning: Beginning) -> Iterator[Beginning]:
-    """Yield each version and encoding of the arguments that another release may have sent for the same ``start``."""
+    """Yield the ways in which another release may have sent the same ``start``.
+
+    They differ in the workflow version, the encoded arguments or the hash of the arguments.
+    """
     own = beginning.version
     versions = dict.fromkeys([*range(own, max(own - _VERSIONS_BELOW, 0), -1), 1, *range(own, own + _VERSIONS_ABOVE)])
     digests = [beginning.digest, *_earlier_digests(signature, beginning)]
@@ -50,7 +56,7 @@ def _earlier_digests(signature: Signature, beginning: Beginning) -> Iterable[byt
 
 
 def _shorter_arguments(signature: Signature, beginning: Beginning) -> Iterator[bytes]:
-    """Yield the encoded arguments, and then shorter versions that omit trailing arguments with default values."""
+    """Yield the encoded arguments. Then drop the last argument and yield again, as long as it has its default value."""
     yield beginning.arguments
     with suppress(TypeError, msgspec.MsgspecError):
         members = msgspec.msgpack.decode(beginning.arguments, type=dict[str, msgspec.Raw])

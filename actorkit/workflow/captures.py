@@ -1,4 +1,4 @@
-"""Finds the values that a closure has captured, and which of them belong to the workflow function. Does no I/O."""
+"""Finds the values that a closure has captured, and decides which ones the workflow function computed. Does no I/O."""
 
 from __future__ import annotations
 
@@ -34,15 +34,14 @@ class Captures:
     def __init__(self, memory: Memory, function: object, running: Sequence[CodeType]) -> None:
         """Collect the values that the closure ``function`` has captured.
 
-        ``running`` is the result of ``callers()`` at the point where the workflow function requests the closure as a
-        step.
+        ``running`` is the call stack, from ``callers()``. It is taken when the workflow function requests the step.
         """
         self.subjects: list[object] = []
         """The captured values that the workflow function has computed. A replay must give the same values."""
         self.others: list[object] = []
         """The captured values that may be older than the run, and may therefore differ on replay."""
         self.variables: list[tuple[str, CellType]] = []
-        """The names and cells of the workflow code's local variables that hold the ``subjects``."""
+        """The local variables that hold the ``subjects``, as pairs of a name and a closure cell."""
         self._memory = memory
         self._workflow: CodeType | None = getattr(memory.function, "__code__", None)
         self._running = running if self._workflow is None else [*running, self._workflow]

@@ -1,4 +1,4 @@
-"""Encodes the tracing data of the call that starts a run, which all steps of the run inherit. Does no I/O."""
+"""Encodes the tracing data of the call that starts a run. All steps of the run inherit this data. Does no I/O."""
 
 from __future__ import annotations
 

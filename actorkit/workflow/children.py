@@ -21,7 +21,7 @@ __all__ = ["Child"]
 
 
 class Child:
-    """One await of a child run. Cancelling the await also cancels the child, if this parent has started it."""
+    """Waits for a child run. If the wait is cancelled and this parent started the child, the child is cancelled too."""
 
     def __init__(
         self, execution: FunctionExecution, pid: PersistenceId, reply: Encoding, *, is_compensated: bool

@@ -18,7 +18,10 @@ __all__ = ["Compensation", "Compensations"]
 
 
 class Compensation:
-    """The call that reverses one step. It runs if the run fails, or the workflow never receives the step's result."""
+    """The call that reverses one step.
+
+    It runs if the run fails. It also runs if the workflow function never receives the step's result.
+    """
 
     __slots__ = ("_call", "by", "child", "step", "taken")
 
@@ -53,7 +56,7 @@ class Compensation:
     async def call(self) -> Coroutine[Any, Any, object] | None:
         """Wait for the step's outcome, and return the compensating call, or ``None`` if the step surely had no effect.
 
-        Raises ``StepFailed`` if the call needs the step's result and there is none.
+        Raises ``StepFailed`` if the compensation takes the step's result as its argument, but the step has failed.
         """
         step, child = self.step, self.child
         if step is None or (isinstance(step.work, Wait) and step.is_abandoned and step.outcome is None):
@@ -80,13 +83,13 @@ class Compensations:
         self._spared: list[Compensation] = []
         """The compensations that ``run()`` has skipped so far, because the workflow got their steps' results."""
         self.pending: dict[str, str] = {}
-        """The names of the compensations whose step has begun and may have happened, by step."""
+        """For each step that has begun and may have taken effect: its key, and the name of its compensation."""
         self.changed: dict[str, None] = {}
-        """The keys of the steps whose entry in ``pending`` has changed since the run's progress was last saved."""
+        """The keys that were added to or removed from ``pending`` since the run's progress was last saved."""
         self.called: list[tuple[str, str]] = []
-        """The steps whose compensation was called, each with its name."""
+        """The compensations that were called, as pairs of the step's key and the compensation's name."""
         self.not_compensated: list[tuple[str, str]] = []
-        """The keys of the steps whose compensation was rejected, each with the reason."""
+        """The compensations that were rejected, as pairs of the step's key and the reason."""
 
     def begun(self, compensation: Compensation, step: Step[Any]) -> None:
         """Bind a compensation to its step."""
@@ -112,8 +115,8 @@ class Compensations:
     async def run(self, *, of_taken: bool) -> None:
         """Run the pending compensations, newest first.
 
-        Unless ``of_taken`` is set, skip the steps whose result the workflow function has received. Their compensations
-        stay registered, because the run may still be cancelled.
+        If ``of_taken`` is False, a step is not compensated once the workflow function has received its result. Its
+        compensation stays registered, because the run may still be cancelled.
         """
         while self.stack:
             compensation = self.stack[-1]

@@ -69,17 +69,23 @@ _log = structlog.get_logger("actorkit.workflow")
 AGAIN_S: Final = 0.1
 """The delay before a run is replayed again, or a failed read of the journal is retried."""
 _TIMER_MAX_S: Final = 60.0
-"""The longest wait for a workflow's timer before the wall clock is read again, because that clock may be adjusted."""
+"""The longest sleep while a workflow's timer is pending. The wall clock is then read again, in case it was adjusted."""
 _CHILDREN_MAX: Final = 1_000
 """A run that waits for more child runs than this stays in memory."""
 _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
-"""The bounds of the interval at which a waiting run polls its child runs, because release 0.1.1 wakes no parent."""
+"""The shortest and the longest interval at which a waiting run polls its child runs.
+
+Polling is needed because a node of release 0.1.1 does not wake the parent when a child ends.
+"""
 _NEVER: Final = 1 << 62
 
 
 @dataclass(slots=True)
 class _Replayed:
-    """Whether a run is replaying, and the steps that rewinds have dropped. It is cached with a waiting execution."""
+    """The replay state of a run: whether it is replaying now, and which steps were dropped by rewinds.
+
+    It is cached together with the execution of a waiting run.
+    """
 
     is_replaying: bool = False
     dropped: dict[str, bytes] = field(default_factory=dict[str, bytes])
@@ -87,7 +93,7 @@ class _Replayed:
 
 
 class _Parked(NamedTuple):
-    """The suspended workflow function of a waiting run, which is cached so that waking the run needs no replay."""
+    """The suspended workflow function of a waiting run. It is cached, so that the run can wake without a replay."""
 
     execution: FunctionExecution
     saver: ProgressSaver
@@ -117,7 +123,7 @@ class RunCoordinator:
         self.channels = channels
         """The parts that the run has published and not yet stored."""
         self.is_wanted = False
-        """True if the journal last stored the run as ``running``, so a new coordinator must follow this one."""
+        """True if the run's last stored phase is ``running``. A new coordinator must then follow this one."""
         self.is_live = False
         """True from the end of the replay until the coordinator saves the run as waiting, held or ended."""
         self.last_phase = ""
@@ -129,9 +135,9 @@ class RunCoordinator:
         self._signals = Signals()
         self._execution: FunctionExecution | None = None
         self._signals_after = _NEVER
-        """The number of delivered outcomes from which signals are no longer held back (see ``_is_catching_up``).
+        """Catching up ends once this many outcomes are delivered, so that signals can pass. See ``_is_catching_up``.
 
-        It is set after the entity has rejected a save with ``CancelledBefore``, so that the next execution receives the
+        It is set after the entity has rejected a save with ``CancelledBefore``. The next execution then receives the
         cancellation just before the outcome that made the function commit or return.
         """
         self._extended_at = 0
@@ -139,7 +145,7 @@ class RunCoordinator:
         self._is_woken = False
         """True if a signal may have arrived since the run was saved as waiting, held or ended."""
         self._suspects: set[object] = set()
-        """The places in the workflow where an ``except`` or ``finally`` block requests a step, maybe after a bug.
+        """The places where an ``except`` or ``finally`` block has requested a step, possibly because of a bug.
 
         No step starts until the module ``defects`` has checked these places.
         """
@@ -153,7 +159,7 @@ class RunCoordinator:
     # ---------------------------------------------------------------------------------------------------- begin and end
 
     def begin(self, began: Began | None, signals_after: int) -> None:
-        """Start the workflow function from the event ``began``, or replay it from the journal if there is none."""
+        """Start the workflow function from the event ``began``. Without that event, replay it from the journal."""
         entity = self._services.region.memory.here.get(self._pid)
         # A signal may have been accepted while the beginning was being stored.
         if began is None or entity is None or entity.state is None or entity.state.signals:
@@ -197,9 +203,9 @@ class RunCoordinator:
         self._services.left(self._stream)
 
     def start_over(self, signals_after: int = _NEVER) -> None:
-        """Close this coordinator, and schedule a new replay of the run, which happens if this node then owns the run.
+        """Close this coordinator, and schedule a new replay of the run.
 
-        The run's shard may have moved away and back.
+        The replay happens only if this node owns the run's shard at that time. The shard may have moved away and back.
         """
         if not self._closed:
             self.close()
@@ -277,8 +283,9 @@ class RunCoordinator:
     def _overtakes(self, summary: HistorySummary) -> bool:
         """Store a pending cancellation so that it takes effect before the workflow function can commit or end.
 
-        This is needed if the newest stored outcome would make the function end or call ``run.commit()``. Return True in
-        that case: the run is then replayed. Raises ``NonDeterminismError`` if the function commits before that outcome.
+        This is needed if the newest stored outcome would make the function end or call ``run.commit()``. In that case,
+        return True and replay the run afterwards. Raises ``NonDeterminismError`` if the function commits before that
+        outcome.
         """
         cancel = self._signals.cancel
         if (
@@ -356,7 +363,10 @@ class RunCoordinator:
         self._services.loop.call_soon(self._proceed)
 
     def verify_history(self) -> None:
-        """Replay the run anew if its entity has ended or restarted it. The node may have missed that commit."""
+        """Ask the entity whether the run has ended or restarted, and if so replay the run.
+
+        This node may have missed the commit that ended or restarted it.
+        """
         self._is_woken = True
         if self.is_live:
             self._read_summary().add_done_callback(self._compare_history)
@@ -367,7 +377,10 @@ class RunCoordinator:
             self.start_over()
 
     def poll(self) -> None:
-        """Save the run's progress for display, and passivate it if it only waits for child runs. Runs periodically."""
+        """Called periodically to save the run's progress for display.
+
+        It also passivates a run that only waits for child runs.
+        """
         execution = self._execution
         if self._steps.is_lost:
             self.start_over()
@@ -529,7 +542,7 @@ class RunCoordinator:
     # --------------------------------------------------------------------------------------------- cleanups and defects
 
     def _check_suspects(self, execution: FunctionExecution) -> None:
-        """Start a trial replay that shows whether the steps of an ``except`` or ``finally`` block are due to a bug.
+        """Start a trial replay to find out whether a bug led to the steps in an ``except`` or ``finally`` block.
 
         The trial starts only when all earlier outcomes are stored. See ``defects``.
         """

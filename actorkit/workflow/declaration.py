@@ -93,8 +93,8 @@ class Workflow(Generic[P, R]):
     def body(self, run: Run, arguments: bytes, digest: bytes = b"") -> Coroutine[Any, Any, R]:
         """Call the workflow function for `run` with its stored `arguments`. Raises `TypeError` if they no longer match.
 
-        An argument that this code does not know is dropped if `digest`, the caller's hash of the arguments, shows that
-        it had its default value.
+        The caller may have sent an argument that this code does not know. That argument is dropped if it had its
+        default value. `digest`, the caller's hash of the arguments, shows whether it did.
         """
         bound = self.signature.decode_sent(arguments, digest)
         invoke = self.signature.taking_bound(self.function)

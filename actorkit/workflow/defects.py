@@ -33,9 +33,10 @@ class _Unknown:
 async def escaping_defect(
     read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution]
 ) -> BaseException | None:
-    """Return the error that will hold the run whatever the steps in its ``except`` and ``finally`` blocks return.
+    """Use trial replays to find an error that will hold the run, and return it. Return ``None`` if none is found.
 
-    Return ``None`` if trial replays find no such error.
+    The error must end the workflow function whatever the steps in its ``except`` and ``finally`` blocks return. Each
+    trial calls ``read`` to get a reader of the history, and ``start`` to get a new execution.
     """
     error: BaseException | None = None
     # No object can notice ``is None``, so that result gets a trial of its own.

@@ -154,10 +154,10 @@ def inject(dependency: Dependency[T], /) -> T:
 
 
 def injected_parameters(function: Callable[..., Any]) -> dict[str, Dependency[Any]]:
-    """Map the name of each parameter of ``function`` whose default is ``inject(...)`` to the injected dependency.
+    """Return the dependencies that ``function`` declares with ``inject(...)``, by parameter name.
 
-    Raises ``DeclarationError`` if such a parameter is positional-only or precedes an ordinary positional parameter, or
-    if a default is a dependency without ``inject``.
+    Raises ``DeclarationError`` if an injected parameter is positional-only or precedes an ordinary positional
+    parameter. It is also raised if a parameter's default is a dependency without ``inject``.
     """
     found: dict[str, Dependency[Any]] = {}
     for name, parameter in signature_of(function).parameters.items():
@@ -200,7 +200,7 @@ class _Holder:
         self.task: asyncio.Task[None]
 
     def give_up_if_overdue(self) -> None:
-        """Cancel the opening of the dependency if it is overdue and no step waits, so that a later step can retry.
+        """Stop opening the dependency if that has timed out and no step is waiting for it. A later step can then retry.
 
         A dependency that opens in a thread cannot be cancelled.
         """
@@ -216,7 +216,7 @@ class Dependencies:
         self._overrides = overrides
         self._threads = threads
         self._holders: dict[Dependency[Any], _Holder] = {}
-        """The dependencies in the order in which they opened, so that each comes after those that it needs."""
+        """The dependencies in the order in which they opened. Each one comes after those that it needs."""
         self._is_closed = False
 
     async def get(self, dependency: Dependency[Any]) -> object:

@@ -29,11 +29,14 @@ Ts = TypeVarTuple("Ts")
 
 _CALLS_UNTIL_WAITING_MAX: Final = 1_000_000
 _DROP_ROUNDS: Final = 5
-"""How many times ``DeterministicLoop.drop`` cancels, and then closes, a task that keeps catching its cancellation."""
+"""How often ``DeterministicLoop.drop`` cancels a task that keeps catching its cancellation.
+
+It then tries to close the task's coroutine just as often.
+"""
 NEVER_US: Final = 253_370_764_800_000_000
 """The beginning of the year 9999. Timers from then on never fire."""
 _AS_COMPLETED: Final = {"as_completed": "fs", "_AsCompletedIterator.__init__": "aws"}
-"""The functions in which ``asyncio.as_completed`` creates tasks, each with the name of its list of awaitables.
+"""Maps each function that creates tasks for ``asyncio.as_completed`` to the variable that holds its awaitables.
 
 The first function is used before Python 3.13, and the second since.
 """
@@ -93,7 +96,7 @@ class DeterministicLoop(BareLoop):
     """Runs the tasks of one workflow function until all of them wait."""
 
     def __init__(self, owner: object, name: str, rules: int) -> None:
-        """Create the loop for the execution ``owner`` of the run ``name``, under this version of the replay rules."""
+        """Create the loop for the execution ``owner`` of the run ``name``. ``rules`` is the replay rules' version."""
         self.owner = owner
         self.now_us = 0
         self.on_clock: Callable[[], None] = _nothing
@@ -103,7 +106,7 @@ class DeterministicLoop(BareLoop):
         self.tasks: dict[asyncio.Task[Any], BaseException | None] = {}
         """The unfinished tasks, oldest first, each with the exception that was being handled when it was created."""
         self.cleanups: dict[asyncio.Task[Any], None] = {}
-        """The tasks that the end of the run waits for, instead of cancelling them."""
+        """The cleanup tasks. When the run ends, it waits for them instead of cancelling them."""
         self.generators = Generators()
         self.generators.close = self._close_generator
         self._rules = rules
@@ -155,7 +158,10 @@ class DeterministicLoop(BareLoop):
         return any_due
 
     def handled_error(self) -> BaseException | None:
-        """Return the error in whose ``except`` or ``finally`` block the current task runs, or was created."""
+        """Return the error that the current task is handling in an ``except`` or ``finally`` block.
+
+        If there is none, return the error that was being handled when the task was created, or ``None``.
+        """
         error = sys.exception()
         if error is not None and error is not self._outer_error:
             return error
@@ -270,7 +276,7 @@ class DeterministicLoop(BareLoop):
     def _make_in_order(self, given: object, first: object) -> bool:
         """Create the tasks of ``as_completed`` in list order.
 
-        asyncio would start them in the order of their addresses.
+        asyncio would start them in the order of their memory addresses, which differs between replays.
         """
         kind = type(given)
         is_ordered = issubclass(kind, Sequence | dict | MappingView)
@@ -345,9 +351,9 @@ def function_loop() -> DeterministicLoop | None:
 
 
 def _given_to_as_completed(frame: FrameType | None) -> object:
-    """Return the awaitables given to ``asyncio.as_completed``, if that function is creating a task, or else ``None``.
+    """If ``asyncio.as_completed`` is creating a task, return the awaitables that it was given. Else return ``None``.
 
-    Only the call stack reveals them.
+    They can only be found on the call stack.
     """
     while frame is not None and frame.f_globals.get("__name__") == "asyncio.tasks":
         argument = _AS_COMPLETED.get(frame.f_code.co_qualname)

@@ -33,7 +33,7 @@ __all__ = ["EndWatcher"]
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
 _FOLLOWED_MAX: Final = 100_000
-"""The most runs whose end this node reports to other nodes. Callers that wait for further runs rely on polling."""
+"""The most runs for which this node remembers other nodes that wait. For any further run, those nodes must poll."""
 
 
 class RunFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="run-followed"):
@@ -95,7 +95,7 @@ class EndWatcher(Follower):
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers on this node that wait for a run's end, by the run's stream."""
         self._followed: dict[str, dict[str, int]] = {}
-        """For each run, the other nodes that wait for its end: their addresses, each with its protocol version."""
+        """The other nodes that wait for each run's end, as ``{stream: {address: protocol version}}``."""
         remoting.register(RunFollowed, self._on_followed)
         remoting.register(RunEnded, lambda _, message: self._deliver(message.stream, message.result, message.refusal))
         remoting.register(RunSuperseded, lambda _, message: self._mark(message.stream))
@@ -116,8 +116,8 @@ class EndWatcher(Follower):
     ) -> tuple[bytes, bytes]:
         """Wait until the run ``pid`` has ended, and return its encoded result and rejection. One of the two is empty.
 
-        The wait survives outages and has no time limit, so a caller that needs one sets a timeout. If ``replace``
-        restarts the run meanwhile, ``through_replacement`` chooses the end of the new run instead of the old one.
+        The wait survives outages and has no time limit, so the caller must set any timeout. If ``replace`` restarts the
+        run meanwhile, the wait ends with the old run. With ``through_replacement``, it ends with the new run.
         """
         stream, waiter = str(pid), _Waiter(through_replacement=through_replacement)
         waiting = self._waiting.setdefault(stream, {})
@@ -157,12 +157,12 @@ class EndWatcher(Follower):
             timer.cancel()
 
     def superseded(self, stream: str) -> None:
-        """Notify the callers that wait for the run ``stream`` that ``replace`` was called on that run."""
+        """Notify the waiting callers that ``replace`` was called on the run ``stream``."""
         self._mark(stream)
         self._notify_of_replacement(stream, RunSuperseded(stream))
 
     def ended(self, stream: str, result: bytes, rejection: bytes, *, is_replaced: bool = False) -> None:
-        """Notify the callers that wait for a run of its end. ``is_replaced`` means that its replacement has begun."""
+        """Notify the waiting callers that a run has ended. ``is_replaced`` means that its replacement has begun."""
         self._deliver(stream, result, rejection, is_replaced=is_replaced)
         if is_replaced:
             self._notify_of_replacement(stream, SupersededRunEnded(stream, result, rejection))

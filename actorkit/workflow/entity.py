@@ -82,7 +82,10 @@ P = ParamSpec("P")
 _SIGNALS_MAX: Final = 1_000
 _SIGNAL_EXTRA_BYTES: Final = 100
 _WATCHERS_MAX: Final = 1_000
-"""The most parent runs, and the most schedules and limits, that a run notifies of its end. Other parents poll."""
+"""The most parent runs that a run notifies of its end. Any further parents must poll.
+
+The same limit applies separately to the schedules and limits that observe the run.
+"""
 _LISTED_MAX: Final = 1_000
 _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
@@ -122,12 +125,12 @@ class RunEntity(
     """
 
     def __needs_preload__(self, state: RunState) -> bool:
-        """Return True for a run that has not begun, if retention may have removed an earlier run of its id."""
+        """Return True if the run has not begun, and retention may have removed an earlier run with the same id."""
         return not state.phase and (self.__keep__ is not None or self._features.was_used("retention"))
 
     @classmethod
     async def __preload__(cls, actors: Sequence[Self]) -> None:
-        """Read, for each of the ``actors``, how many earlier runs with its id retention has removed."""
+        """Set ``removals`` on each of the ``actors``, from the counts in the journal."""
         services = entity_of(actors[0]).services
         streams = [entity_of(actor).stream for actor in actors]
         counts = await services.provided(RunEnvironment).removals(services.store, streams)
@@ -166,7 +169,10 @@ class RunEntity(
 
     @command
     def signal(self, name: str, value: bytes, about: bytes) -> None:
-        """Store a signal. Raises ``Rejected`` if the run has ended, or waits for this signal with another ``about``."""
+        """Store a signal. ``about`` is the hash of the signal's subject, as in ``run.wait(..., about=...)``.
+
+        Raises ``Rejected`` if the run has ended, or if it waits for this signal only about other subjects.
+        """
         state = self.state
         self._check_under_way()
         for_next = state.next is not None
@@ -276,10 +282,12 @@ class RunEntity(
 
     @command
     def observe(self, observer: str, seed: int, probe: int, cancel: bool) -> None:
-        """Register a schedule or a limit as ``observer``, to be sent ``run_ended`` when the run ends.
+        """Register ``observer``, a schedule or a limit. It gets the message ``run_ended`` when the run ends.
 
-        With a ``seed``, it is also sent when the history with that seed ends. If the run has not ended, a nonzero
-        ``probe`` is echoed in a ``run_continues`` message, and ``cancel`` cancels the run if possible.
+        A nonzero ``seed`` names one history of the run, and the message is then also sent when that history ends.
+
+        Two options apply if the run has not ended. A nonzero ``probe`` is sent back in a ``run_continues`` message.
+        ``cancel`` cancels the run, unless it has committed.
         """
         if not self._is_observed(observer, seed):
             return
@@ -298,14 +306,14 @@ class RunEntity(
 
     @command
     def revoke(self, name: str, value: bytes) -> None:
-        """Drop the pending signal that grants a permit, after the workflow function has stopped waiting for it."""
+        """Drop a pending signal that grants a permit, because the workflow function no longer waits for the permit."""
         for signal in self.state.signals:
             if (signal.name, signal.value) == (name, value):
                 self.emit(SignalConsumed(signal.number))
 
     @query
     def expirable(self, ended_us: int) -> Expiry | None:
-        """Return the facts that retention checks before it deletes the run, which ended at ``ended_us``.
+        """Return the facts that retention checks before it deletes the run. ``ended_us`` is when the run ended.
 
         Return ``None`` if the run has restarted since, or is gone.
         """
@@ -314,9 +322,10 @@ class RunEntity(
 
     @command
     def expire(self, ended_us: int, ended_parents: tuple[str, ...], removals: int | None = None) -> Expiry:
-        """Delete the run that ended at ``ended_us``, unless it has restarted or has a parent not in ``ended_parents``.
+        """Delete the run, which ended at ``ended_us``.
 
-        ``removals`` is the number of runs with this id that retention has removed, including this one.
+        The run is kept if it has restarted since, or if one of its parents is missing from ``ended_parents``.
+        ``removals`` counts the runs with this id that retention has removed, including this one.
         """
         if not self._has_ended_by(ended_us) or not set(self.state.parents).issubset(ended_parents):
             return Expiry()
@@ -353,7 +362,7 @@ class RunEntity(
 
     @command
     def advance(self, to: RunProgress) -> bool:
-        """Store the run's progress. Return True if the run was saved as waiting or ended, but must continue at once.
+        """Store the run's progress. Return True if the run was about to wait or end, but must continue at once.
 
         That happens when it restarts, or an awaited signal has arrived. Raises ``StaleExecution`` if another node has
         stored progress first.
@@ -453,7 +462,10 @@ class RunEntity(
         return True
 
     def _waits_about_others(self, name: str, about: bytes) -> bool:
-        """Return True if the run waits for signals called ``name``, but only for some with another ``about``."""
+        """Return True if the run waits for the signal ``name``, but only about other subjects.
+
+        ``about`` is the hash of the subject that the sender has given.
+        """
         state = self.state
         expected = {expected for waits, expected in state.waits if waits == name}
         if not expected or not expected.isdisjoint((b"", about)):
@@ -495,7 +507,7 @@ class RunEntity(
         self._wake()
 
     def _void_tickets(self) -> None:
-        """Notify limits that the run's current history has ended, so that they drop its permits and its requests."""
+        """Notify limits that the run's current history has ended. They then drop the run's permits and requests."""
         for observer, observed in self.state.observers.items():
             if observed:
                 self.send(run_ended(observer, self._entity.stream, observed))
@@ -512,7 +524,7 @@ class RunEntity(
     def _prepare_retention(self) -> str:
         """Enable retention for a history that is beginning. Return the parent run as ``workflow/id``, or ``""``.
 
-        This may write a checkpoint, before which retention can remove the run's earlier histories.
+        This may write a checkpoint. Retention can then remove the histories that precede the checkpoint.
         """
         decision, keep, features = current_decision(), self.__keep__, self._features
         if keep is None or not features.may_try("retention"):
@@ -526,7 +538,7 @@ class RunEntity(
         return trace.causation if decision.call.key is not None and decision.call.fence is not None else ""
 
     def _delete_if_removed(self) -> None:
-        """Delete the entity if its run does not exist, so that retention removes the record of the current command."""
+        """Delete the entity if its run does not exist. Retention can then remove the record of the current command."""
         if not self.state.phase and self.__keep__ is not None:
             delete_if_possible(self)
 
@@ -546,7 +558,8 @@ class RunEntity(
     def _is_observed(self, observer: str, seed: int) -> bool:
         """Register a schedule or a limit to be notified of the run's end, and return True.
 
-        If the run, or its history with ``seed``, has already ended, notify the observer at once and return False.
+        If the run has already ended, notify the observer at once and return False. Do the same if a nonzero ``seed``
+        names a history that has ended.
         """
         state = self.state
         if not state.phase or state.is_over or seed not in (0, state.seed):
@@ -584,7 +597,10 @@ class RunEntity(
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
 
     def _check_not_ending(self, *phases: str) -> None:
-        """Raise ``Rejected`` if the workflow function has ended in one of ``phases``, even if its end is not stored."""
+        """Raise ``Rejected`` if the workflow function has ended and the run's last phase is in ``phases``.
+
+        This asks the coordinator, so it also notices an end that is not stored yet.
+        """
         coordinator = self._coordinator()
         if coordinator is not None and coordinator.last_phase in phases and self.state.next is None:
             raise Rejected(f"Run {self._entity.pid} has already finished (phase: {coordinator.last_phase}).")
@@ -597,7 +613,7 @@ RUN_CODEC: Final = entity_type_of(RunEntity).codec
 
 
 def _earlier_arguments(name: str, bound: tuple[Beginning, ...]) -> Iterator[tuple[Beginning]]:
-    """Yield the arguments that this ``start`` or ``replace`` may have had in other releases of the workflow."""
+    """Yield the arguments that another release of the workflow may have sent for the same ``start`` or ``replace``."""
     for runs in RunEntity.__subclasses__():
         if getattr(runs.workflow, "name", None) == name:
             yield from ((each,) for each in earlier_beginnings(runs.workflow.signature, bound[0]))

@@ -52,18 +52,21 @@ class LiveRun(Protocol):
 
 @dataclass(slots=True)
 class RunEnvironment:
-    """The services that the entities of runs need from their node, which registers them with ``Region.provide``."""
+    """The services that a run's entity needs from its node. The node registers them with ``Region.provide``."""
 
     live_run: Callable[[str], LiveRun | None]
     """Returns the coordinator of the run with this stream, or ``None`` if this node is not executing the run."""
     run_version: Callable[[str, int, int], int]
-    """Returns the version for a new run, given the workflow's name, this node's version of it and the caller's."""
+    """Returns the workflow version for a new run.
+
+    Its arguments are the workflow's name, the version on this node, and the version that the caller has.
+    """
     has_old_owners: Callable[[], bool]
     """Returns True if a node of 0.2.0 or earlier may take over a run."""
     _has_warned: bool = False
 
     async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:
-        """Return, for each run id, how many runs with that id retention has removed, or ``None`` if that is unknown."""
+        """Count, for each run id, the earlier runs that retention has removed. An unknown count is ``None``."""
         counts = await removal_counts(store, streams)
         if counts is None and not self._has_warned:
             self._has_warned = True

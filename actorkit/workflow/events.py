@@ -80,17 +80,23 @@ class Began(Event):
     cause: bytes = added(default=b"")
     """The tracing data of the call that started the run, as ``causes.encode_cause`` encodes it."""
     salted: bool = added(default=False)
-    """True if the steps' idempotency keys include ``seed``, so that they differ from a removed run's with this id."""
+    """True if the steps' idempotency keys include ``seed``.
+
+    The keys then differ from those of an earlier run with the same id, which retention may have removed.
+    """
     parent: str = added(default="")
     """The stream of the run that started this one. It is only stored if the workflow has ``keep``."""
     sent_digest: bytes = added(default=b"")
-    """The caller's hash of ``arguments``, if the caller's workflow version is newer and may have more parameters."""
-    removals: int | None = added(default=None)
-    """The number of runs of this id that retention had removed before, if that is known."""
-    key_scope: str = added(default="")
-    """A text that keeps the results of ``step_key()`` unique to this history. If empty, ``at`` and ``seed`` do that.
+    """The caller's hash of ``arguments``.
 
-    See ``identity``.
+    It is only stored if the caller has a newer version of the workflow, which may have more parameters.
+    """
+    removals: int | None = added(default=None)
+    """How many earlier runs with this id retention had removed, or ``None`` if that is unknown."""
+    key_scope: str = added(default="")
+    """A text that makes ``step_key()`` return other keys in this history than in any other.
+
+    If it is empty, ``at`` and ``seed`` serve that purpose. See ``identity``.
     """
 
 
@@ -101,12 +107,12 @@ class Progressed(Event, name="Told"):
     """The number of outcomes. It is 0 if the event has none, or if their bytes continue in the next event."""
     outcomes: bytes
     rules: int = added(default=1)
-    """The newest version of the replay rules (``RULES``) that the node that wrote this event knows."""
+    """The newest version of the replay rules (``RULES``) on the node that wrote this event."""
     attempts: tuple[Attempts, ...] = added(default=())
     compensations: tuple[tuple[str, str], ...] = added(default=())
     """Pairs of a step's key and the name of its pending compensation. An empty name removes the compensation."""
     extends: bool = added(default=False)
-    """True if an operator has allowed the history to grow by ``outcomes_max`` again."""
+    """True if an operator has allowed the history to grow by another ``outcomes_max`` outcomes."""
 
 
 class Rewound(Event):
@@ -119,7 +125,7 @@ class Rewound(Event):
     cuts: tuple[Cut, ...] = added(default=())
     """For each affected channel, the offset from which the rewind drops the stored parts."""
     seed: int = added(default=0)
-    """The new number that identifies the run's history to limits, or 0 if the rewind gives back no permits."""
+    """The history's new seed, by which limits identify it. It is 0 if the rewind gives back no permits."""
 
 
 class Committed(Event):
@@ -163,11 +169,11 @@ class SignalConsumed(Event, name="Heard"):
     observer: str = added(default="")
     """The stream of a schedule or a limit that is to be notified of the run's end."""
     seed: int = added(default=0)
-    """If not 0, ``observer`` is also notified when the run restarts, which ends the history that has this seed."""
+    """The seed of one history, or 0. If it is set, ``observer`` is also notified when a restart ends that history."""
 
 
 class Waits(Event):
-    """The set of signals that the run waits for has changed, or the run has begun or ceased to wait."""
+    """The run now waits for other signals than before, or it has started or stopped waiting."""
 
     signals: tuple[tuple[str, bytes], ...]
     is_waiting: bool = field(name="rests")
@@ -189,15 +195,15 @@ class PartsPublished(Event, name="Published"):
     channel: str = added(default="")
     """The name of the channel, or an empty string for the default channel.
 
-    A named channel uses the next two fields instead of ``parts`` and ``from_function``, so that nodes that know no
-    channels skip its parts.
+    A named channel uses the next two fields instead of ``parts`` and ``from_function``. So an older node that does not
+    support channels skips these parts.
     """
     channel_parts: tuple[bytes, ...] = added(default=())
     channel_from_function: int = added(default=0, name="channel_said")
     marks: tuple[Mark, ...] = added(default=())
-    """For each group of parts, the number of outcomes that it depends on, so that a rewind knows which parts to drop.
+    """How many outcomes each group of parts depends on. A rewind uses this to decide which parts to drop.
 
-    If the parts span several events, the first event has the marks of all.
+    If the parts span several events, the first event has all the marks.
     """
 
 

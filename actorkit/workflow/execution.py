@@ -158,13 +158,19 @@ class FunctionExecution(Follower):
         """The number of outcomes that were delivered before the commit."""
         self.ending: Ending | None = None
         self.winds_up_since: int | None = None
-        """The outcome count at which the function was first cancelled or ended, or ``None`` before that."""
+        """The value of ``outcome_count`` when the function was first cancelled or ended. ``None`` until then."""
         self.last_step: Step[Any] | None = None
-        """The step whose outcome the workflow last received or awaited, for the run's status. Never a compensation."""
+        """The step that the workflow last awaited or got an outcome from. It is never a compensation.
+
+        The run's status shows this step.
+        """
         self.open: dict[tuple[str, int], Step[Any]] = {}
-        """The requested steps that have no outcome yet, except for waits for signals that the workflow has given up."""
+        """The requested steps that have no outcome yet. A cancelled ``run.wait`` is not included."""
         self.waits: dict[tuple[str, bytes], dict[Step[Any], int]] = {}
-        """The steps that wait for a signal, by its name and ``about``. Each has a number that orders them by age."""
+        """The pending ``run.wait`` steps, grouped by the signal's name and the hash of its subject (``about=``).
+
+        Each step maps to a number that orders the steps by age.
+        """
         self.waits_changes = 0
         """A counter that grows whenever ``waits`` changes."""
         self.started: dict[PersistenceId, Step[Any]] = {}
@@ -186,21 +192,22 @@ class FunctionExecution(Follower):
         self.on_rewind: list[Callable[[], None]] = []
         """Callbacks to run on the workflow's event loop when a rewind has given back all the run's permits."""
         self.suspended: set[object] = set()
-        """The blocks of code under a limit that wait for a new permit after a rewind. Their steps must wait."""
+        """The permits that the run must acquire again after a rewind. Steps in the blocks that they guard must wait."""
         self._asked: list[Step[Any]] = []
         self._abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
-        """The hashes of ``about`` of the waits for signals that the workflow function has given up, by step.
+        """The ``run.wait`` steps that were cancelled, each with the hash of its subject (``about=``).
 
-        An earlier release delivered signals to such waits, and its histories must still replay.
+        An earlier release delivered signals to such steps, and its histories must still replay.
         """
         self._counts: dict[str, int] = {}
         self._claim: Compensation | None = None
         """The compensation that ``run.do`` has registered for the next step to be requested."""
         self._defect_at = -1
         self._is_cancelled_late = False
-        """True if a cancellation arrived after the function had ended, while its tasks and compensations were
-        finishing.
+        """True if a cancellation arrived while the run was finishing its tasks and compensations.
+
+        The workflow function itself had already ended by then.
         """
         self._trace = trace
         self._context = Context()
@@ -211,7 +218,7 @@ class FunctionExecution(Follower):
 
     @cached_property
     def memory(self) -> Memory:
-        """The object that finds the workflow function's variables, to check closures and tools that can change them."""
+        """Finds the workflow function's variables. It is used to check that closures and tools do not change them."""
         return Memory(self.function)
 
     @cached_property
@@ -279,7 +286,7 @@ class FunctionExecution(Follower):
     def abandoned(self) -> list[Step[Any]]:
         """Return the unfinished steps that the workflow has stopped awaiting since this method was last called.
 
-        Waits for signals are left out.
+        A cancelled ``run.wait`` is not included.
         """
         abandoned, self._abandoned = self._abandoned, []
         return [step for step in abandoned if step.outcome is None]
@@ -296,7 +303,7 @@ class FunctionExecution(Follower):
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 
     def _waits_for_more(self) -> bool:
-        """Return True if another step or a timer is pending, and so could have ended before the newest outcome."""
+        """Return True if another step or a timer is pending. Its outcome could then have come before the newest one."""
         return bool(self.open) or self.loop.next_timer_us is not None
 
     def _complete(self, step: Step[Any], outcome: StepOutcome) -> None:
@@ -340,7 +347,10 @@ class FunctionExecution(Follower):
         self.waits_changes += 1
 
     def mismatch(self, difference: str) -> NonDeterminismError:
-        """Return the error for a history that the code does not match. It names any exception that may be the cause."""
+        """Return a ``NonDeterminismError`` that describes ``difference`` between the history and the code.
+
+        If the function has raised an exception that may be the cause, the message names it.
+        """
         if isinstance(self.ending, Failed):
             return NonDeterminismError(
                 f"The replay failed before the end of the history: {located_error_text(self.ending.error)}"
@@ -367,7 +377,7 @@ class FunctionExecution(Follower):
     # ---------------------------------------------------------------------------------- called by the workflow function
 
     def look_at_clock(self) -> None:
-        """Record that the workflow function has read the time, so all outcomes must be stored before its next step."""
+        """Record that the workflow function has read the time. Its next step must wait until all outcomes are saved."""
         self.depends_on = self.outcome_count
 
     def check_place(self, call: str) -> None:
@@ -471,7 +481,10 @@ class FunctionExecution(Follower):
             raise
 
     async def do(self, call: Coroutine[Any, Any, T], undo: Any) -> T:
-        """Await the step ``call``. ``undo`` compensates it if the run fails or the function never gets its result."""
+        """Await the step ``call``, and register ``undo`` as its compensation.
+
+        The compensation runs if the run fails, or if the function never gets the step's result.
+        """
         entry = Compensation(undo)
         if self.committed:
             call.close()
@@ -580,7 +593,7 @@ def current_execution() -> FunctionExecution | None:
 
 
 def _rejection_of(error: BaseException) -> Rejected | None:
-    """Return the rejection that an error of the workflow function stands for, or ``None`` if the error is a bug."""
+    """Convert an error of the workflow function to the run's rejection. Return ``None`` if the error is a bug."""
     errors = [as_rejection(each) for each in leaves(error)]
     for each in errors:
         if not isinstance(each, Rejected | TimeoutError | CancelledError):

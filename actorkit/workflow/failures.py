@@ -19,7 +19,7 @@ from actorkit.errors import (
 __all__ = ["KEEPS_INTERRUPTING", "mark_permanent", "permanent_cause"]
 
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
-"""The start of the reason that is stored when a run is held because a step keeps crashing or stalling its node.
+"""The prefix of the reason for holding a run, if one of its steps keeps crashing or stalling its node.
 
 A node that acquires the run's shard does not retry such a run.
 """
@@ -32,12 +32,18 @@ _CAUSES_MAX: Final = 1_000
 
 
 def mark_permanent(error: BaseException) -> None:
-    """Mark one error as not worth a retry, whatever its class, such as the ``TypeError`` for an oversized part."""
+    """Mark this error object as not worth a retry, whatever its class.
+
+    An example is the ``TypeError`` for an oversized part.
+    """
     setattr(error, _MARK, True)
 
 
 def permanent_cause(error: BaseException) -> BaseException | None:
-    """Return the error that makes a retry useless: ``error``, an explicit cause of it, or a member of its group."""
+    """Return the error that makes a retry useless, or ``None``.
+
+    This checks ``error`` itself, its ``__cause__`` chain, and the members of exception groups.
+    """
     errors = [error]
     for each in errors:
         if isinstance(each, _PERMANENT) or _MARK in vars(each):

@@ -18,7 +18,7 @@ __all__ = ["Grace", "RunSteps"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _STORE_S: Final = 2.0
-"""The time that a shard's hand-off or stop waits for step results to be stored, after the last step has stopped."""
+"""How long a leaving shard waits for step results to be stored, after its last step has stopped."""
 _POLL_S: Final = 0.005
 _SHOWN_MAX: Final = 20
 
@@ -29,7 +29,7 @@ class RunSteps(Protocol):
     running: int
     """The number of the run's step functions that are running."""
     flushes: int
-    """The number of saves of step results that are in flight. The run's shard stays on this node until they end."""
+    """The number of unfinished writes of step results. The run's shard stays on this node until they finish."""
 
     def flush(self) -> None:
         """Store the results of finished step functions, if there are any."""

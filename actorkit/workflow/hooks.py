@@ -38,7 +38,10 @@ class StepHook:
 
 
 hooks: Final[dict[StepHook, tuple[bool, Callable[[StepAttempt], Any]]]] = {}
-"""This process's step hooks in order of declaration, each with whether it is async, and its context manager."""
+"""This process's step hooks, in order of declaration.
+
+Each maps to a pair: whether it is async, and its context manager.
+"""
 
 
 def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[None]], /) -> StepHook:

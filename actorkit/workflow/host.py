@@ -45,9 +45,9 @@ _log = structlog.get_logger("actorkit.workflow")
 
 _PAGE: Final = 1_000
 _POLL_S: Final = 1.0
-"""The interval at which runs save progress that no step waits for, so that listings and the console show it."""
+"""How often runs save progress that no step depends on. These saves keep listings and the console up to date."""
 _THREADS_END_S: Final = 2.0
-"""The time that the threads of cancelled steps get to end, before a stopping node closes the dependencies."""
+"""How long a stopping node waits for the threads of cancelled steps, before it closes the dependencies."""
 
 
 class RunHost:
@@ -65,7 +65,8 @@ class RunHost:
     ) -> None:
         """Build the services that runs share, and subscribe to the shard changes and commits of ``region``.
 
-        ``types`` are the entity types that the node knows at its start. The cluster learns their workflows' versions.
+        ``types`` are the entity types that the node knows at its start. The versions of the workflows among them are
+        shared with the cluster.
         """
         self.region = region
         self._store = store = region.services.store
@@ -232,7 +233,10 @@ class RunHost:
             coordinator.is_wanted = note.phase == Phase.RUNNING
 
     def _note_waiting(self, stream: str) -> None:
-        """Record that a run has begun to wait. Beyond ``waiting_in_memory_max``, passivate the longest waiting run."""
+        """Record that a run has begun to wait.
+
+        If more than ``waiting_in_memory_max`` runs are waiting, passivate the one that has waited longest.
+        """
         if len(self._waiting) >= max(self.settings.waiting_in_memory_max, 1):
             oldest, _ = self._waiting.popitem(last=False)
             entity = self.region.memory.here.get(PersistenceId.parse(oldest))

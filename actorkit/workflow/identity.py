@@ -23,27 +23,31 @@ def first_seed(journal: str, stream: str, removals: int) -> int:
 
 
 def next_seed(seed: int, digest: bytes) -> int:
-    """Derive the random seed of a run that restarts with an empty history from its previous ``seed``.
+    """Derive the random seed for a restarted run from its previous ``seed``.
 
-    If a caller restarts the run with ``replace``, ``digest`` is the hash of the new arguments. If the run restarts
-    itself with ``run.again``, it is empty: those arguments often hold timestamps, and the seed must be reproducible.
+    After ``replace``, ``digest`` is the hash of the new arguments. After ``run.again``, ``digest`` is empty, because
+    those arguments often hold timestamps and the seed must be reproducible.
     """
     return _seed(b"%d\n%b" % (seed, digest))
 
 
 def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
-    """Return the text that keeps step keys unique to a history that begins at the sequence number ``at``."""
+    """Return the text that makes a history's step keys differ from those of other histories.
+
+    ``at`` is the sequence number at which the history begins. ``is_first_of_id`` means that the run's id has had no
+    earlier history.
+    """
     if at == 1:
         return ""
     return "1" if is_first_of_id else f"1+{seed}"
 
 
 def scopes_of(began: Began, rules: int) -> tuple[str, str]:
-    """Return the two texts that keep a history's idempotency keys unique: for entity commands, and for step functions.
+    """Return two texts that make a history's idempotency keys unique: one for entity commands, one for step functions.
 
-    Restoring a backup resets entities together with the run, so commands always use the text that every release
-    computes. Step functions use it too once an earlier release has continued the history, which shows in lower
-    ``rules``.
+    Commands always use the text that every release computes. That is safe, because restoring a backup resets the
+    entities together with the run. Step functions use ``began.key_scope`` if it is set. They fall back to the commands'
+    text if an earlier release has continued the history, in which case ``rules`` is below ``began.rules``.
     """
     common = f"{began.at}+{began.seed}" if began.salted else f"{began.at}"
     return common, began.key_scope if began.key_scope and rules >= began.rules else common

@@ -45,13 +45,16 @@ class Job:
         """True if the step was already pending when the run was replayed or woken, so it may have started before."""
         self.failed = 0
         self.interrupted = 0
-        """The number of attempts that were cut off. With unlimited attempts, only possible crashes and stalls count."""
+        """The number of attempts that were cut off.
+
+        If the step has no limit on attempts, this counts only those that a crash or a stall may have cut off.
+        """
         self.has_crashed_alone = False
         """True if a crash or a stall cut off the last attempt while the node ran no other quarantined step."""
         self.is_recorded = False
-        """True if each attempt is stored before it starts, so that one that kills its process is counted."""
+        """True if each attempt is stored before it starts. An attempt is then counted even if it kills the process."""
         self.standing: Standing | None = None
-        """The step's state in the ``Quarantine`` for steps that may crash their node, while the step runs there."""
+        """The step's state in the ``Quarantine``, while the step runs under suspicion of crashing its node."""
         self.attempt = 1
         self.began_s: float | None = None
         """The event loop's time when the newest attempt began, or ``None`` if it began before the run was loaded."""
@@ -66,11 +69,14 @@ class Job:
         self.current: Attempt | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.reply: tuple[object] | BaseException | None = None
-        """The result of the attempt's task in a tuple of one, or the error that the task raised."""
+        """The attempt's result, wrapped as ``(result,)``, or the error that the attempt raised."""
 
     @property
     def spent(self) -> int:
-        """The number of attempts that count against ``limit``. One interruption is free, so a restart fails no step."""
+        """The number of attempts that count against ``limit``.
+
+        The first interruption does not count, so that a single restart of the node cannot make a step fail.
+        """
         return self.failed + (0 if self.limit is None else max(self.interrupted - 1, 0))
 
     def resume(self, record: Attempts | None, *, after_crash: bool) -> None:

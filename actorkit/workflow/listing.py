@@ -30,7 +30,10 @@ class ListedRun(msgspec.Struct, frozen=True):
     tries: int
     """The number of failed attempts of the current step."""
     why: str
-    """The run's pending waits, or its reason for being held or rejected. For operators: it may quote an exception."""
+    """What the run is waiting for, or why it is held or rejected.
+
+    This text is meant for operators, and may quote an exception.
+    """
     started_at: datetime
     changed_at: datetime
 
