@@ -37,7 +37,7 @@ __all__ = ["Activator"]
 _log = structlog.get_logger("actorkit.persistence")
 
 _SHORT_EVENTS: Final = 100
-"""The most events that an entity may have and still be recovered by a journal read shared with other entities."""
+"""Entities with at most this many events are recovered together, by one shared journal read."""
 _FOLDED_AT_ONCE: Final = 50
 """The number of entities whose events are replayed before other work gets a turn of the event loop."""
 _ATTEMPTS: Final = 12
@@ -60,7 +60,7 @@ class Activator:
         """A separate limit for recoveries that read the archive, so that a slow archive delays no other entity."""
 
     async def activate_many(self, entities: Sequence[Entity]) -> None:
-        """Activate the entities that have few events with one journal read, and start a task for each other entity."""
+        """Activate several entities. Those with few events share one journal read; each other one gets its own task."""
         try:
             starts = await self._services.store.read_starts([each.stream for each in entities], limit=_SHORT_EVENTS)
         except JournalError:
@@ -104,7 +104,10 @@ class Activator:
                     self._start(entity, recovery)
 
     def activate_alone(self, entity: Entity) -> None:
-        """Start a task that recovers one entity, and reconciles the replies that a failed activation left unsent."""
+        """Start a task that recovers one entity.
+
+        If the entity's previous activation failed, the task also reconciles that activation's unsent answers.
+        """
         self._services.begin_task(self._activate(entity), "actorkit.opening")
 
     async def _activate(self, entity: Entity) -> None:
@@ -143,7 +146,10 @@ class Activator:
         entity.handle_waiting()
 
     def _publish(self, entity: Entity, *, is_deleted: bool) -> None:
-        """Send the entity's ``@published`` values to the read model, in case an earlier activation ended too soon."""
+        """Send the entity's ``@published`` values to the read model.
+
+        An earlier activation may have ended after a commit, but before it published the new values.
+        """
         services, pid = self._services, entity.pid
         for name, view in entity.entity_type.published.items():
             try:

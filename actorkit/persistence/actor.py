@@ -35,7 +35,10 @@ _REMINDER_NAME_MAX_CHARS: Final = 256
 _COMMAND_MAX_BYTES: Final = 32_000_000
 """The most bytes that one command may store. They go into one transaction, which delays the node's other entities."""
 _RECORD_BYTES: Final = 32
-"""The overhead counted against ``_COMMAND_MAX_BYTES`` per event, message and reminder, to bound their number too."""
+"""The bytes that each event, message or reminder adds to a command's size, beyond its content.
+
+With this overhead, ``_COMMAND_MAX_BYTES`` also limits how many of them a command can produce.
+"""
 
 
 def _is_period(value: object) -> bool:
@@ -67,12 +70,13 @@ class PersistentActor(Generic[S, E]):
     _entity: Decider
     __size_is_limited__: ClassVar[bool] = True
     __keep__: ClassVar[timedelta | None] = None
-    """The time after a checkpoint or deletion at which retention removes the earlier records. ``None``: never."""
+    """How long after a checkpoint or deletion retention keeps the earlier records. ``None`` means for ever."""
     __keeps_deletion__: ClassVar[bool] = False
-    """True if retention keeps the last ``Deleted`` event, so that versions that callers have seen never repeat."""
+    """True if retention keeps the last ``Deleted`` event. A reused id then never repeats a version number."""
     __posted__: ClassVar[Callable[[str, str], tuple[Any, ...] | None] | None] = None
-    """For built-in entities: a function that converts an inbox row's command name and JSON into the command's
-    arguments. It returns ``None`` if the JSON should be read as for any other command.
+    """For built-in entities: an optional function that turns an inbox row into the arguments of a command.
+
+    It takes the row's command name and JSON. If it returns ``None``, the JSON is read as for any other command.
     """
 
     if TYPE_CHECKING:
@@ -151,7 +155,8 @@ class PersistentActor(Generic[S, E]):
     def __deciding(self, does: str = "") -> Decision:
         """Return the ``Decision`` that collects the running handler's results. Raises ``RuntimeError`` if none runs.
 
-        If ``does`` is given, only a running command passes. It names the action in the error, as in "emits events".
+        ``does`` names an action that only commands may take, such as "emits events". If it is given, a query or a
+        handler that has already returned also gets the error.
         """
         decision = here.decision
         if type(decision) is not Decision or decision.entity is not self._entity:
@@ -392,7 +397,7 @@ class PersistentActor(Generic[S, E]):
         return self._entity
 
     def __itself__(self) -> EntityReference:
-        """Return a reference to this entity. Through it, ``self.release(...)`` in a handler creates a call."""
+        """Return a reference to this entity. A handler's ``self.release(...)`` uses this reference to create a call."""
         return EntityReference(NOWHERE, self.__deciding().entity.pid, self._entity.entity_type.handlers)
 
 

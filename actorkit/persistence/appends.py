@@ -54,6 +54,9 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
 
 
 def with_new_position(append: Append, *, epoch: int, expected: int, time_us: int, stamp: int) -> Append:
-    """Return a copy of an eventless append whose commit failed, updated to follow the entity's newest record."""
+    """Return a copy of an append with a new epoch, expected version, time and hybrid logical clock value.
+
+    After a failed commit, this lets an append without events be stored behind the entity's newest record.
+    """
     metadata = encode_metadata(replace(decode_metadata(append.metadata), stamp=stamp))
     return replace(append, epoch=epoch, expected=expected, time_us=time_us, metadata=metadata)

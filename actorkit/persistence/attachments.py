@@ -23,7 +23,7 @@ class Attachment(msgspec.Struct, frozen=True, kw_only=True):
     feature: Feature | None = None
     """The journal feature that must be turned on before the append is stored, if any."""
     fails_without_feature: bool = False
-    """True if the command fails when the journal rejects ``feature``. If False, the command's handler runs again."""
+    """What happens if the journal rejects ``feature``: if True the command fails, if False its handler runs again."""
     discards_snapshots: bool = False
     """True if no snapshot of an earlier state may be stored after this append."""
 

@@ -116,7 +116,7 @@ class Call(Coroutine[Any, Any, R]):
 
     future: asyncio.Future[Any]
     bucket: Bucket
-    """The group of calls with similar deadlines in which ``Deadlines`` tracks this call until it ends or expires."""
+    """The group in which ``Deadlines`` tracks this call until it ends or expires. Similar deadlines share a group."""
     begun_s: float
     """The loop's time at which the caller began the call, on this node or another one."""
     deadline: float
@@ -148,7 +148,10 @@ class Call(Coroutine[Any, Any, R]):
         self.order = 0
         """The call's arrival number in the node's region. Re-routed calls are sorted by it to keep their order."""
         self.fence: tuple[int, int] | None = None
-        """The calling shard's number and tenure, if the call is valid only during that tenure. See ``fencing.py``."""
+        """The shard number and the tenure, if a node made this call as the owner of a shard; otherwise ``None``.
+
+        Such a call is valid only during that tenure. See ``fencing.py``.
+        """
         self.remote: RemoteCaller | None = None
         """The link to the node that sent the call. ``None`` if the call was made on this node."""
         self._steps: Generator[Any, Any, R] | None = None
@@ -261,7 +264,10 @@ class Call(Coroutine[Any, Any, R]):
             self.remote.ended(self)
 
     def queue_again(self, *, executed_perhaps: bool = False) -> bool:
-        """Reset the call so that it can be handled again. Return False if its caller has already been answered."""
+        """Reset the call so that it can be handled again. Return False if its caller has already been answered.
+
+        Pass ``executed_perhaps=True`` if the call's effects may already be stored. It then counts as a retry.
+        """
         if self.has_ended:
             self.progress = "ended"
             return False

@@ -77,11 +77,11 @@ class Decision(msgspec.Struct, eq=False):
     nested_context: dict[str, str] | None = None
     """The context values set by a ``with actorkit.context(...)`` block in the handler, or else ``None``."""
     span_trace: Trace | None = None
-    """The tracing ids to pass on to messages that this command sends, if the command has its own tracing span."""
+    """The ids of the command's own tracing span, or ``None`` if it has none. Its messages inherit these ids."""
     context: Any = None
     """The cached ``self.context`` of the handler. It is cleared when the handler ends, to break a reference cycle."""
     is_too_large: bool = False
-    """True if the command exceeded the size limit. Producing so much may have taken longer than the node's lease."""
+    """True if the command exceeded the size limit. Such a handler may have run so long that the lease expired."""
 
     def attach(self, attachment: Attachment) -> None:
         """Add extra data to this command's append, replacing an earlier attachment of the same class."""
@@ -111,7 +111,7 @@ class Decision(msgspec.Struct, eq=False):
         return Trace(self.call.trace.correlation or cause, cause, trace.trace_parent, origin)
 
     def stored(self, call: object) -> tuple[str, bytes]:
-        """Return the receiving entity's ``type/id`` and the encoded form of a call passed to ``send`` or ``remind``."""
+        """Encode a call that was passed to ``send`` or ``remind``. Return the receiver's ``type/id`` and the bytes."""
         if not isinstance(call, Call):
             raise TypeError(
                 f"Expected the call of a command, such as self.get(Wallet, 'ann').deposit(5), not {call!r}."

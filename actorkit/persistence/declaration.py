@@ -31,7 +31,7 @@ __all__ = ["NO_EVENT", "EntityType", "entity_type_of", "state_and_events"]
 NO_EVENT: Final = NewEvent("", 0, b"")
 """The placeholder event of a command that only sends messages or sets reminders.
 
-It gives the command a record in the stream, by which a resent copy of the command is recognised.
+It gives the command a record in the stream. If the command is resent, that record shows that it has already run.
 """
 _DELETED_KIND: Final = Deleted.event_name, Deleted.event_version
 
@@ -69,7 +69,7 @@ class EntityType:
         self.appliers = state.appliers | stream_start_appliers(state, self.state_encoding)
         """The function that applies an event to the state, by event class, including ``Deleted`` and ``Checkpoint``."""
         self.emitted = {event: (event.event_name, event.event_version, state.appliers[event]) for event in events}
-        """The stored name, the version and the ``@applies`` method of each event class that a command may emit."""
+        """Maps each event class that a command may emit to its stored name, its version and its ``@applies`` method."""
         self.handlers: dict[str, Handler] = {}
         """The commands and queries by the names of their methods."""
         self.by_stored_name: dict[str, Handler] = {}
@@ -124,9 +124,10 @@ class EntityType:
 
     @cached_property
     def schemas(self) -> dict[str, Schema]:
-        """The schema of each event, by its stored name, and of each method whose values another release could misread.
+        """The schemas of this type's events and methods, by name.
 
-        A method's key is its name with a leading dot. Its schema covers the arguments and the reply, or the published
+        An event's key is its stored name, and a method's key is its name with a leading dot. A method is included only
+        if another release could misread its values. Its schema covers the arguments and the reply, or the published
         value.
         """
         methods = {name: handler.signature for name, handler in self.by_stored_name.items()} | self.published

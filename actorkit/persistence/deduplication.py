@@ -80,7 +80,7 @@ class Deduplicator:
         self.keys.forget_look_up()
 
     def close(self) -> None:
-        """Stop unfinished journal reads from answering or failing calls, because the entity's activation has ended."""
+        """Close the deduplicator when the activation ends. Unfinished journal reads then answer or fail no calls."""
         self.keys.close()
         if self._resent is not None:
             self._resent.close()

@@ -249,7 +249,7 @@ class _SystemInHandler:
 
 
 class _NoCalls:
-    """Refuses every call, including one that a task begins after the handler has failed. Implements ``CallTarget``."""
+    """A ``CallTarget`` that refuses every call, even if a task begins the call after the handler has failed."""
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         call.close()

@@ -16,7 +16,10 @@ INSTEAD_OF_WAITING: Final = (
 )
 
 _ONCE_FREE: Final = frozenset({"context", "entity_id", "forget", "get", "remind", "send", "version"})
-"""Members of ``PersistentActor`` that a subclass could override in 0.1.0, and that the framework itself never reads."""
+"""Reserved names that a subclass may still define, with a warning.
+
+Release 0.1.0 allowed them, and actorkit itself never reads these members of ``PersistentActor``.
+"""
 
 _YIELDS_MAX: Final = 10_000
 
@@ -43,7 +46,10 @@ def as_plain_handler(kind: str, function: Callable[..., Coroutine[Any, Any, Any]
 
 
 def may_hide(cls: type[Any], member: str) -> bool:
-    """Return True, with a warning, if ``member`` is a reserved name that a subclass could define in release 0.1."""
+    """Return whether the subclass ``cls`` may define the reserved name ``member``.
+
+    Only names that release 0.1 allowed are accepted, and they cause a deprecation warning.
+    """
     if member not in _ONCE_FREE:
         return False
     warn_deprecated(

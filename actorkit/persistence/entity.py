@@ -77,7 +77,7 @@ class Entity:
     ended: bool = False
     """True once this activation has failed or was passivated."""
     predecessor: Entity | None = None
-    """The failed activation whose unanswered calls this one has yet to take over."""
+    """The previous activation, if it failed and its unanswered calls have not been taken over yet."""
     failed_in_a_row: int = 0
     """The number of consecutive earlier activations that failed without storing anything."""
     recovered_sequence: int = 0
@@ -87,7 +87,7 @@ class Entity:
     size_bytes: int = 0
     """The serialized size of the last snapshot and the events after it, as an estimate of the state's size."""
     used: int = 0
-    """The number of the periodic scan for idle entities that was current when the last call arrived."""
+    """When the entity was last used, counted in the node's periodic scans for idle entities."""
 
     def __post_init__(self) -> None:
         self.stream = str(self.pid)
@@ -169,7 +169,10 @@ class Entity:
     # ------------------------------------------------------------------------------------------------ running handlers
 
     def decide(self, caller: Call[Any], message: Delivered | None = None) -> bool:
-        """Run the handler of ``caller``, or of a ``message`` in it. Return False if the activation ended."""
+        """Run one handler, and pass its results to the output gate. Return False if the activation has ended.
+
+        ``caller`` is the call to handle. If that call delivers a batch of messages, ``message`` is the one to handle.
+        """
         caller.progress = "running"
         time_us, is_last = self.services.clock.wall_us(), True
         if time_us < self.time_us:  # max() takes five times as long
@@ -262,7 +265,10 @@ class Entity:
         self.gate.commit(answer)
 
     def _reject(self, decision: Decision, caller: Call[Any], is_last: bool, rejection: Rejected) -> None:
-        """Give a rejection to the output gate. Store it only for a message, or a command with an idempotency key."""
+        """Give a rejection to the output gate.
+
+        The rejection is stored only if the command came as a message or has an idempotency key.
+        """
         services, settles, append = self.services, decision.settles, None
         services.counters.rejected += 1
         if settles is not None:
@@ -317,7 +323,7 @@ class Entity:
         return snapshot
 
     def _discard_snapshots(self) -> None:
-        """Drop this entity's snapshots that are not stored yet, and schedule the next one as for an empty state."""
+        """Drop the entity's unstored snapshots after a deletion. Schedule the next one as if the state were empty."""
         for answer in self.gate.answers or ():
             answer.snapshot = None
         self.services.snapshots.discard(self.stream)

@@ -1,4 +1,4 @@
-"""This node's cache of which optional journal features are on. Handlers use the cache because they cannot await."""
+"""Tracks which optional journal features are on. Handlers cannot await the journal, so they read this cache."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["JournalFeatures"]
 _log = structlog.get_logger("actorkit.persistence")
 
 _RETRY_AFTER_S: Final = 10.0
-"""The time after the journal has rejected a feature, such as deletion, before this node tries to turn it on again."""
+"""How long this node waits before it tries again to turn on a feature that the journal has rejected."""
 
 
 class JournalFeatures:

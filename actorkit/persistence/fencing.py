@@ -17,22 +17,23 @@ from actorkit.persistence.ownership import ShardOwnership
 __all__ = ["FENCED_OFF", "Fences"]
 
 FENCED_OFF: Final = "its caller has moved to another node"
-"""The error text for a call that a shard's former owner made on behalf of that shard."""
+"""The error text for a fenced call: its node made the call as the owner of a shard, and has lost that shard."""
 
 
 class Fences:
     """Rejects calls that a node makes on behalf of a shard, such as workflow steps, once that shard has moved."""
 
     def __init__(self, shard: Callable[[int], ShardOwnership]) -> None:
-        """Create the checks for one node. ``shard`` maps a shard's number to this node's ``ShardOwnership`` of it."""
+        """Create the checks for one node. ``shard`` takes a shard number and returns the node's ``ShardOwnership``."""
         self._shard = shard
         self._newest: dict[int, int] = {}
-        """For each calling shard, the newest tenure (the epoch at which its owner acquired it) in any received call."""
+        """The newest tenure that this node has seen in the fences of received calls, by the calling shard's number."""
 
     def holds(self, call: Call[Any]) -> bool:
-        """Return False if this node made the call on behalf of a shard that another node may own by now.
+        """Return whether a call may still be sent.
 
-        Check this before every send of the call, because the shard may have moved while the call waited.
+        The result is False if this node made the call as the owner of a shard, and another node may own that shard by
+        now. Check this before every send, because the shard may have moved while the call waited.
         """
         if call.fence is None or call.remote is not None:
             return True
@@ -40,9 +41,9 @@ class Fences:
         return shard.tenure == call.fence[1] and shard.lease_is_valid()
 
     def admit(self, call: Call[Any], receiver: ShardOwnership) -> bool:
-        """Return False if the call comes from a former owner of the calling shard; otherwise record its tenure.
+        """Return whether a call with a fence may run, and remember the tenure that it carries.
 
-        ``receiver`` is the shard of the called entity.
+        A call from a former owner of the calling shard may not run. ``receiver`` is the shard of the called entity.
         """
         assert call.fence is not None
         shard, tenure = call.fence

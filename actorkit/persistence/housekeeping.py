@@ -21,9 +21,10 @@ def checkpoint_if_due(actor: PersistentActor[Any, Any]) -> None:
 
 
 def delete_if_possible(actor: PersistentActor[Any, Any]) -> bool:
-    """Delete the entity. Return False if the journal is known to reject deletions, as while a 0.1.1 node runs.
+    """Delete the entity, unless the journal is known to reject deletions. Return whether the entity was deleted.
 
-    The first attempt on such a journal fails the command instead. So call this from a reminder, which is retried.
+    A journal rejects deletions while a 0.1.1 node runs, for example. This node learns that only from the first attempt,
+    which fails the command. So call this from a reminder, which is retried.
     """
     if not current_decision().entity.may_use("deletion"):
         return False

@@ -110,7 +110,7 @@ _KINDS: Final[dict[type[Any], tuple[type[Any], ...]]] = {
     _Info.DateType: (date,),
     _Info.TimeDeltaType: (timedelta,),
 }
-"""The field types that support a range index, each with the classes of the values that compare with it."""
+"""The field types that support a range index. Each maps to the classes that its values can be compared with."""
 _KINDS_WITHOUT_ORDER: Final[dict[type[Any], tuple[type[Any], ...]]] = {
     _Info.BoolType: (bool,),
     _Info.UUIDType: (UUID,),

@@ -23,14 +23,17 @@ _READS_MAX: Final = 2
 
 
 class KeyAsker(Protocol):
-    """An entity's side of a batched journal read of idempotency keys: it names the keys and receives the results."""
+    """An entity as ``KeyReads`` sees it. It names the idempotency keys to look up, and receives the results."""
 
     def keys_wanted(self, calls_max: int) -> list[AskedKey]:
-        """Return the idempotency keys to look up for at most ``calls_max`` waiting calls, just before the read."""
+        """Return the idempotency keys to look up, taken from the first ``calls_max`` waiting calls.
+
+        ``KeyReads`` calls this just before it reads the journal.
+        """
         ...
 
     def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:
-        """Receive the result of ``BulkReads.find_keys`` for the asked keys, or its error."""
+        """Receive the result of looking up the ``asked`` keys with ``BulkReads.find_keys``, or the read's error."""
         ...
 
 

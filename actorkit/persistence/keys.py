@@ -24,11 +24,15 @@ from actorkit.persistence.services import EntityServices
 __all__ = ["KeyedEntity", "Keys", "Recalled"]
 
 Recalled: TypeAlias = bytes | Literal["new"] | Overloaded
-"""The result of checking a call for repetition: its stored outcome, ``"new"``, or ``Overloaded`` at ``keys_max``."""
+"""The result of checking whether a call is a repeat.
+
+It is the stored outcome for a repeat, and ``"new"`` for a first call. It is ``Overloaded`` if the key is new but the
+entity already has ``keys_max`` keys.
+"""
 
 _FINGERPRINT_BYTES: Final = len(fingerprint(""))
 _SINGLE_READS_MAX: Final = 8
-"""The most concurrent single-key reads of one entity, for idempotency keys that a batched read did not resolve."""
+"""The most keys that one entity reads individually at the same time, after a batched read left them unresolved."""
 
 
 class KeyedEntity(Protocol):
@@ -59,11 +63,17 @@ class Keys:
         self.pending: dict[str, bytes] = {}
         """The encoded outcomes of the commands that are being committed, by idempotency key."""
         self.known: dict[str, bytes | Literal["new"]] = {}
-        """The stored outcome, or ``"new"``, for each idempotency key of the last journal read. Commands update it."""
+        """Maps each key from the last journal read to its stored outcome, or to ``"new"`` if it has none.
+
+        When a command with one of these keys runs, its outcome replaces the entry.
+        """
         self._fingerprints = None if has_keys else bytearray()
         """A short hash of each of the entity's idempotency keys, or ``None`` if some keys are only in the journal."""
         self._count = None if has_keys else 0
-        """An upper bound on the entity's unexpired idempotency keys, for ``keys_max``; ``None`` until counted."""
+        """An upper bound on the number of the entity's unexpired keys, or ``None`` until they are counted.
+
+        It is compared with ``keys_max``.
+        """
         self._is_counted = False
         """True if the last journal read of idempotency keys also refreshed ``_count``."""
 
@@ -164,9 +174,10 @@ class Keys:
         return limit > 0 and (self._count is None or self._count >= limit)
 
     async def _finish_look_up(self, entity: KeyedEntity, undecided: list[AskedKey]) -> None:
-        """Read one by one the idempotency keys that the batched read did not resolve, then resume the waiting calls.
+        """Look up each ``undecided`` idempotency key individually, then resume the waiting calls.
 
-        Reading stops early when the outcomes found reach ``keys_in_memory_max_bytes``.
+        These are the keys that the batched read did not resolve. Reading stops early once the outcomes total
+        ``keys_in_memory_max_bytes``.
         """
         store, room_bytes = self._services.store, self._services.settings.keys_in_memory_max_bytes
         some: list[AskedKey] = []

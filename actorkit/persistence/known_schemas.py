@@ -33,7 +33,7 @@ __all__ = ["MODULE", "KnownSchemas", "check_schemas", "modules_of"]
 _METHOD_VERSION: Final = 0
 """The version number under which a method's schema is stored, to tell it from events, whose versions start at 1."""
 MODULE: Final = "."
-"""The name of a special row among the stored schemas that holds the entity class's module, for tools to import."""
+"""The name of a special row among the stored schemas. It holds the entity class's module, so tools can import it."""
 
 Problem: TypeAlias = tuple[str, str]
 """The description of an incompatibility, and advice on how to fix it."""
@@ -69,7 +69,10 @@ class KnownSchemas:
         self.unstored: dict[str, dict[str, EventForm]] = {}
         """The program's schemas that the journal does not have yet, by entity type and event name; usually none."""
         self.downcast: dict[tuple[str, str], list[str]] = {}
-        """By entity type and event name, the stored schemas of the older version that the event's downcaster writes."""
+        """The schemas that downcast events are checked against, by entity type and event name.
+
+        A downcaster writes an event in an older version. These are the stored schemas of that version.
+        """
         self._release = release
         self._stored: dict[str, list[EventForm]] = {}
         for schema in stored:
@@ -99,7 +102,10 @@ class KnownSchemas:
         return entity_type in self._stored
 
     def check_downcast(self, entity_type: str, events: Iterable[NewEvent]) -> None:
-        """Raise ``DeclarationError`` if a downcaster omitted a field, so that older releases would read its default."""
+        """Check that downcast events contain all the fields of their older version.
+
+        Raises ``DeclarationError`` if a field is missing and an older release would silently use its default.
+        """
         for event in events:
             for schema in self.downcast.get((entity_type, event.type), ()):
                 fields = ", ".join(map(repr, defaulted_fields(schema, event.payload)))
@@ -110,7 +116,10 @@ class KnownSchemas:
                     )
 
     def of(self, entity_type: str, events: Sequence[NewEvent]) -> tuple[EventForm, ...]:
-        """Return the schemas that the journal lacks and that must be stored with these events, including methods'."""
+        """Return the schemas to store together with these events, because the journal does not have them yet.
+
+        The result also includes the unstored schemas of the entity type's methods.
+        """
         unstored = self.unstored.get(entity_type)
         if unstored is None or not events:
             return ()
@@ -145,8 +154,10 @@ async def check_schemas(
 
     ``declared`` has the program's entity types by name. The value is ``None`` if several classes have that name; such a
     class is checked on first use instead. If ``owns`` is False, the program hosts no shards and need not declare all
-    stored types. The ``built_in`` types are checked only if the journal has their events. Retention removes whole
-    streams of the types that have an event named ``expiring_event``, so a program may drop such a type when empty.
+    stored types. The ``built_in`` types are checked only if the journal has their events.
+
+    If a type has an event named ``expiring_event``, retention removes its streams entirely. A program may stop
+    declaring such a type once no stream is left.
 
     Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
     ``EventMismatch`` with all incompatibilities.
@@ -178,7 +189,10 @@ async def check_schemas(
 
 
 async def _retired(store: Store, schemas: Iterable[EventForm], declared: Container[str], event: str) -> set[str]:
-    """Return the stored types with this ``event`` that the program does not declare and that have no streams left."""
+    """Return the stored entity types that the program no longer needs to declare.
+
+    Such a type is missing from ``declared``, has a schema for the event named ``event``, and has no streams left.
+    """
     lacking = sorted({schema.type for schema in schemas if schema.event == event and schema.type not in declared})
     return {type for type in lacking if not await store.streams(type, after="", limit=1)}
 

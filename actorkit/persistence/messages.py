@@ -1,8 +1,9 @@
 """Deliveries: the calls that bring stored messages and reminders to the entity that handles them.
 
-A message stays in the outbox until the append of its handling removes it. So it takes effect once, however often it is
-delivered. The messages from one entity to another form an ordered channel, whose first messages travel together as one
-call of ``DELIVERY``. A reminder travels in the same way, from the entity to itself. This module does no I/O.
+A message stays in the outbox until the receiver has handled it, and the receiver's append removes it. So it takes
+effect once, however often it is delivered. The messages from one entity to another form an ordered channel. The oldest
+messages of a channel travel together as one call of ``DELIVERY``. A reminder travels in the same way, from the entity
+to itself. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
 """Commands that the reminders of any entity may call, although no class declares them."""
 
 POSTED: Final = "inbox/"
-"""The prefix that a message's sender name has if the message came from the inbox."""
+"""The prefix of the sender's name in messages that came from the inbox."""
 
 
 class Delivered(msgspec.Struct, frozen=True):
@@ -47,11 +48,14 @@ class Delivered(msgspec.Struct, frozen=True):
     call: Call[Any]
     settles: Settlement
     is_last: bool
-    """True for the last message of a delivered batch. The relay's call is answered when this message is."""
+    """True for the last message of a batch. The relay gets its reply once this message has been answered."""
 
 
 def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivered]:
-    """Decode a batch of messages and yield them in order. Raises ``Unavailable`` at one that no command accepts."""
+    """Decode a batch of messages and yield them in order.
+
+    Raises ``Unavailable`` on reaching a message that matches none of the entity's commands.
+    """
     sender, reminder, calls = delivery.args
     for number, data in calls:
         stored: StoredCall | None = None

@@ -56,7 +56,7 @@ class Answer(msgspec.Struct, eq=False):
     is_last: bool = True
     """False if more messages of the same delivered batch follow. Only the last message replies to the relay's call."""
     attachments: Sequence[Attachment] = ()
-    """The extra data in the append besides events, messages and reminders, such as a run's row in the table of runs."""
+    """The append's attachments: data other than events, messages and reminders, such as a workflow run's table row."""
     effects: Sequence[Callable[[], None]] = ()
     """Functions that send the handler's messages to plain actors (deprecated). They run when the reply is sent."""
     lost: bool = False
@@ -71,7 +71,7 @@ class Answer(msgspec.Struct, eq=False):
     span: CommandSpan | None = None
     """The command's tracing span, which ends when the commit succeeds or fails."""
     blocked_by: Attachment | None = None
-    """The attachment that kept the append from being submitted, because a journal feature that it needs was off."""
+    """An attachment whose journal feature was off, so that the append was not submitted. Otherwise ``None``."""
 
 
 class GateOwner(Protocol):
@@ -102,7 +102,10 @@ class OutputGate:
     on_empty: Callable[[], None] | None = None
     """Called once, when the last held answer has been sent."""
     on_results: Callable[[], None] | None = None
-    """Called after the gate has closed, once all submitted appends have a result or one commit's outcome is unknown."""
+    """Called when a closed gate need not wait any longer.
+
+    That is when all submitted appends have a result, or when the outcome of one commit is unknown.
+    """
 
     def commit(self, answer: Answer) -> None:
         """Hold an answer, and submit its append to the journal."""

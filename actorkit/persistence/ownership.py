@@ -24,7 +24,10 @@ class ShardOwnership(Protocol):
         ...
 
     def wait_for_lease(self, then: Callable[[], None]) -> None:
-        """Call ``then`` once, later: when the lease is valid, or the shard is lost and its entities are stopped."""
+        """Schedule one later call of ``then``.
+
+        It runs when the lease is valid, or else when the shard has been lost and its entities have been stopped.
+        """
         ...
 
     def raise_epoch(self, above: int) -> None:

@@ -37,7 +37,11 @@ def commands_digest(types: Iterable[EntityType]) -> str:
 
 
 async def check_pending(store: Store, declared: Mapping[str, EntityType | None]) -> None:
-    """Read the whole outbox. Raises ``PendingCallMismatch`` if a call matches no command of its ``declared`` type."""
+    """Check that the program can handle every message and reminder in the outbox.
+
+    ``declared`` has the program's entity types by name. Raises ``PendingCallMismatch`` if a stored call is addressed to
+    one of these types and matches none of its commands.
+    """
     counts = Counter[tuple[str, str]]()
     first: dict[tuple[str, str], tuple[str, str, str]] = {}
     async for sender, data in _pending(store):

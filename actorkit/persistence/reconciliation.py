@@ -38,16 +38,19 @@ class Reconciled(NamedTuple):
     """The unsent answers of a failed activation, split into those to send and those whose calls must run again."""
 
     true: list[Answer]
-    """The answers that match the journal and can be sent. The append of one not ``durable`` is committed first."""
+    """The answers that match the journal and can be sent.
+
+    If such an answer is not ``durable`` yet, its append is committed first.
+    """
     again: list[Call[Any]]
     """The calls to handle again, in order."""
 
 
 async def make_final(entity: Entity, old: OutputGate) -> None:
-    """Wait until each append of the failed activation is either stored or lost for good, or ``entity`` has ended.
+    """Wait until each append of a failed activation is either stored or lost for good.
 
-    ``old`` is the failed activation's output gate. Also turn on any journal feature, such as deletion, that one of its
-    appends needed.
+    ``old`` is the failed activation's output gate, and ``entity`` is the new activation, which may end meanwhile. If an
+    append needed a journal feature, such as deletion, this also turns the feature on.
     """
     entity.services.counters.settlements += 1
     if old.in_flight and not old.in_doubt:
@@ -148,7 +151,10 @@ async def _is_stored(entity: Entity, answer: Answer) -> bool:
 
 
 def take_over(entity: Entity, reconciled: Reconciled) -> None:
-    """Move a failed activation's sendable answers to ``entity``'s output gate, and queue its other calls first."""
+    """Pass the work of a failed activation to the new activation ``entity``.
+
+    The answers that can be sent go to its output gate. The calls that must run again go to the front of its queue.
+    """
     assert entity.waiting is not None
     entity.waiting.extendleft(reversed(reconciled.again))
     for answer in reconciled.true:

@@ -41,7 +41,10 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     causation: str = ""
     trace_parent: str = ""
     stamp: int = 0
-    """The node's hybrid logical clock at the command, greater than that of any cause; 0 from earlier releases."""
+    """The node's hybrid logical clock when the command ran. It is greater than the stamps of the command's causes.
+
+    It is 0 in records that earlier releases wrote.
+    """
     origin: Origin | None = None
     """The caller's context values and the causing event. Keep this field last: the stores index its last bytes.
 
@@ -81,7 +84,10 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     tries: int = 0
     """The number of times that a reminder's command has failed."""
     digest: bytes = b""
-    """A hash of the non-default arguments. It lets a release that lacks a parameter check that no value is lost."""
+    """A hash of the arguments that differ from their defaults.
+
+    A release that does not know one of the parameters uses the hash to check that it can safely drop that argument.
+    """
     origin: Origin | None = None
 
 
@@ -94,7 +100,7 @@ class _CommandId(msgspec.Struct, array_like=True, gc=False):
 _decode_command_ids = msgspec.msgpack.Decoder(list[_CommandId]).decode
 _encoder = msgspec.msgpack.Encoder()
 _KEYLESS_HEAD, _, _KEYLESS_TAIL = _encoder.encode(CommandOutcome(b"", msgspec.Raw(b"\xc1"))).partition(b"\xc1")
-"""The bytes around the reply in an encoded ``CommandOutcome`` of a command without an idempotency key.
+"""The fixed bytes before and after the reply in an encoded ``CommandOutcome``, if there is no idempotency key.
 
 The placeholder 0xc1 is safe to split at, because MessagePack never uses it.
 """

@@ -124,7 +124,7 @@ async def _replay(
     page or some are archived or removed.
     """
     ahead: dict[int, asyncio.Future[EventPage]] = {}
-    """The unfinished reads of the next pages of events, by the sequence number after which each page begins."""
+    """The pages of events that are being read ahead. Each key is the sequence number just before its page."""
 
     def read(after: int, reader: EventReader = events) -> Coroutine[Any, Any, EventPage]:
         limit = page_events if max_sequence is None else min(page_events, max_sequence - after)

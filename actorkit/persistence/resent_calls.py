@@ -22,9 +22,12 @@ from actorkit.persistence.services import EntityServices
 __all__ = ["ResentCalls"]
 
 _GAP_MAX_US: Final = 1_000_000
-"""The cap on each interval between events when their ages are estimated, to limit the effect of a clock jump."""
+"""The most that one interval between two events adds to an event's estimated age.
+
+The cap limits the effect of a clock jump.
+"""
 _CALLS_AT_ONCE: Final = 512
-"""The number of an entity's waiting calls that are scanned for resent messages to check in one outbox read."""
+"""One outbox read checks the resent messages in at most this many of an entity's waiting calls."""
 
 
 class ResentCalls:
@@ -38,10 +41,10 @@ class ResentCalls:
         self._closed = False
         self._commands: dict[str, bytes | Literal["new"]] = {}
         self._deliveries: set[Call[Any]] = set()
-        """The resent ``DELIVERY`` calls whose messages, by the last read of the outbox, have not been handled yet."""
+        """The resent ``DELIVERY`` calls that still had unhandled messages when the outbox was last read."""
 
     def close(self) -> None:
-        """Stop an unfinished journal read from answering or failing calls, because the activation has ended."""
+        """Mark the activation as ended. An unfinished journal read then answers or fails no calls."""
         self._closed = True
 
     def recall(self, call: Call[Any]) -> bytes | Literal["new"] | None:
@@ -55,10 +58,11 @@ class ResentCalls:
         return self._commands.pop(call.command_id, None)
 
     async def look_up(self, waiting: Sequence[Call[Any]], sequence: int) -> None:
-        """Read from the journal whether the first waiting call, and other resent calls of its kind, have already run.
+        """Find out from the journal whether the first waiting call has already run.
 
-        Afterwards the first call has been answered, or ``recall`` has its result. All of the entity's appends up to the
-        version ``sequence`` must already be stored.
+        The same read covers the other resent calls of that kind (commands or deliveries). Afterwards the first call has
+        been answered, or ``recall`` has its result. All of the entity's appends up to the version ``sequence`` must
+        already be stored.
         """
         call = waiting[0]
         try:
@@ -71,7 +75,10 @@ class ResentCalls:
                 call.fail(Unavailable(self._stream, f"the journal cannot be read: {error}"))
 
     async def _find_deliveries(self, waiting: Sequence[Call[Any]]) -> None:
-        """Remove already handled messages from the waiting ``DELIVERY`` calls, and answer the calls left with none."""
+        """Remove the messages that were already handled from the waiting ``DELIVERY`` calls.
+
+        A call that has no messages left is answered.
+        """
         firsts: dict[tuple[str, str | None], Call[Any]] = {}
         for call in islice(waiting, _CALLS_AT_ONCE):
             if call.handler.kind.carries_messages:
@@ -90,10 +97,11 @@ class ResentCalls:
                 delivery.reply(None)
 
     async def _find_commands(self, calls: Iterable[Call[Any]], last: int) -> dict[str, bytes | Literal["new"]]:
-        """Return each resent command's stored outcome or ``"new"``, searching the entity's events back from ``last``.
+        """Search the entity's events for the resent commands, backwards from the version ``last``.
 
-        The search stops at events that are older than the oldest call by ``clocks_differ_max_s``. An event's age is the
-        sum of the intervals between the later events, so the clocks of two nodes are never compared.
+        Return each command id with its stored outcome, or with ``"new"`` if it was not found. The search stops at
+        events that are older than the oldest call by ``clocks_differ_max_s``. An event's age is the sum of the
+        intervals between the later events, so the clocks of two nodes are never compared.
         """
         firsts: dict[str, Call[Any]] = {}
         for call in calls:
@@ -118,7 +126,10 @@ class ResentCalls:
         return found
 
     async def _skim(self, first: int, last: int, wanted: set[str]) -> list[int] | None:
-        """Return the times of events ``first`` to ``last`` if a metadata-only read finds no ``wanted`` command id."""
+        """Try to rule out the events ``first`` to ``last`` by reading only their metadata.
+
+        Return their times if none of them has a ``wanted`` command id. ``None`` means that they must be read in full.
+        """
         bulk = parts_of(self._services.store).bulk
         if bulk is None or first == 1:
             return None
@@ -129,7 +140,10 @@ class ResentCalls:
     async def _search(
         self, first: int, last: int, wanted: set[str], found: dict[str, bytes | Literal["new"]]
     ) -> list[int]:
-        """Return the times of events ``first`` to ``last``, and move their ``wanted`` command ids to ``found``."""
+        """Read the events ``first`` to ``last`` in full, and return their times.
+
+        If an event has a ``wanted`` command id, move that id to ``found``, with the command's outcome.
+        """
         recent = parts_of(self._services.store).recent
         page = await recent.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
         for record in page:

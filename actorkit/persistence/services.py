@@ -65,7 +65,7 @@ class MemoryUse:
     answers_bytes: int = 0
     """The size of the query replies that wait at the entities' output gates."""
     keys_bytes: int = 0
-    """The size of the hashes of idempotency keys that entities keep to avoid journal reads."""
+    """The size of the entities' key fingerprints: short hashes of idempotency keys, which save journal reads."""
 
 
 class Publisher(Protocol):
@@ -105,15 +105,18 @@ class EntityServices:
     on_commit: list[OnCommit] = field(default_factory=list[OnCommit])
     """The functions to call when an append with messages, reminders or attachments is stored."""
     channel_checks: list[ChannelCheck] = field(default_factory=list[ChannelCheck])
-    """The functions to call before a message is sent, with the sender's shard, the sender and the receiver.
+    """The checks that run before a message is sent. Each takes the sender's shard, the sender and the receiver.
 
-    Each raises ``Overloaded`` if the ordered channel between the two is full.
+    A check raises ``Overloaded`` if the ordered channel from the sender to the receiver is full.
     """
     extensions: dict[type[Any], Any] = field(default_factory=dict[type[Any], Any])
     """Objects that higher layers provide for their built-in entities, by class."""
 
     def provided(self, cls: type[T]) -> T:
-        """Return the service of class ``cls`` that was registered with ``Region.provide`` for built-in entities."""
+        """Return the service of class ``cls``. Higher layers register such services with ``Region.provide``.
+
+        Built-in entities use this to reach their services.
+        """
         extension: T = self.extensions[cls]
         return extension
 

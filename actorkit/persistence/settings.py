@@ -14,8 +14,8 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
     """The deadline of a call that does not set one."""
 
     calls_max: int = 50_000
-    """The maximum number of calls to one entity that wait to be handled or for their commit, at about 1 KiB each.
-    Further calls get `Overloaded`.
+    """The maximum number of unanswered calls per entity. A call counts while it waits for its handler or its commit,
+    and uses about 1 KiB. Further calls get `Overloaded`.
     """
 
     answers_max_bytes: int = 64 << 20
@@ -24,8 +24,8 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
     """
 
     openings_max: int = 512
-    """The maximum number of entities with short histories that are activated by one journal read. A higher value
-    activates more entities per second and blocks the event loop for longer.
+    """The maximum number of entities that one journal read activates. Only entities with short histories share a read.
+    A higher value activates more entities per second and blocks the event loop for longer.
     """
 
     recoveries_max: int = 64
@@ -66,14 +66,14 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
     """
 
     keys_in_memory: int = 1_024
-    """The number of idempotency keys up to which an entity recognizes a new key without a journal read, at 4 bytes of
-    memory per key. An entity that has more keys, or had any when it was activated, looks keys up in the journal, many
-    in one read.
+    """The maximum number of idempotency keys that an entity tracks in memory, at 4 bytes each. This lets it recognize a
+    new key without a journal read. An entity that has more keys, or had any when it was activated, looks keys up in the
+    journal, many in one read.
     """
 
     keys_in_memory_max_bytes: int = 4 << 20
-    """The memory for large stored replies that an entity reads in advance for its waiting calls with repeated
-    idempotency keys. Beyond it, the remaining replies are read later.
+    """The memory that one entity may use to read large stored replies in advance. Waiting calls need these replies if
+    they repeat an idempotency key. Beyond the limit, the remaining replies are read later.
     """
 
     keys_of_all_max_bytes: int = 128 << 20

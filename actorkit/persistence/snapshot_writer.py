@@ -25,8 +25,10 @@ _LOGGED_MAX: Final = 1_000
 """The maximum number of distinct snapshot faults that one process logs."""
 _PAUSE_TIMES: Final = 10
 _PAUSE_MAX_S: Final = 0.5
-"""The longest pause after storing a snapshot, if no other entity has one waiting. The pause is ``_PAUSE_TIMES`` the
-duration of the write. Without it a busy entity would write snapshots constantly, which in SQLite delays its appends.
+"""The longest pause after a snapshot has been stored.
+
+The writer pauses for ``_PAUSE_TIMES`` times as long as the write took, unless another entity's snapshot is waiting.
+Without the pause a busy entity would write snapshots constantly, which in SQLite delays its appends.
 """
 
 _log = structlog.get_logger("actorkit.persistence")

@@ -44,7 +44,10 @@ UNDECODABLE_SNAPSHOT: Final = "undecodable"
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
-    """A stored snapshot without its checksum. ``event`` hashes its last event, and ``code`` the state-building code."""
+    """A stored snapshot without its checksum.
+
+    ``event`` is the hash of the snapshot's last event. ``code`` is the hash of the code that built the state.
+    """
 
     format: int
     event: bytes
@@ -132,9 +135,10 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
 
 
 def next_snapshot(sequence: int, size_bytes: int, every_events: int) -> int:
-    """Return the version at which the next snapshot is due, after one of ``size_bytes`` at the version ``sequence``.
+    """Return the version at which the next snapshot is due.
 
-    A snapshot takes time in proportion to its size. Waiting for at least ``size_bytes / 100`` events bounds that cost
-    per event, however large the state grows. If ``every_events`` is 0, no snapshot is ever due.
+    The previous snapshot was taken at the version ``sequence``, and had ``size_bytes`` bytes. A snapshot takes time in
+    proportion to its size. Waiting for at least ``size_bytes / 100`` events bounds that cost per event, however large
+    the state grows. If ``every_events`` is 0, no snapshot is ever due.
     """
     return sequence + max(every_events, size_bytes // _BYTES_PER_EVENT) if every_events else _NEVER

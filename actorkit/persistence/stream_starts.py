@@ -47,7 +47,10 @@ STREAM_START_NAMES: Final = frozenset({Deleted.event_name, Checkpoint.event_name
 
 
 class StartsStream(Attachment, frozen=True):
-    """The attachment that tells the store the version of a command's last deletion or checkpoint (``StreamOrigin``)."""
+    """The attachment for a deletion or a checkpoint. It tells the store at which version the stream now starts.
+
+    If a command has several of them, the last one counts. The store receives it as a ``StreamOrigin``.
+    """
 
     sequence: int
     deletes: bool

@@ -41,8 +41,10 @@ CONTENT_MAX_BYTES: Final = 1_000_000
 and leaves room for the envelope in a journal record or a message between nodes.
 """
 DEPTH_MAX: Final = 200
-"""The most levels of records and collections in a new value, so that Python's stack of 1,000 frames suffices for it.
-Decoding has no such limit: deeper values that an earlier release stored stay readable."""
+"""The maximum nesting depth of records and collections in a new value. It fits Python's stack of 1,000 frames.
+
+Decoding has no such limit: deeper values that an earlier release stored stay readable.
+"""
 UNDECODABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 """The exceptions that decoding raises for invalid bytes. Invalid UTF-8 and too deep nesting are not msgspec errors."""
 _CODEC_ERRORS: Final = (*UNDECODABLE, TypeError, ValueError, OverflowError)
@@ -103,20 +105,21 @@ class Encoding:
         self.has_records = any(isinstance(part, inspect.StructType | inspect.DataclassType) for part in parts[1:])
         """True if the type has structs or dataclasses nested in it."""
         self.depends_on_schema = any(map(_depends_on_schema, parts))
-        """True if a release with another declaration of the type could misread the bytes, as with a renumbered enum."""
+        """True if a release that declares the type differently could misread the bytes, as with a renumbered enum."""
         self._may_be_deep = any(map(_has_no_fixed_depth, parts))
         self._exact = _exact_classes(parts[0])
         self._atoms = self._exact & _IMMUTABLE
-        """The scalar classes that the type allows and whose values need no decoding to show that they are unchanged."""
+        """The scalar classes that the type allows and that always decode unchanged. Their values skip the decoding."""
         self.is_value = all(map(_is_immutable, parts))
         """True if values of the type are deeply immutable, so that caller and handler may share one object."""
         self.is_plain = _test_for_plain(parts[0], is_value=self.is_value)
         """A fast test that a value is immutable and would be decoded unchanged. False means only "not sure"."""
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
-        """Return a query reply's bytes and a safe copy, or empty bytes and the value itself if ``is_plain`` accepts it.
+        """Check a query's reply. Return its encoded bytes and a safe copy.
 
-        Unlike ``store``, this does not limit the depth, because a query exposes state that is already stored.
+        A value that passes ``is_plain`` is returned as it is, with empty bytes. Unlike ``store``, this does not limit
+        the depth, because a query exposes state that is already stored.
         """
         return (b"", value) if self.is_plain(value) else self.store(value, name, limit_depth=False)
 
@@ -308,7 +311,10 @@ def _test_for_plain(info: inspect.Type, *, is_value: bool) -> Callable[[Any], bo
 
 
 def _exact_classes(info: inspect.Type) -> frozenset[type[Any]]:
-    """Return the classes, not subclasses, for which ``==`` proves that a decoded copy is the same as the original."""
+    """Return the classes of this type whose round trip can be checked with ``==`` alone.
+
+    A value must have exactly such a class. Instances of subclasses need the full check.
+    """
     if isinstance(info, inspect.StructType):
         return frozenset((info.cls,) if all(_is_exact(field.type, models=True) for field in info.fields) else ())
     return _plain_classes(info) if _is_exact(info) else frozenset()
@@ -328,7 +334,10 @@ def _is_exact_model(info: inspect.Type) -> bool:
 
 
 def plain_fields(record: Any) -> tuple[frozenset[type[Any]], ...]:
-    """Return, for each field of a struct type, the classes whose values ``are_plain`` may accept without encoding."""
+    """Return one set of classes for each field of a struct type, as input for ``are_plain``.
+
+    A set has the scalar classes whose values may be accepted for that field without being encoded.
+    """
     return tuple(_plain_classes(field.type) for field in record.fields)
 
 

@@ -38,7 +38,7 @@ __all__ = ["fingerprint"]
 
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
 _OBJECTS_MAX: Final = 100_000
-"""The most Python objects that the hash of a state's code covers, since one constant can reach much of the program."""
+"""The most Python objects that one fingerprint covers. A single constant can refer to much of the program."""
 _FLAGS: Final = (
     inspect.CO_VARARGS
     | inspect.CO_VARKEYWORDS
@@ -182,7 +182,7 @@ class _CodeWalk:
         self._visit(*((cls,) if cls is not None else (getattr(declared, name) for name in declared.__struct_fields__)))
 
     def _instance(self, obj: Any) -> None:
-        """Hash an instance by the values that ``pickle`` would save, or a third-party object by its class."""
+        """Hash an instance by the values that ``pickle`` would save. For a third-party object, hash only its class."""
         cls = obj.__class__
         self._visit(cls)
         is_own = self._is_own(cls.__module__)

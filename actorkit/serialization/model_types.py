@@ -76,7 +76,7 @@ class _StandIn(metaclass=_Anything):
 
 
 class Choice(_StandIn):
-    """Replaces, in an annotation, a union of a Pydantic model with other types, which msgspec does not support."""
+    """Stands in for a union of a Pydantic model and other types. msgspec does not support such unions."""
 
     models: ClassVar[dict[str, Any]]
     others: ClassVar[Any]
@@ -84,13 +84,13 @@ class Choice(_StandIn):
 
 
 class Foreign(_StandIn):
-    """Replaces, in an annotation, a type such as ``HttpUrl`` that only Pydantic can serialize (as JSON)."""
+    """Stands in for a type that only Pydantic can serialize, such as ``HttpUrl``. Its values are stored as JSON."""
 
     adapter: ClassVar[Any]
 
     @classmethod
     def of(cls, name: str, declared: Any, adapter: Any) -> type[Foreign]:
-        """Create the ``Foreign`` subclass for one model field, whose values the Pydantic ``adapter`` converts."""
+        """Create the ``Foreign`` subclass for one model field. The Pydantic ``adapter`` converts the field's values."""
         return cast("type[Foreign]", _Anything(name, (cls,), {"declared": declared, "adapter": adapter}))
 
     @classmethod
@@ -100,7 +100,7 @@ class Foreign(_StandIn):
 
 
 def storable(declared: Any) -> Any:
-    """Return the type with a ``Choice`` for each union that contains a Pydantic model, which msgspec would reject.
+    """Rewrite a type so that msgspec accepts it: each union that contains a Pydantic model becomes a ``Choice``.
 
     The annotations of structs within the type are replaced in the same way.
     """
@@ -160,7 +160,11 @@ def _union(members: tuple[Any, ...]) -> Any:
 
 
 def field_type(annotation: Any, *, enum_values: bool) -> Any:
-    """Return a Pydantic field's type as msgspec accepts it, without constraints. Raises ``TypeError`` for a secret."""
+    """Convert a Pydantic field's type to one that msgspec accepts, and drop its constraints.
+
+    With ``enum_values``, an enum becomes a ``Literal`` of its values. Raises ``TypeError`` for a secret type, such as
+    ``SecretStr``.
+    """
     return _FieldRewriter(enum_values=enum_values).type(annotation)
 
 

@@ -56,7 +56,7 @@ __all__ = [
 ]
 
 CLASS_KEY: Final = "__model__"
-"""The key in a stored Pydantic model that holds its class name, which tells the members of a union apart."""
+"""The key under which a stored Pydantic model has its class name. The name tells the members of a union apart."""
 _UNSET_KEY: Final = "__unset__"
 """The key in a stored Pydantic model that lists the fields not in ``model_fields_set``.
 
@@ -64,7 +64,7 @@ Their values are stored too, because a default may change.
 """
 _EXTRA_KEY: Final = "__extra__"
 _SHAPES_KEY: Final = "__types__"
-"""The key in a stored Pydantic model that records the Python types of the values in ``Any`` fields (``shapes.py``)."""
+"""The key under which a stored Pydantic model has the Python types of its ``Any`` values. See ``shapes.py``."""
 
 
 def dumped(value: Any) -> Any:
@@ -309,7 +309,10 @@ def _union_info(choice: type[Choice]) -> inspect.UnionType:
 
 
 def described(info: inspect.Type) -> inspect.Type:
-    """Expand msgspec's opaque ``CustomType`` for a Pydantic model or a union of models. Other types pass through."""
+    """Replace msgspec's opaque ``CustomType`` with a full description, if it stands for a Pydantic model.
+
+    The same applies to a union of models. Any other type is returned unchanged.
+    """
     if isinstance(info, inspect.CustomType) and isinstance(info.cls, type):
         return info_of(info.cls) if is_model(info.cls) or issubclass(info.cls, Choice) else info
     return info

@@ -39,7 +39,7 @@ __all__ = [
 
 
 class Added:
-    """The default factory of a field declared with ``added``. Its class marks the field as one that events may lack."""
+    """The default factory of a field declared with ``added``. A field with this factory may be missing from events."""
 
     __slots__ = ("_make",)
 
@@ -58,7 +58,7 @@ class Shape(msgspec.Struct, frozen=True, omit_defaults=True):
     values: tuple[bool | int | str, ...] = ()
     """The allowed values of an enum or a ``Literal``; empty if any value of the type is allowed."""
     names: dict[str, int | str] = {}
-    """The stored value of each enum member, by name, to detect that a new member has renumbered the others."""
+    """The stored value of each enum member, by name. It reveals when a new member has renumbered the others."""
     limits: dict[str, int | float] = {}
     """The constraints, named as in ``msgspec.Meta``."""
     pattern: str | None = None
@@ -80,13 +80,13 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     array: bool = False
     """True if the fields are stored by position, without their names."""
     omitted: dict[str, str] = {}
-    """The fields that are not written when they have their default, each with that default in encoded form."""
+    """The fields that are left out of an event when they have their default. Each maps to that default, encoded."""
     assumed: tuple[str, ...] = ()
-    """The fields whose ordinary default a reader silently uses if they are missing. Excludes ``added`` fields."""
+    """The fields that silently get their default if an event lacks them. ``added`` fields are not included."""
     defaults: dict[str, str] = {}
     """The encoded default of each field that has one. Used only to check reading, and left out of stored schemas."""
     added: tuple[str, ...] = ()
-    """The fields that stored events may lack: those declared with ``added``, and those that then read as ``UNSET``."""
+    """The fields that stored events may lack. They are declared with ``added``, or read as ``UNSET`` when missing."""
     closed: bool = False
     """True if decoding rejects unknown fields."""
 
@@ -134,7 +134,7 @@ _ALSO_READS: Final[dict[str, frozenset[str]]] = {
         }
     ),
 }
-"""For each type name, the other types whose stored values it can always decode, as ``float`` decodes ``int``."""
+"""Maps a type name to the other types that it can always decode. For example, ``float`` decodes a stored ``int``."""
 _LIMITS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length")
 _NO_MULTIPLE = nan
 
@@ -252,7 +252,10 @@ def _shapes_of_values(values: Sequence[bool | int | str | None]) -> Iterator[Sha
 
 
 def _default(field: inspect.Field) -> str:
-    """Return a field's encoded default, or "" if a missing value stays recognizable as missing, as with ``UNSET``."""
+    """Return a field's encoded default.
+
+    Return "" if it has none, or if the default only marks the value as missing, as ``UNSET`` does.
+    """
     factory = field.default_factory
     if factory is NODEFAULT:
         return "" if field.default is NODEFAULT else _encode_default(field.default)
@@ -267,7 +270,7 @@ def _encode_default(value: Any) -> str:
 
 
 def incompatibilities(schema: Schema, stored: str) -> list[Incompatibility]:
-    """List what a class with this ``schema`` would misread, or fail to read, in events of the ``stored`` schema."""
+    """Compare a class's ``schema`` with a ``stored`` one. List what the class would misread or fail to read."""
     return list(_Comparison(schema, msgspec.json.decode(stored, type=Schema)).all())
 
 
@@ -400,7 +403,10 @@ def _accepts_pattern(own: Shape, stored: Shape) -> bool:
 
 
 def _range(shape: Shape) -> tuple[tuple[float, bool], tuple[float, bool]]:
-    """Return the lower bound and the negated upper bound of a type's value or length, as ``(bound, is_exclusive)``."""
+    """Return the lower and the upper bound on a type's value or length, each as ``(bound, is_exclusive)``.
+
+    The upper bound is negated, so that the greater tuple is the stricter one for both bounds.
+    """
     if shape.kind == "tuple" or shape.values:
         sizes = [float(value if not isinstance(value, str) else len(value)) for value in shape.values]
         sizes = sizes or [float(len(shape.parts))]
@@ -415,7 +421,10 @@ def _range(shape: Shape) -> tuple[tuple[float, bool], tuple[float, bool]]:
 
 
 def defaulted_fields(schema: str, event: bytes) -> Iterator[str]:
-    """Yield the fields missing from an encoded ``event`` for which a reader with ``schema`` would use a default."""
+    """Yield the fields that the encoded ``event`` lacks and that would silently get a default.
+
+    ``schema`` is the stored schema of the class that would read the event.
+    """
     return _defaulted_fields(
         msgspec.json.decode(schema, type=Schema), (Shape("record"),), msgspec.msgpack.decode(event), ""
     )

@@ -28,7 +28,10 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 
 
 def flattened(value: Any) -> tuple[Any, Any]:
-    """Split a value into MessagePack-safe data and a record of its Python types (``None`` if none would be lost)."""
+    """Split a value into data that MessagePack preserves, and a *shape* that records the original Python types.
+
+    The shape is ``None`` if MessagePack would lose no type.
+    """
     cls: Any = UUID if issubclass(value.__class__, UUID) else value.__class__
     if cls not in _SHAPED:
         return value, None

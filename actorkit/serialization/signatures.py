@@ -36,7 +36,7 @@ _CONCRETE_CLASSES: Final[dict[Any, type[Any]]] = {
     collections.abc.Collection: list,
     collections.abc.Set: set,
 }
-"""For each abstract collection type that a parameter may declare, the concrete class that the handler receives."""
+"""Maps an abstract collection type, such as ``Sequence``, to the concrete class that a handler receives."""
 
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
@@ -77,17 +77,24 @@ class Signature:
         """For each parameter, the immutable scalar classes whose values can be accepted without encoding or copying."""
         self._names = [name for name, _ in fields_of(self._struct)]
         self._by_position = msgspec.defstruct(self.name, self._names, gc=False)
-        """A struct class that is built from the tuple of arguments, so that they are encoded with their names."""
+        """A struct class with one field per parameter. It turns a tuple of arguments into a map by name for encoding.
+        """
         self._defaults = tuple(default() for _, default in fields_of(self._struct))
         self._rest_defaults = [self._defaults[count:] for count in range(len(self._names) + 1)]
         """At index n, the defaults that complete a call with n positional arguments."""
         self._by_name = sorted((name, n, canonical(self._defaults[n])) for n, name in enumerate(self._names))
-        """The name, index and normalized default of each parameter, sorted by name for hashing a call's arguments."""
+        """The name, index and normalized default of each parameter. They are sorted by name, as ``digest`` needs."""
         self.has_optional_parts = self.has_records or any(default is not NO_DEFAULT for default in self._defaults)
-        """True if there are defaults or nested fields, which another release may lack and still accept a call."""
+        """True if a parameter has a default or nested fields.
+
+        Another release may lack such a parameter or field, and still accept the call.
+        """
         self.earlier_arguments: Callable[[str, tuple[Any, ...]], Iterable[tuple[Any, ...]]] | None = None
-        """An optional function for handlers that take a hash of other arguments as an argument. Given the entity type
-        and a call's arguments, it yields the arguments that the same call had before a default changed.
+        """An optional function that replaces the guesses of ``earlier_digests``.
+
+        It takes the entity type and a call's arguments, and yields the arguments that the same call may have had
+        earlier or in another release. A workflow's ``start`` needs it, because its argument contains a digest of the
+        workflow's own arguments.
         """
 
     def _field(self, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Any:
@@ -177,9 +184,9 @@ class Signature:
     def decode_sent(self, arguments: bytes, digest: bytes) -> tuple[Any, ...]:
         """Decode the arguments of a call from a release that may have more parameters or nested fields.
 
-        An unknown parameter or field is dropped if ``digest``, the sender's hash of the non-default arguments, shows
-        that it had its default. Raises ``TypeError`` if the arguments do not match the signature, or if dropping would
-        lose a value.
+        An unknown parameter or field is dropped if the sender left it at its default. ``digest`` shows this: it is the
+        sender's hash of the non-default arguments. Raises ``TypeError`` if the arguments do not match the signature, or
+        if dropping would lose a value.
         """
         try:
             args = self.decode(arguments)
@@ -214,14 +221,21 @@ class Signature:
         return blake2b(_encode(values), digest_size=16).digest()
 
     def earlier_digests(self, bound: tuple[Any, ...], entity_type: str = "") -> Iterator[bytes]:
-        """Yield the argument hashes that this call had when a default such as ``date.today`` gave an earlier value."""
+        """Yield other digests that the same call may have had earlier, so that a retry is still recognized.
+
+        A digest omits the fields that have their default. So with a default such as ``date.today``, the same arguments
+        get another digest after midnight.
+        """
         if self.earlier_arguments is not None:
             yield from map(self.digest, self.earlier_arguments(entity_type, bound))
         elif self.has_records:
             yield from (self.digest(bound, defaults) for defaults in earlier_defaults(bound))
 
     def is_digest_of(self, stored: bytes, bound: tuple[Any, ...], entity_type: str = "") -> bool:
-        """Return whether the argument hash stored with an idempotency key, by any release, matches this call."""
+        """Return whether ``stored`` is a digest of the arguments ``bound``.
+
+        ``stored`` was saved with an idempotency key, possibly by another release that computed digests differently.
+        """
         if stored == self.digest(bound) or stored in self.earlier_digests(bound, entity_type):
             return True
         # Journal schema 1 digested the arguments by position. Parameters with defaults may have been added since.
@@ -243,7 +257,10 @@ class Signature:
         return invoke
 
     def taking_copies(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        """Wrap ``method`` to take all arguments by position, as copies: a handler may mutate them and run again."""
+        """Wrap ``method`` so that it takes all arguments by position, and gets copies of the mutable ones.
+
+        A handler may change its arguments, and the call may have to run again with the original values.
+        """
         invoke = self.taking_bound(method)
 
         def with_copies(actor: Any, *bound: Any) -> Any:

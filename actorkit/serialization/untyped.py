@@ -30,9 +30,9 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def tagged(value: Any, name: str) -> Any:
-    """Return ``value`` with MessagePack extensions in place of the parts whose class MessagePack would lose.
+    """Prepare ``value`` for encoding: wrap a part in a MessagePack extension if its class would otherwise be lost.
 
-    Raises ``TypeError`` for a part that cannot be encoded. The message calls the value ``name``.
+    Raises ``TypeError`` for a part that cannot be encoded. The error message refers to the value as ``name``.
     """
     cls = type(value)  # pyright: ignore[reportUnknownVariableType]
     if cls in _PLAIN:

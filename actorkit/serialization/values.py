@@ -42,9 +42,12 @@ NO_DEFAULT: Final = object()
 """The placeholder that ``fields_of`` gives as the default of a required field."""
 
 _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
-"""A value may be read back as an equal value of one of these classes: 5 as 5.0, an ``IntEnum`` member as an int."""
+"""The classes for which an equal decoded value counts as unchanged, even if the original had another class.
+
+For example, 5 may be read back as 5.0, and an ``IntEnum`` member as an int.
+"""
 _SUBCLASS_IS_ENOUGH: Final = _EQUAL_IS_ENOUGH | {UUID}
-"""A value of another class counts as unchanged if it is decoded as an equal value of one of these classes.
+"""The classes that a value may be decoded as, instead of its own, provided that the copy equals the original.
 
 ``UUID`` is included because database drivers return their own subclass of it.
 """
@@ -92,7 +95,7 @@ def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str 
 
 
 def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:
-    """Describe a difference in content between values of class ``cls`` and their decoded copies, or return ``None``."""
+    """Compare values of the class ``cls`` with their decoded copies. Describe a difference, or return ``None``."""
     if issubclass(cls, dict):
         return _altered_elements(original, decoded, f"a key of {name}") or _altered_elements(
             [each.values() for each in original], [each.values() for each in decoded], f"{name}[...]"
@@ -218,8 +221,8 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
     """Convert ``value`` to built-in types such that equal values are encoded as equal bytes.
 
     The UTC offset of a datetime is kept, because a program can observe it. Fields that have their default are omitted,
-    so that a later release with additional fields gets the same result. ``defaults`` maps the ``id`` of a default
-    factory to a converted value to use instead of calling that factory.
+    so that a later release with additional fields gets the same result. ``defaults`` overrides the results of default
+    factories. It maps a factory's ``id()`` to the value to assume, in converted form.
     """
     cls: Any = value.__class__
     if cls in _OWN_CANONICAL:
@@ -257,7 +260,10 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
 
 
 def _canonical_model(model: Any, defaults: Mapping[int, Any] | None) -> dict[Any, Any]:
-    """Normalize a Pydantic model for hashing: its non-default and extra fields, plus any union discriminator."""
+    """Normalize a Pydantic model for hashing.
+
+    The result has the fields that differ from their defaults, the extra fields, and any union discriminator.
+    """
     layout = layout_of(model.__class__)
     varying = _varying_defaults(model.__class__)
     explicit: dict[Any, Any] = {}

@@ -25,7 +25,10 @@ _GUESSES_MAX: Final = 32
 
 
 def earlier_defaults(value: Any) -> Iterator[dict[int, Any]]:
-    """Yield guesses at the earlier results of the default factories in ``value``, for ``canonical(defaults=...)``."""
+    """Yield guesses at what the default factories in ``value`` returned earlier, such as yesterday's ``date.today``.
+
+    Each guess is a dict to pass as ``canonical(defaults=...)``.
+    """
     uses = _uses_of_factories(value)
     # The last choice changes fastest. Factories with many values, such as ``datetime.now``, rarely matter.
     choices = sorted(((ids, _guesses(factory(), values)) for factory, ids, values in uses), key=lambda c: -len(c[1]))
@@ -35,7 +38,10 @@ def earlier_defaults(value: Any) -> Iterator[dict[int, Any]]:
 
 
 def _uses_of_factories(value: Any) -> list[tuple[Callable[[], Any], set[int], list[Any]]]:
-    """List each default factory used in ``value`` as ``(factory, ids of equal factories, values of their fields)``."""
+    """List the default factories of all records in ``value``. Equal factories share one entry.
+
+    An entry has the factory, the ``id()`` of each factory that equals it, and the values of the fields that use it.
+    """
     uses: list[tuple[Callable[[], Any], set[int], list[Any]]] = []
     left = [value]
     while left:
@@ -51,7 +57,11 @@ def _uses_of_factories(value: Any) -> list[tuple[Callable[[], Any], set[int], li
 
 
 def _guesses(present: Any, values: list[Any]) -> list[Any]:
-    """Return a factory's ``present`` result, then possible earlier results that would change a hash, newest first."""
+    """Return the results to try for one default factory, starting with its ``present`` result.
+
+    ``values`` are the values of the fields that use the factory. Those that may be earlier results follow, newest
+    first. If a field equals ``present``, ``NO_DEFAULT`` comes before them and stands for any other earlier result.
+    """
     guesses = [canonical(present)]
     if values_in(present) is not None:
         return guesses
