@@ -48,8 +48,8 @@ _KEEPALIVES: Final = {
     "keepalives_count": "tcp_keepalives_count",
     "tcp_user_timeout": "tcp_user_timeout",
 }
-"""The server setting for each of libpq's keepalive parameters. asyncpg has no socket options, so the server's end of
-the connection sends the probes.
+"""Maps each of libpq's keepalive parameters to the matching server setting. asyncpg has no socket options, so the
+server's end of the connection sends the probes.
 """
 _WITHOUT_EFFECT: Final = (
     *("keepalives", "client_encoding", "sslcompression", "load_balance_hosts", "max_protocol_version"),
@@ -69,7 +69,9 @@ _ONLY: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(("scram_client_key", "scram_server_key"), ()),
     **dict.fromkeys(("oauth_issuer", "oauth_client_id", "oauth_client_secret", "oauth_scope"), ()),
 }
-"""The libpq parameters that actorkit only validates, each with its accepted values. An empty tuple accepts none."""
+"""Maps libpq parameters to the values that actorkit accepts for them. These parameters are only validated. An empty
+tuple means that every value is rejected.
+"""
 
 
 class Host(NamedTuple):

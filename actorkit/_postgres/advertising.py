@@ -1,4 +1,7 @@
-"""Finds the address of this machine that other nodes can reach: the one by which it reaches the database."""
+"""Finds the address at which other nodes can reach this machine.
+
+It is the local address from which this machine connects to the database.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +21,9 @@ LOOPBACK: Final = "127.0.0.1"
 async def local_host(host: Host, server: str | None, *, timeout_s: float) -> str:
     """Return the IP address from which this machine connects to the database at ``host``.
 
-    If ``host`` is on this machine, it may be a pooler or a proxy for a remote server. The result is then this machine's
-    address on the route to ``server``, the address that the server reports for itself.
+    ``server`` is the address that the database server reports for itself. It matters if ``host`` is on this machine,
+    because ``host`` may then be a pooler or a proxy for a remote server. In that case the result is this machine's
+    address on the route to ``server``.
     """
     own = await _local_end(host, timeout_s)
     if (own is None or ip_address(own).is_loopback) and server is not None:

@@ -29,7 +29,9 @@ __all__ = ["create_engine"]
 _SIZE: Final = 2
 _MOST: Final = 15
 _PATIENCE_S: Final = 0.25
-"""How long a caller waits for one of ``_SIZE`` connections before another is opened, up to ``_MOST``."""
+"""How long a caller waits for a free connection before the pool grows beyond ``_SIZE``. It never exceeds ``_MOST``
+connections.
+"""
 _WAIT_MAX_S: Final = 30.0
 _BACKEND: Final = """
     SELECT CASE WHEN wait_event = 'ClientRead' AND query NOT ILIKE 'copy%'
@@ -42,9 +44,10 @@ other, a network message was lost: the query then terminates the process, to fre
 
 
 def create_engine(url: str, *, settings: Timeouts, password: PasswordSource | None = None) -> AsyncEngine:
-    """Create an engine for a URL like a journal's. With ``?schema=name``, its tables are in that schema.
+    """Create an SQLAlchemy engine. ``url`` has the same form as a journal's URL.
 
-    Connecting raises ``ConnectionError``; before the first success also ``ConfigurationError``.
+    With ``?schema=name``, the engine's tables are in that schema. A failed connection attempt raises
+    ``ConnectionError``. Until one attempt has succeeded, it may also raise ``ConfigurationError``.
     """
     address = parse_address(url)
     pool = Pool(Servers(address, None, settings, password), settings, size=_SIZE, most=_MOST)

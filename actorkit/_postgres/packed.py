@@ -32,7 +32,7 @@ class PackedArray(Protocol):
     def __len__(self) -> int: ...
 
     def packed(self) -> bytes:
-        """Return the rows in binary form, each after its size, without the array's header."""
+        """Return the rows in binary form, without the array's header. Each row is prefixed by its size."""
         ...
 
     def rows(self) -> Sequence[tuple[Any, ...]]:

@@ -25,16 +25,16 @@ _RETRY_S: Final = 1.0
 """The pause before the pool tries to grow again, after the server has rejected an additional connection."""
 _SURVEY_S: Final = 5.0
 _SUSPECT_S: Final = 1.0
-"""While a session has been in use for longer than this, the pool checks the other hosts for a fail-over every
-``_TICK_S``.
+"""A session that is in use for longer than this may be a sign of a fail-over. The pool then checks the other hosts
+every ``_TICK_S`` seconds.
 """
 
 
 class Pool:
-    """A pool that opens up to ``size`` sessions on demand, and up to ``most`` for callers that have waited too long.
+    """A pool that opens up to ``size`` sessions on demand. If callers wait too long, it grows to ``most`` sessions.
 
     If the server rejects another connection, callers wait for the open ones. The pool does not limit the number of
-    waiting callers, so they must.
+    waiting callers, so the code that uses it must do that.
     """
 
     def __init__(self, servers: Servers, settings: Timeouts, *, size: int, most: int) -> None:

@@ -31,8 +31,8 @@ _log = structlog.get_logger("actorkit.journal")
 _OTHERS_S: Final = 0.25
 """The minimum time that the other hosts get to answer, once one host has answered."""
 _ASK_AGAIN_S: Final = 0.5
-"""The pause before reconnecting to a host that rejected the connection, while another host has not answered. The
-rejecting host may be promoted to primary at any time.
+"""The pause before reconnecting to a host that rejected the connection. The host is tried again while another host has
+not answered, because it may be promoted to primary at any time.
 """
 _SYSTEM: Final = "SELECT system_identifier FROM pg_control_system()"
 _TIMELINE: Final = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"
@@ -76,7 +76,10 @@ class Servers:
         return not self._contested and current is not None and session.started_us == current.started_us
 
     async def connect(self) -> Session:
-        """Open a session. Raises ``JournalUnavailable``; before the first success also ``ConfigurationError``."""
+        """Open a session on the current primary. Raises ``JournalUnavailable`` if that fails.
+
+        Until one attempt has succeeded, it may also raise ``ConfigurationError``.
+        """
         found: dict[Host, Session] = {}
         chosen: Session | None = None
         try:
@@ -164,7 +167,7 @@ class Servers:
         self.on_change()
 
     async def survey(self) -> None:
-        """Check whether another host has become writable, which connections to the current server cannot reveal."""
+        """Ask the other hosts whether one of them has become writable. The current server cannot reveal that."""
 
         async def look_at(host: Host) -> None:
             try:
@@ -254,7 +257,10 @@ class Servers:
         return seen
 
     def must_record_location(self, session: Session) -> bool:
-        """Return True if ``meta`` does not name the session's server yet. ``record_location`` must precede a write."""
+        """Return True if ``meta`` does not name the session's server yet.
+
+        The caller must then call ``record_location`` before it writes.
+        """
         return not self._seen[session].is_recorded
 
     async def record_location(self, session: Session) -> None:
@@ -281,7 +287,7 @@ class Servers:
 
 
 async def _if_revealed(session: Session, query: str) -> int:
-    """Return the number that a query gives, or 0 on a hosted service that forbids or lacks the query's function."""
+    """Run a query that returns one number. Return 0 if a hosted service forbids or lacks the function that it calls."""
     try:
         # Behind a pooler, the answer may come from another server.
         started_us, value = await session.raw.fetchrow(f"SELECT {STARTED_US}, ({query})")

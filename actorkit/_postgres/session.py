@@ -1,12 +1,13 @@
 """One connection to PostgreSQL, direct or through a pooler, with the settings that the journal relies on.
 
-A direct connection sets them once; a session's value outranks the role, the database and any reload. Behind a pooler
-each transaction may reach another server process, even another server. There every transaction sets them locally and
-checks that the server is still the one that was identified, and no statement has a name.
+A direct connection applies these settings once. They override the settings of the role and the database, and a reload
+of the server's configuration does not change them. Behind a pooler, each transaction may reach another server process,
+or even another server. So there each transaction applies the settings again, and checks that the server is still the
+same. Prepared statements have no names there.
 
-A statement may contain two placeholders. ``{schema}`` is the quoted schema. ``{guard}`` is a condition that applies
-the settings and makes the checks before anything else runs, so that the statement takes one round trip behind a pooler
-too; such a statement must qualify its own names. A statement without a guard is wrapped in ``BEGIN`` and ``COMMIT``.
+A statement may contain two placeholders. ``{schema}`` is the quoted schema. ``{guard}`` is a condition that applies the
+settings and makes the checks before anything else runs. With it, a statement takes only one round trip even behind a
+pooler, but must qualify its names with the schema. A statement without a guard is wrapped in ``BEGIN`` and ``COMMIT``.
 A parameter written as ``$4{packed_records}`` is sent in binary form; see the module ``packed``.
 """
 
@@ -33,8 +34,8 @@ __all__ = ["CONFIRM_SQLSTATE", "NOT_DURABLE", "STARTED_US", "Session", "failed_c
 _log = structlog.get_logger("actorkit.journal")
 
 STARTED_US: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
-"""An SQL expression for the server's start time, which identifies a running server. While this time is the same, a
-primary's WAL timeline is the same too.
+"""An SQL expression for the server's start time, which identifies a running server. A primary's WAL timeline does not
+change unless this time changes too.
 """
 _PROBE: Final = f"""
     SELECT pg_backend_pid() AS pid, {STARTED_US} AS started_us, statement_timestamp() AS now,
@@ -42,7 +43,7 @@ _PROBE: Final = f"""
         current_setting('transaction_isolation') AS isolation, current_setting('fsync') = 'on' AS fsync"""
 
 CONFIRM_SQLSTATE: Final = "AK001"
-"""The code of the notice by which the server asks the node to confirm that a standby has the commit. See
+"""The SQLSTATE of a notice that the server sends. It asks the node to confirm that a standby has the commit. See
 ``actorkit.journal.postgres.standby``.
 """
 _CONFIRM: Final = "SELECT {schema}.standby_has_commits() WHERE {guard}"
@@ -53,7 +54,9 @@ NOT_DURABLE: Final = {
     "actorkit.no_wal_senders": "synchronous_standby_names is set, but with max_wal_senders = 0 the server "
     "does not wait for a standby. Correct one of the two settings",
 }
-"""The error text for each failed check of a server-wide durability setting, which a session cannot override."""
+"""Maps the name of each durability check to its error message. These checks cover server-wide settings, which a session
+cannot override.
+"""
 
 _JOURNAL_SETTINGS: Final = {
     # The only sign that a commit has stopped waiting for the standby is a warning.
@@ -91,18 +94,19 @@ class Session:
         self.raw = raw
         self.host = host
         self.pooled: bool = pooled or probe["pid"] != raw.get_server_pid()
-        """True behind a pooler such as PgBouncer, which shows in a process id that differs from the one reported at
-        login. Transaction pooling is assumed, because the pooler's mode is not visible.
+        """True if the connection goes through a pooler such as PgBouncer. A pooler is detected when the server's
+        process id differs from the id reported at login. Transaction pooling is assumed, because the pooler's mode is
+        not visible.
         """
         self.started_us: int = probe["started_us"]
         self.writable: bool = probe["writable"]
         self.fsync: bool = probe["fsync"]
         self.backend: tuple[int, Any] = probe["pid"], probe["now"]
-        """The id of a direct connection's server process, and a time at which that process was already running."""
+        """Identifies the server process of a direct connection: its process id, and a time at which it was running."""
         self.standby_skipped = False
         """True once a commit has stopped waiting for the synchronous standby."""
         self.must_confirm = False
-        """True after a write to a journal that requires a standby, until ``confirm``."""
+        """True if ``confirm`` must still be called. A write sets it if the journal requires a standby."""
         self.local_settings = ""
         """An SQL expression that applies the session's settings to one transaction behind a pooler, and checks the
         server.
@@ -147,7 +151,11 @@ class Session:
             await self.raw.execute(f"SELECT {', '.join(calls)}")
 
     def expect(self, *, table: int, fsync: bool) -> None:
-        """Make ``{guard}`` in a statement check that the table ``meta`` has this OID, and that commits are durable."""
+        """Set the checks that a statement's ``{guard}`` makes.
+
+        The guard checks that the table ``meta`` still has the OID ``table``, and that commits are durable. It checks
+        the server's ``fsync`` setting only if ``fsync`` is true.
+        """
         same = f"to_regclass({literal(f'{self._schema}.meta')})::oid = {table}"
         if self.pooled:
             same += " AND current_setting('transaction_isolation') = 'read committed'"

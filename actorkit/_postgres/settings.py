@@ -1,4 +1,4 @@
-"""The time limits that a user of this package, such as the journal, must supply for its PostgreSQL connections."""
+"""The time limits for PostgreSQL connections. Code that uses this package, such as the journal, must supply them."""
 
 from __future__ import annotations
 

@@ -21,7 +21,10 @@ EPOCH_STEP: Final = 1 << 16
 
 @dataclass(frozen=True, kw_only=True)
 class Sighting:
-    """The identity of a server and its journal, as a new connection read it. A number that the server hides is 0."""
+    """What a new connection has read about the identity of its server and its journal.
+
+    A number is 0 if the server does not reveal it.
+    """
 
     started_us: int
     system: int = 0
@@ -79,19 +82,21 @@ class Sighting:
         return stored if stored <= 0 else stored + (self.timeline or self.meta.get("home_timeline", 1)) - 1
 
     def outranks(self, other: Sighting) -> bool:
-        """Return whether this server is a standby that was promoted after the other one became a primary."""
+        """Return whether this server is a successor of ``other``: both have the same ``system``, and this one has the
+        later WAL timeline.
+        """
         return self.system == other.system and self.timeline > other.timeline > 0
 
 
 class Succession:
-    """One process's record of the servers that have held its database, by which it rejects outdated ones."""
+    """Remembers which servers have held this process's database, so that the process can reject an outdated server."""
 
     def __init__(self) -> None:
         self.current: Sighting | None = None
         """The server in use."""
         self.generation = 0
         self._recorded: Sighting | None = None
-        """The most recent server that the journal's ``meta`` recorded as its location."""
+        """The last server that this process saw recorded in ``meta`` as the journal's location."""
 
     def is_replaced(self, seen: Sighting) -> bool:
         """Return whether this process knows a newer server that has taken over from the server ``seen``."""

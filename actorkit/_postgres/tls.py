@@ -28,8 +28,9 @@ _MECHANISM: Final = "SCRAM-SHA-256-PLUS"
 _SASL, _SASL_CONTINUE, _SASL_FINAL = 10, 11, 12
 _MESSAGE_MAX_BYTES: Final = 1 << 16
 _NO_CHECK_TIME: Final = 0x200000
-"""OpenSSL's ``X509_V_FLAG_NO_CHECK_TIME``, which skips a certificate's dates. The earlier connection that logs in with
-channel binding has checked them, if ``sslmode`` asks for that.
+"""OpenSSL's ``X509_V_FLAG_NO_CHECK_TIME``, which skips the check of a certificate's dates.
+
+The first connection, which logs in with channel binding, has already checked the dates if ``sslmode`` asks for that.
 """
 
 
@@ -49,7 +50,7 @@ async def context_of(address: Address, host: Host, password: str | None) -> ssl.
 
 
 def _context(given: Mapping[str, str]) -> ssl.SSLContext:
-    """Return a TLS context with the URL's protocol versions and client certificate, which verifies nothing."""
+    """Return a TLS context with the URL's protocol versions and client certificate. It does not verify the server."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -30,8 +30,8 @@ _log = structlog.get_logger("actorkit.journal")
 
 _WAITING_MAX: Final = 64
 _TRIES_MAX: Final = 64
-"""The maximum number of attempts to store one batch of appends. Only another process that appends under the same epochs
-can exhaust it.
+"""The maximum number of attempts to store one batch of appends. The limit is reached only if another process appends
+under the same epochs.
 """
 _LOOK_UP = """
     SELECT NULL::bytea AS name, shard::bigint AS number, epoch, head FROM shard WHERE shard = ANY($1::integer[])
@@ -47,7 +47,9 @@ _APPEND_ONE = """
         SELECT $5::bigint, $6::bigint, $7::bigint, $8::bigint, $9::bigint, $10::bigint, $11::bytea, $12::bytea,
             $13::bytea, $14::bytea, $15::bytea FROM moved)
     SELECT 'shard' AS what, $1 AS which WHERE NOT EXISTS (SELECT FROM moved)"""
-"""A variant of ``_APPEND`` for a single record, as a lone sequential caller produces. It takes half the work."""
+"""A variant of ``_APPEND`` for a batch with a single record. It takes half the work. Such batches are typical when
+there is only one caller, who awaits each call.
+"""
 
 FUNCTIONS: Final = """
 -- Stores a batch as the client has planned it, if the shards are as the client remembers them and every message and
@@ -143,7 +145,7 @@ class PostgresAppender:
         return results
 
     async def _append_alone(self, append: Append) -> AppendResult:
-        """Store one append in its own transaction, and return the server's rejection of it as its result."""
+        """Store one append in its own transaction. If the server rejects it, return that error as the result."""
         try:
             (result,) = await self._append((append,), strict=True)
         except Unstorable as error:
@@ -197,9 +199,11 @@ class PostgresAppender:
         return await self._connections.write(_APPEND, *plan.arguments())
 
     async def _look_up(self, batch: Sequence[Append]) -> bool:
-        """Read the shards and streams that the appends need and the cache lacks, in one statement for consistency.
+        """Read the shards and streams that the batch needs into the cache. One statement reads all missing entries, so
+        that they are consistent.
 
-        Return false if a shard has changed, which invalidates further cached streams that the appends need.
+        Return False if the caller must look up again. That happens when a shard turns out to have changed, so that
+        cached streams of the batch are outdated too.
         """
         shards, streams = self._shards, self._streams
         wanted: set[int] = set()

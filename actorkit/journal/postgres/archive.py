@@ -59,9 +59,10 @@ _REPLACE: Final = """
         FROM kept WHERE stream = kept.id AND segment = (SELECT last FROM changed))
     DELETE FROM archived
     WHERE shard = $1 AND segment = (SELECT last FROM changed UNION ALL SELECT last FROM dropped) AND """
-"""Replaces or drops a segment in the archive's index. The caller appends ``_EMPTIED`` or ``_NOT_KEPT``, the condition
-for the streams that leave the segment. The statement locks the shard first, as retention does, so that the two cannot
-deadlock on the rows of ``archived``.
+"""Replaces or drops a segment in the archive's index.
+
+The statement is incomplete: the caller appends ``_EMPTIED`` or ``_NOT_KEPT`` to select the streams that leave the
+segment. It locks the shard first, as retention does, so that the two cannot deadlock on the rows of ``archived``.
 """
 _EMPTIED: Final = """stream = ANY(ARRAY(
     SELECT (SELECT id FROM stream WHERE stream.name = emptied.name) FROM unnest($15::bytea[]) AS emptied(name)))"""

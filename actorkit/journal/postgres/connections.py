@@ -34,7 +34,7 @@ _OUTDATED: Final = (
     asyncpg.InvalidCachedStatementError,
     asyncpg.InternalServerError,
 )
-"""Errors that suggest that the session's server or its tables have been replaced, so that a new session may succeed."""
+"""These errors suggest that the server or its tables have been replaced. A new session may then succeed."""
 
 
 class Unstorable(Exception):
@@ -71,7 +71,7 @@ class Database:
 
 
 class Connections:
-    """A quota of a connection pool: at most ``most`` statements run at once, and the others wait."""
+    """One kind of work's share of the connection pool. At most ``most`` statements run at once; the others wait."""
 
     def __init__(self, pool: Pool, settings: PostgresSettings, *, most: int, urgent: bool = False) -> None:
         self.place = pool.servers.place
@@ -166,9 +166,9 @@ class Connections:
         return await self._shielded(statement, arguments, writes=True)
 
     async def record_location(self) -> None:
-        """Record in ``meta`` which server holds the journal, without waiting for the first real write to do so.
+        """Record in ``meta`` which server holds the journal. Otherwise the first real write would record it.
 
-        A restore of even the earliest dump can then be detected.
+        Doing it now means that even the earliest dump names its server, so a restore of that dump can be detected.
         """
         await self.write("SELECT 1")
 

@@ -13,8 +13,8 @@ from actorkit.journal.records import Posted, Taken
 __all__ = ["FUNCTIONS", "PostgresInbox"]
 
 _NAME_MAX: Final = 1100
-"""The number of characters to which an inbox row's type, id and command are cut when read. A cut name is then rejected
-as too long. A valid id has up to 1,024 bytes, and a SQL_ASCII database counts each byte as a character.
+"""An inbox row's type, id and command are each cut to this many characters when they are read. A cut name is then
+rejected as too long. A valid id has up to 1,024 bytes, and a SQL_ASCII database counts each byte as a character.
 """
 _COLUMNS: Final = (*(f"left({name}, {_NAME_MAX})" for name in ("type", "id", "command")), "arguments::text")
 _PAGE: Final = "SELECT number, {} FROM inbox WHERE number > $1 ORDER BY number LIMIT $2"

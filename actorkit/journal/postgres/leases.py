@@ -60,7 +60,8 @@ END $$;
 class PostgresLeases:
     """The ``Leases`` of a PostgreSQL journal.
 
-    ``acquire`` may wait for an append's lock. ``status`` must not wait behind it, and so has other connections.
+    ``acquire`` may have to wait for a lock that an append holds. ``status`` must not queue behind it, so it uses
+    separate connections.
     """
 
     def __init__(self, *, writes: Connections, reads: Connections) -> None:

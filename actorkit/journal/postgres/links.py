@@ -29,7 +29,7 @@ DO $$ BEGIN
     END IF;
 END $$;
 """  # noqa: S608 - our own constants
-"""The migration that creates the lineage index, unless the journal is too large to block appends for that."""
+"""The migration that creates the lineage index. It skips a large journal, where it would block appends for too long."""
 
 _IS_VALID: Final = "SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass({name})"
 IS_INDEXED: Final = _IS_VALID.format(name="'record_link'")

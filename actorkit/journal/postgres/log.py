@@ -51,7 +51,7 @@ _NEWEST_OF_KEY = """
         WHERE stream = (SELECT id FROM stream WHERE name = {name}) AND key BETWEEN {key} AND {key}
         ORDER BY key OFFSET 0) AS keyed
     WHERE time_us >= {since_us} ORDER BY log DESC LIMIT 1"""
-"""Finds a stream's newest record with an idempotency key, always through the index ``record_key``.
+"""Finds the newest record that has a given stream and idempotency key. It always uses the index ``record_key``.
 
 While the planner's statistics show few keys, the index by time looks just as cheap, but it reads all keys of the
 stream. So the query asks for the order that only ``record_key`` has. The planner estimates the one-row
@@ -65,7 +65,7 @@ _FIND_KEYS: Final = f"""
     FROM unnest($1::bytea[], $2::bytea[], $3::bigint[]) WITH ORDINALITY AS asked(name, key, since_us, n)
     CROSS JOIN LATERAL ({_NEWEST_OF_KEY.format(name="asked.name", since_us="since_us", key="asked.key")}) AS found
     """  # noqa: S608 - our own constants
-"""Returns the outcome of each key that is stored. An outcome above ``OUTCOME_MAX_BYTES`` is returned empty."""
+"""Reads the stored outcome for each idempotency key. An outcome larger than ``OUTCOME_MAX_BYTES`` is returned empty."""
 _SKIM_EVENTS: Final = f"""
     SELECT array_agg(time_us), string_agg(metadata, '') FROM record WHERE {_STREAM} AND sequence BETWEEN $2 AND $3"""  # noqa: S608
 _RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
@@ -78,8 +78,11 @@ _SCAN_STREAMS: Final = f"""
         SELECT sequence IS NULL FROM record WHERE record.stream = stream.id ORDER BY sequence DESC LIMIT 1) IS TRUE
         AND {_ENDS_DELETED} IS NOT FALSE
     FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"""  # noqa: S608
-"""Lists streams, with whether each is deleted and whether it has records without an event. Those have a null sequence,
-which comes first in descending order, so one seek in the index by stream and sequence finds one.
+"""Lists streams, each with two flags.
+
+The first flag is true if the stream is deleted. The second is true if the stream has records without an event, and is
+either deleted or has no events at all. Such records have a null sequence, which comes first in descending order, so one
+index seek finds them.
 """
 
 _READ_EVENTS: Final = f"""
@@ -109,7 +112,10 @@ FROM_ARCHIVE_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
 
 
 def _with_mark(query: str, *, columns: int) -> str:
-    """Extend a query for idempotency keys to add a row of nulls if the journal has an archive. See ``without_mark``."""
+    """Extend a look-up of idempotency keys, so that it also returns a row of nulls if the journal has an archive.
+
+    ``without_mark`` explains this row, and removes it from the result.
+    """
     return f"({query}) UNION ALL SELECT {', '.join(['NULL'] * columns)} {FROM_ARCHIVE_MARK}"
 
 

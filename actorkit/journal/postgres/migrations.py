@@ -15,9 +15,10 @@ __all__ = ["REVISIONS", "STEPS", "TABLES"]
 
 
 def _copy_grants(tables: str, *, like: tuple[str, ...] = ("record",)) -> str:
-    """Return SQL that gives each role the privileges on the new ``tables`` that it has on any of the tables ``like``.
+    """Return SQL that copies privileges from the existing tables ``like`` to the new ``tables``.
 
-    Without it, nodes whose role does not own the tables could not use the new ones until an operator granted access.
+    Each role gets every privilege that it has on any of those existing tables. Otherwise a node whose role does not own
+    the tables could not use the new ones until an operator granted access.
     """
     sources = "\n        UNION ".join(
         "SELECT grantee, privilege_type FROM pg_class, aclexplode(relacl)\n"  # noqa: S608 - our own constants
@@ -103,7 +104,7 @@ CREATE TABLE run(
 CREATE INDEX run_phase ON run(type, phase, step, begun_us, stream);
 CREATE INDEX run_active ON run(shard, stream) WHERE shard IS NOT NULL;
 """
-"""The table of workflow runs. ``run.shard`` is set only while a run is active, and tells that shard's owner to execute
+"""The table of workflow runs. ``run.shard`` is set only while a run is active. It tells the shard's owner to execute
 the run.
 """
 
@@ -140,8 +141,10 @@ ALTER TABLE inbox ADD CONSTRAINT names_too_long
 ALTER TABLE secret REPLICA IDENTITY FULL;
 ALTER TABLE form REPLICA IDENTITY FULL;
 """
-"""Limits the size of names in the inbox, and gives the two tables without a primary key the replica identity that
-logical replication needs. From this revision on, the server functions need no WAL functions and accept any schema name.
+"""Limits the size of names in the inbox, and prepares the tables for logical replication.
+
+``secret`` and ``form`` have no primary key, so they need an explicit replica identity. From this revision on, the
+server functions need no WAL functions and accept any schema name.
 """
 
 _FEATURES: Final = """
@@ -197,7 +200,7 @@ CREATE TABLE removed_id(
 INSERT INTO removed_id SELECT 0, 0, count(*), ''::bytea FROM meta WHERE name = 'feature:retention';
 {_copy_grants("removed_id", like=("shard", "record"))}
 """  # noqa: S608 - our own constants
-"""The counts of removed run ids. See ``actorkit.journal.removed_ids``."""
+"""The table that counts how often each run id was removed. See ``actorkit.journal.removed_ids``."""
 
 _GAP_PAGES: Final = f"""
 CREATE TABLE gap_page(first bigint PRIMARY KEY, epoch bigint NOT NULL, bits bytea NOT NULL);

@@ -11,5 +11,8 @@ def stored_name(text: str) -> bytes:
 
 
 def names_of_type(type: str) -> tuple[str, str]:
-    """Return the half-open range that holds the names of an entity type's streams. "0" is the character after "/"."""
+    """Return the half-open range of stream names for an entity type: from ``type/`` to ``type0``.
+
+    "0" is the character after "/".
+    """
     return f"{type}/", f"{type}0"

@@ -42,8 +42,9 @@ _FIND_DUE: Final = """
         FROM due WHERE due.shard = asked.shard AND (stream, name, lane) NOT IN (SELECT * FROM skipped)
         ORDER BY at_us LIMIT CASE WHEN first_us <= $2 THEN part.rows + 1 ELSE 1 END) AS found
     WHERE first_us IS NOT NULL"""
-"""Finds the due lanes and reminders: $3 rows divided evenly among the shards, plus one row for each shard that shows
-its next due time. The column ``full`` is false for a lane without messages.
+"""Finds the lanes and reminders that are due. The limit of $3 rows is divided evenly among the shards.
+
+Each shard gets one extra row, which shows its next due time. The column ``full`` is false for a lane without messages.
 """
 
 _READ_CALLS: Final = f"""
@@ -235,10 +236,10 @@ def _choose(
 
 
 def _page_of(chosen: Sequence[Sequence[Any]], next_us: dict[int, int], calls: Sequence[Sequence[Any]]) -> DuePage:
-    """Build a ``DuePage`` from the outbox rows that ``_choose`` chose and the result of ``_READ_CALLS``.
+    """Build a ``DuePage`` from the rows that ``_choose`` returned. ``calls`` is the result of ``_READ_CALLS`` for them.
 
-    A row that is missing from that result exceeded the size limit, or was handled meanwhile. Its shard is reported as
-    still due.
+    A chosen row is missing from ``calls`` if it exceeded the size limit, or was handled meanwhile. Its shard is then
+    reported as still due.
     """
     found = {n: first_calls((number, call) for _, number, call in group) for n, group in groupby(calls, itemgetter(0))}
     page = DuePage([], next_us)

@@ -37,7 +37,11 @@ _PIECES: Final = 9
 _NO_EVENT: Final = (NewEvent("", 0, b""),)
 
 _Shape: TypeAlias = tuple[bool, str, int, int, int, int, int]
-"""Whether a record is an event, its type and version, and the sizes of its payload, metadata, key and outcome."""
+"""The properties that determine a record's binary layout.
+
+They are: whether the record is an event, its type, its version, and the sizes of its payload, metadata, key and
+outcome.
+"""
 
 _LAYOUTS_MAX: Final = 4096
 _layouts: Final[dict[_Shape, tuple[bytes, ...]]] = {}
@@ -45,11 +49,16 @@ _layouts: Final[dict[_Shape, tuple[bytes, ...]]] = {}
 
 
 def _layout(shape: _Shape) -> tuple[bytes, ...]:
-    """Return and cache the six pieces of a binary PostgreSQL row that all records with this ``_Shape`` share.
+    """Return and cache the constant parts of a record's binary row. All records with this ``_Shape`` share them.
 
-    A column's header holds its type and size. The pieces are: the row's size and column count; the ``version`` column;
-    the ``type`` column with the payload's header; and the headers of the metadata, key and outcome columns. The first
-    two pieces include the headers of the integer columns that follow them, and the second also its own.
+    Each column starts with a header that holds its type and size. The six parts are, in order:
+
+    - the row's size, its column count, and the header of the first column;
+    - the ``version`` column, and the header of the next column;
+    - the ``type`` column, and the header of the payload;
+    - the header of the metadata;
+    - the header of the key;
+    - the header of the outcome.
     """
     is_event, type, version, *sizes_bytes = shape
     name = type.encode()
@@ -70,7 +79,10 @@ def _layout(shape: _Shape) -> tuple[bytes, ...]:
 
 
 class PackedHeads(list[tuple[int, int, int, int]]):
-    """A ``PackedArray`` of the shards that a batch appends to: number, epoch, and last position before and after."""
+    """A ``PackedArray`` of the shards that a batch appends to.
+
+    Each row is (shard, epoch, head before the batch, head after the batch).
+    """
 
     def packed(self) -> bytes:
         pack, start, bigint = _HEAD.pack, _HEAD_START, _BIGINT
@@ -136,7 +148,7 @@ class PackedRecords:
 
 
 def _unpacked(pieces: Sequence[bytes]) -> tuple[Any, ...]:
-    """Decode the byte strings that ``PackedRecords.add`` made for one record back into the record's columns."""
+    """Decode one packed record back into its columns. ``pieces`` are the byte strings from ``PackedRecords.add``."""
     numbers, type, payload, _, metadata, key_header, key, outcome_header, outcome = pieces
     if len(numbers) == _NUMBERS.size:
         _, log, _, stream_id, _, sequence, version, time_us, _, epoch = _NUMBERS.unpack(numbers)

@@ -29,14 +29,16 @@ class Plan:
     """The results and the rows to store for a batch of appends, computed from the cached shards and streams.
 
     A plan is valid only if that cache matches the server. Planning advances the cache, so call ``abandon`` if the plan
-    is not stored. ``gone`` has the indexes of the appends that acknowledge a message or reminder which the server has
-    reported missing.
+    is not stored. On an earlier attempt, the server may have reported that an append's message or reminder no longer
+    exists. ``gone`` holds the indexes of those appends.
     """
 
     def __init__(self, shards: dict[int, KnownShard], streams: dict[str, KnownStream], gone: set[int]) -> None:
         self._gone = gone
         self._heads: dict[int, int] = {}
-        """The last position of each shard before the appends. The server checks them all, even unchanged ones."""
+        """The last position of each shard before the batch. The server checks them all, even for a shard to which the
+        batch adds no record.
+        """
         self._shards = shards
         self._streams = streams
         self._created: list[tuple[int, bytes]] = []
@@ -46,12 +48,17 @@ class Plan:
         self._schemas: set[EventForm] = set()
         self._runs: dict[str, Row] = {}
         self._exists: dict[tuple[bool, str, str], dict[int, bool]] = {}
-        """Whether each message or reminder that the batch has sent, set or acknowledged so far still exists."""
+        """Records whether a message or reminder still exists at this point of the batch. It covers only those that the
+        batch has sent, set or acknowledged.
+        """
         self._deleted: set[str] = set()
-        """The streams that the appends planned so far have deleted, together with their stored reminders."""
+        """The streams that the batch has deleted so far. Their stored reminders count as deleted too."""
 
     def add(self, batch: Sequence[Append], rejected: dict[int, str]) -> list[AppendResult]:
-        """Plan each append in order, and return the results. ``rejected`` has each invalid append's error, by index."""
+        """Plan each append in order, and return the results.
+
+        ``rejected`` maps the index of each invalid append to its error message.
+        """
         results: list[AppendResult] = []
         shards, streams, heads, add_records = self._shards, self._streams, self._heads, self._records.add
         for n, append in enumerate(batch):
@@ -113,7 +120,10 @@ class Plan:
         return True
 
     def _change_outbox(self, n: int, append: Append, head: int) -> None:
-        """Plan an append's stream start, reminders, messages and retry times, as rows for the SQL function ``owe``."""
+        """Plan the rows for an append's stream start, reminders, messages and retry times.
+
+        The SQL function ``owe`` applies these rows.
+        """
         shard, stream, changes = append.shard, append.stream.encode(), self._changes
         if append.origin is not None:
             changes.append(
@@ -138,7 +148,7 @@ class Plan:
             changes.append((n, "wait", shard, stream, target.encode(), tries, at_us, None))
 
     def single_record(self) -> tuple[Any, ...] | None:
-        """Return the arguments of ``_APPEND_ONE``, or ``None`` unless the plan stores one record and nothing else."""
+        """Return the arguments of ``_APPEND_ONE``. Return ``None`` unless the plan stores only a single record."""
         if len(self._records) != 1 or len(self._heads) != 1:
             return None
         if self._created or self._acknowledged or self._changes or self._schemas or self._runs:

@@ -22,8 +22,8 @@ class _Table(NamedTuple):
     add: str
     """The statement that adds rows. It takes one array for each column."""
     read: str = ""
-    """The query for a page of rows, given the key after which to start and a limit. Empty if ``journal copy`` reads the
-    rows by another store method.
+    """The query for a page of rows. Its parameters are the key after which to start, and a limit. Empty if ``journal
+    copy`` reads this table through another method of the store.
     """
     cleared: str = ""
     """The table that ``clear_rows`` empties, if any."""

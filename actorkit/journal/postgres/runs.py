@@ -21,8 +21,10 @@ _NEXT_RUN = """SELECT * FROM run WHERE type = $1 AND phase = $2 AND (step, begun
     ORDER BY step, begun_us, stream LIMIT 1"""
 
 _ITS_PLACE = f"found.step, CASE WHEN found.begun_us <= $4 THEN found.begun_us ELSE {INT64_MAX} END, found.stream"
-"""The index key (step, start time, stream) after which ``_READ_RUNS`` seeks the next run. If the last run found began
-after $4, the key skips the remaining runs at the same workflow step.
+"""The index key (step, start time, stream) from which ``_READ_RUNS`` continues its search.
+
+Normally this is the key of the run that was just found. If that run began after the time $4, the key skips the
+remaining runs at the same workflow step.
 """
 
 _READ_RUNS: Final = f"""
@@ -33,7 +35,9 @@ _READ_RUNS: Final = f"""
         WHERE $3::bytea IS NULL OR found.step = $3)
     SELECT stream, phase, step, tries, why, begun_us, changed_us FROM found
     WHERE begun_us <= $4 AND ($3 IS NULL OR step = $3) LIMIT $8"""  # noqa: S608 - our own constants
-"""Reads a page of runs with one index seek for each, so that runs that began after $4 are skipped, not scanned."""
+"""Reads a page of the runs that began no later than $4. Each run takes one index seek, which lets the query skip newer
+runs without scanning them.
+"""
 
 _COUNT_RUNS: Final = "SELECT type, phase, count(*) FROM run GROUP BY type, phase"
 

@@ -25,8 +25,9 @@ _NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w
 _SERVER_OLDEST: Final = 14
 _SECRET_BYTES: Final = 32
 _REVISIONS_FOR_FEATURES: Final = 6
-"""The number of ``REVISIONS`` that a journal needs before it can use any ``Feature`` but ``packing``. The later
-revisions may be missing, as when the database role cannot run them.
+"""The number of ``REVISIONS`` that a journal needs before it can use a ``Feature``. Only ``packing`` needs more.
+
+The later revisions may be missing, for example because the database role cannot run them.
 """
 _REVISIONS_FOR_PACKING: Final = 8
 _MAY_CREATE: Final = """
@@ -202,7 +203,10 @@ class Setup:
             await connection.execute(_SET_META, "revision", max(revision, len(REVISIONS)))
 
     async def _try_to_revise(self, revision: int) -> int:
-        """Run the missing ``REVISIONS`` if privileges allow and the locks are free. Return how many the journal has."""
+        """Run the missing ``REVISIONS`` if privileges allow and the locks are free.
+
+        Return the number of revisions that the journal has afterwards.
+        """
         if revision >= len(REVISIONS):
             return revision
         why = "the role does not own the tables"

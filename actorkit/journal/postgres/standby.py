@@ -21,8 +21,11 @@ from actorkit.journal.records import StandbyState
 __all__ = ["PostgresStandby"]
 
 _TABLES: Final = ("shard", "due", "run")
-"""The tables whose trigger requires a synchronous standby, in the order in which an append locks them. Every
-acknowledged write changes one of them. ``shard`` is not enough: a command that only sets a reminder does not change it.
+"""The tables that get the trigger for requiring a synchronous standby. They are listed in the order in which an append
+locks them.
+
+Every acknowledged write changes one of them. The table ``shard`` alone is not enough, because a command that only sets
+a reminder does not change it.
 """
 
 _SYNCHRONOUS: Final = "pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
@@ -100,7 +103,7 @@ _OWNS: Final = "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 
 
 
 class PostgresStandby:
-    """Reads and sets a PostgreSQL journal's requirement of a synchronous standby."""
+    """Reads and sets whether a PostgreSQL journal requires a synchronous standby."""
 
     def __init__(self, connections: Connections, schema: str) -> None:
         self._connections = connections

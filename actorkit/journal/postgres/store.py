@@ -85,7 +85,8 @@ class PostgresJournal(ComposedStore):
         self.shards = 0
         self.secret = b""
         self.identity = 0
-        """The identity that ``actorkit journal copy`` took over from the source journal, or 0. Set by ``open``."""
+        """The source journal's identity if ``actorkit journal copy`` made this journal, otherwise 0. Set by ``open``.
+        """
         self.revision = 0
         """The number of ``migrations.REVISIONS`` that the journal had when it was opened."""
         self.local_host = LOOPBACK

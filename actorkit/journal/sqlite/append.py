@@ -3,10 +3,10 @@
 Every check runs inside the transaction that stores the batch. The shards' epochs and heads are read there, so a newer
 epoch fences an old owner, and positions are assigned in commit order.
 
-Two caches save reads between transactions. A shard's epoch and head stay valid while only this appender has written to
-the file. ``PRAGMA data_version`` reveals a write by another connection, and ``total_changes`` reveals another kind of
-write on this connection. A stream's id and sequence stay valid while its shard has the epoch and head that this
-appender left.
+Two caches save reads between transactions. The first holds each shard's epoch and head, and is valid until anything but
+this appender writes to the file. ``PRAGMA data_version`` reveals a write by another connection, and ``total_changes``
+reveals another kind of write on this connection. The second cache holds each stream's id and sequence. An entry is
+valid until another writer changes the epoch or the head of the stream's shard.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class SqliteAppender:
         self._states = 0
         self._seen = (-1, -1)
         self._fresh: set[int] = set()
-        """The shards whose cached epoch and head were read after the last write by anything but this appender."""
+        """The shards whose cached epoch and head are still valid. Any write outside this appender invalidates them."""
         self.pages = 0
         """A generous estimate of the number of database pages that the last batch of appends has written."""
 
@@ -92,7 +92,7 @@ class SqliteAppender:
         return [self._append_alone(db, append) for append in batch]
 
     def _append_checked(self, db: sqlite3.Connection, batch: Sequence[Append]) -> list[AppendResult]:
-        """Append the batch, but first reject each append that has invalid text or a number beyond 64 bits."""
+        """Append the batch with strict checks, which reject an append with invalid text or a number beyond 64 bits."""
         return self._append(db, batch, strict=True)
 
     def _append_alone(self, db: sqlite3.Connection, append: Append) -> AppendResult:
@@ -201,7 +201,9 @@ class SqliteAppender:
             self._fresh.add(number)
 
     def _load_streams(self, db: sqlite3.Connection, batch: Sequence[Append]) -> None:
-        """Look up the streams that are not cached, or whose shard another writer has changed."""
+        """Read each stream's id and sequence into the cache. A cached stream is read again only if another writer has
+        changed its shard.
+        """
         streams = self._streams
         shards = self._shards
         missing: dict[str, int] = {}
@@ -239,7 +241,7 @@ def _pages(rows: list[Any]) -> int:
 
 
 def _add_rows(rows: list[object], append: Append, stream: KnownStream, shard: KnownShard) -> None:
-    """Add the append's records to ``rows``, and advance the cached sequence of its stream and head of its shard.
+    """Add the append's records to ``rows``. Also advance the stream's cached sequence and the shard's cached head.
 
     The last record carries the idempotency key and the command's outcome.
     """

@@ -43,7 +43,8 @@ _NEXT_ROWS: Final = f"""
             ORDER BY log DESC LIMIT 1)) FROM shard)
     SELECT max(row) FROM (
         SELECT row FROM record WHERE row > ? AND row <= (SELECT row FROM archived_end) ORDER BY row LIMIT ?)"""  # noqa: S608
-"""Finds the last row id of the next range of ``record`` in which archived records are to be deleted.
+"""Finds the row id at which the next range of the table ``record`` ends. ``purge`` deletes the archived records one
+range at a time.
 
 The ranges follow the table's own order. One shard's rows are spread over all database pages, so deleting shard by shard
 would write a page for every row.

@@ -145,7 +145,10 @@ def _check_not_busy(file: Path, error: sqlite3.Error) -> None:
 
 
 def _has_older_nodes(journal: Path) -> bool:
-    """Return True if a journal with an old schema is in use. Nodes of schema 1 have no member files that show this."""
+    """Return True if the journal has an old schema and is in use.
+
+    This check is needed because nodes of schema 1 create no member files.
+    """
     try:
         # Without the shared-memory file, no process has the journal open, and connecting would create that file.
         if not journal.with_name(f"{journal.name}-shm").exists():

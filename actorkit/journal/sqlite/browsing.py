@@ -27,8 +27,8 @@ _COUNT_STREAMS: Final = f"""
     SELECT (SELECT count(*) FROM stream WHERE name >= ?1 AND name < ?2) - (
         SELECT count(*) FROM (SELECT DISTINCT stream AS name FROM origin WHERE stream >= ?1 AND stream < ?2)
         CROSS JOIN stream USING (name) WHERE {IS_DELETED})"""  # noqa: S608
-"""Counts the streams of an entity type that are not deleted. A deleted stream has a row in ``origin``, so only streams
-with such a row are checked for deletion.
+"""Counts an entity type's streams, without the deleted ones. Every deleted stream has a row in ``origin``, so only
+streams with such a row are checked for deletion.
 """
 _FIND_STREAMS: Final = f"""
     SELECT name, coalesce(sequence, 0), coalesce(type, ''), coalesce(time_us, 0) FROM (
@@ -141,7 +141,7 @@ class SqliteBrowser:
 
 
 def _steps(db: sqlite3.Connection) -> list[tuple[str, str, str]]:
-    """Return each combination of workflow, phase and step that has runs, with one index seek for each."""
+    """Return each distinct (workflow, phase, step) in the table of runs. Each result costs one index seek."""
     found = [("", "", "")]
     while row := db.execute(_NEXT_STEP, found[-1]).fetchone():
         found.append(row)
@@ -149,7 +149,7 @@ def _steps(db: sqlite3.Connection) -> list[tuple[str, str, str]]:
 
 
 def _id_offset(type: str) -> int:
-    """Return the byte offset of the id in the stream names of an entity type, counted from 1 as in SQL."""
+    """Return where the id begins in a stream name ``type/id``. The offset is in bytes, and counts from 1 as in SQL."""
     return len(type.encode()) + 2
 
 

@@ -86,6 +86,10 @@ class Checkpointer:
 
 
 def _checkpoint(db: sqlite3.Connection, mode: str) -> tuple[int, int, int]:
-    """Checkpoint. Return 1 if that was blocked (otherwise 0), the frames in the WAL, and the frames that were moved."""
+    """Run a checkpoint, and return ``(busy, frames, moved)``.
+
+    ``busy`` is 1 if the checkpoint was blocked, and otherwise 0. ``frames`` counts the frames in the WAL, and ``moved``
+    counts those that are now in the database file.
+    """
     busy, frames, moved = db.execute(f"PRAGMA wal_checkpoint({mode})").fetchone()
     return busy, frames, moved

@@ -87,7 +87,7 @@ class SqliteDatabase:
         return self.require_writer().run(work, pages)
 
     async def read(self, statement: str, parameters: tuple[Any, ...]) -> list[Any]:
-        """Return the rows of a query that sees every commit before this call.
+        """Run a query, and return its rows. The query sees every commit that was made before this call.
 
         A failed commit can be invisible now and still appear after a crash. So after one, this method first commits a
         small write, which makes the failed commit's outcome final.

@@ -43,7 +43,7 @@ def is_fatal(error: BaseException) -> bool:
 
 
 def no_lock(file: str, within_s: float) -> str:
-    """Return the error message for a file lock that another process has held for too long."""
+    """Return the error message that says that another process has held the file lock for too long."""
     return (
         f"The lock of {file} was not free within {within_s:g} s, so nothing was stored. Another process holds the lock "
         "file. If it is suspended, resume or kill it. Then retry."

@@ -13,7 +13,10 @@ __all__ = ["replacing", "sync"]
 
 @contextmanager
 def replacing(file: Path, *, like: Path) -> Generator[Path]:
-    """Yield the path of an empty file with the permissions of ``like``. It replaces ``file`` after the block."""
+    """Yield the path of an empty temporary file, which replaces ``file`` after the block.
+
+    The temporary file gets the same permissions as the file ``like``.
+    """
     part = file.with_name(f"{file.name}.part")
     # SQLite would apply a log that a killed attempt left behind to the new file.
     for suffix in ("", "-wal", "-shm", "-journal"):

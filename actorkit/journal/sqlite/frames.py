@@ -33,8 +33,8 @@ __all__ = [
 
 HEADER_BYTES: Final = 4
 ANSWER_MAX_BYTES: Final = 64 << 20
-"""The maximum size of a reply from the append process. The limit detects stray text in the pipe, whose first four bytes
-decode to a larger size.
+"""The maximum size of a reply from the append process. The limit detects stray text in the pipe: four bytes of text,
+read as a frame's length, give a larger number.
 """
 
 
@@ -60,8 +60,8 @@ class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 FORMAT: Final = repr([(cls.__name__, *cls.__struct_fields__) for cls in (Append, Appended, Receipt, SqliteSettings)])
-"""The field names of the structs that the append process and its parent exchange. The two processes have different
-values if an upgrade of actorkit has changed these fields while the parent ran.
+"""The field names of the structs that the append process and its parent exchange. The two values differ if actorkit was
+upgraded while the parent ran, and the upgrade changed these fields.
 """
 
 _FENCED, _CONFLICT, _REFUSED, _CORRUPT, _GONE = range(5)
@@ -89,7 +89,7 @@ def length_of(header: bytes | bytearray) -> int:
 
 
 def frame_batch(batch: Sequence[Append]) -> bytes:
-    """Encode a batch of appends. An error text takes the place of each append that cannot be encoded."""
+    """Encode a batch of appends. An append that cannot be encoded is replaced by an error message."""
     try:
         return frame(batch)
     except _ENCODING_ERRORS:
@@ -97,7 +97,7 @@ def frame_batch(batch: Sequence[Append]) -> bytes:
 
 
 def decode_batch(content: bytes) -> list[Append | str]:
-    """Decode a batch of appends. An error text takes the place of each append with a field of the wrong type."""
+    """Decode a batch of appends. If an append has a field of the wrong type, it is replaced by an error message."""
     try:
         return _decoder.decode(content)
     except msgspec.ValidationError:

@@ -17,7 +17,9 @@ from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
 __all__ = ["LINKS", "READ_LINKED", "index_newest"]
 
 _WITH_ORIGIN: Final = b"\x97"
-"""The first byte of metadata that has an ``Origin`` (a call's context and cause). Other metadata sorts below it."""
+"""The first byte of a record's metadata if it contains an ``Origin`` (a call's context and cause). All other metadata
+starts with a lower byte.
+"""
 _HAS_LINK: Final = f"substr({{row}}.metadata, -{LINK_BYTES + len(LINK_MARK)}, {len(LINK_MARK)}) = x'{LINK_MARK.hex()}'"
 
 LINKS: Final = (
@@ -27,7 +29,8 @@ LINKS: Final = (
         DELETE FROM link WHERE link = substr(OLD.metadata, -{LINK_BYTES}) AND time_us = OLD.time_us AND log = OLD.log;
         END""",  # noqa: S608 - our own constants
 )
-"""The revision that creates the lineage index, and the trigger that cleans it when a record is deleted."""
+"""The revision that creates the lineage index. It also creates a trigger that removes deleted records from the index.
+"""
 
 _INDEX: Final = f"""INSERT OR IGNORE INTO link SELECT substr(metadata, -{LINK_BYTES}), time_us, log FROM record
     WHERE row > (SELECT max(row) FROM record) - ? AND {_HAS_LINK.format(row="record")}"""  # noqa: S608
@@ -40,7 +43,10 @@ READ_LINKED: Final = f"""
 
 
 def index_newest(db: sqlite3.Connection, metadata: Sequence[bytes]) -> bool:
-    """Add the records just inserted to the lineage index. Return False if no item of ``metadata`` has an ``Origin``."""
+    """Add the records just inserted to the lineage index. ``metadata`` holds the metadata of each of these records.
+
+    Return False, and do nothing, if none of them has an ``Origin``.
+    """
     if max(metadata, default=b"") < _WITH_ORIGIN:
         return False
     db.execute(_INDEX, (len(metadata),))

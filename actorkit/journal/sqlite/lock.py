@@ -64,13 +64,13 @@ if fcntl is not None:
 
 
 _FAIRNESS_S = 0.001
-"""The pause before a process takes the file lock without queuing at a stuck ``_Turnstile``. Without the pause, that
-process would always overtake other waiters.
+"""How long a process pauses when it bypasses a stuck ``_Turnstile``. Without the pause, it would always overtake the
+other processes that wait for the file lock.
 """
 
 
 class _Ticket:
-    """One request to lock a ``_Turnstile``, shared by the requesting thread and the thread that waits in ``flock``."""
+    """One request to lock a ``_Turnstile``. The requesting thread shares it with the thread that waits in ``flock``."""
 
     __slots__ = ("_claimed", "file", "granted")
 
@@ -95,7 +95,7 @@ class _Turnstile:
         self._wanted: queue.SimpleQueue[_Ticket | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         self._late: _Ticket | None = None
-        """A request that has timed out, and for which the background thread may still be waiting."""
+        """A request that has timed out. The background thread may still be waiting in ``flock`` for it."""
 
     def close(self) -> None:
         if self._thread is not None:

@@ -78,7 +78,9 @@ _READ_STARTS = """
         json_group_array(json_array(n, sequence, time_us, type, version)),
         group_concat(length(payload), 's') || 's', CAST(group_concat(payload, '') AS BLOB)
     FROM event CROSS JOIN record USING (row) WHERE total <= ?"""
-"""Reads the first events of many streams that have no snapshot, up to a total size in bytes."""
+"""Reads the first events of many streams, and skips streams that have a snapshot. The last parameter limits the total
+size of the payloads, in bytes.
+"""
 
 _IS_SMALL = "length(payload) + length(metadata) + coalesce(length(outcome), 0) <= 4096"
 _READ_LOGS = f"""
@@ -90,8 +92,8 @@ _READ_LOGS = f"""
         CAST(group_concat(payload || metadata || coalesce(outcome, ''), '') AS BLOB)
     FROM wanted CROSS JOIN record ON log > first AND log <= last CROSS JOIN stream ON stream.id = record.stream
     WHERE {_IS_SMALL}"""  # noqa: S608 - our own constants
-"""Reads the records of up to 4 KiB in ranges of the shards' logs, all as one result row. Larger records are left out,
-because they could exceed SQLite's limit for a row.
+"""Reads ranges of the shards' logs into one result row. It returns only records of at most 4 KiB each, because larger
+ones could exceed SQLite's size limit for a row.
 """
 
 _RECORD = f"""SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name,
@@ -127,7 +129,7 @@ _FIND_KEYS = f"""
         WHERE stream = (SELECT id FROM stream WHERE name = wanted.name) AND key = wanted.key
             AND time_us >= wanted.since_us ORDER BY row DESC LIMIT 1)
     WHERE outcome IS NOT NULL UNION ALL SELECT NULL {MARK}"""  # noqa: S608 - our own constant
-"""Reads the stored outcome of each idempotency key. An outcome above ``OUTCOME_MAX_BYTES`` is returned empty."""
+"""Reads the stored outcome for each idempotency key. An outcome larger than ``OUTCOME_MAX_BYTES`` is returned empty."""
 
 _SKIM_EVENTS = """SELECT json_group_array(time_us), CAST(group_concat(metadata, '') AS BLOB) FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?) AND sequence BETWEEN ? AND ?"""

@@ -1,9 +1,9 @@
-"""The lock files by which the members of a SQLite journal notice at once that another member has died.
+"""Lock files that let the members of a SQLite journal notice at once when another member dies.
 
 All members are processes on one machine. Each holds a lock on a small file beside the database while it is a member. If
 that lock is free, the process has died, and its shards can be acquired without waiting for its lease to expire. A
-suspended process keeps its lock, so the lease decides. The lease also decides if the file is missing, because the
-database may have been copied or mounted without it.
+suspended process keeps its lock, so the others must wait for its lease to expire. They also wait if the file is
+missing, because the database may have been copied or mounted without it.
 
 Members create and test these files only under the journal's file lock, so none sees a file before it is locked.
 """

@@ -33,7 +33,9 @@ from actorkit.journal.sqlite.links import LINKS
 __all__ = ["MIGRATIONS", "REVISIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema", "revise"]
 
 Progress: TypeAlias = Callable[[str, int, int], None]
-"""Receives the name of a task, how much of it is done, and its total. It may raise to abort the task."""
+"""A callback that reports progress. It receives a task's name, the amount done and the total. It may raise to abort the
+task.
+"""
 
 
 class Migration(NamedTuple):

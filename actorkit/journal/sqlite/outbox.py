@@ -43,10 +43,10 @@ FIND_DUE = f"""
             SELECT at_us FROM owed WHERE lane = asked.lane AND shard = asked.shard AND at_us > ?2 AND {_NOT_SKIPPED}
             ORDER BY at_us LIMIT 1)))
         FROM asked WHERE first_us IS NOT NULL)"""  # noqa: S608 - our own constants
-"""Finds the lanes and reminders that are due at time ?2 in the shards ?1, except for those in ?4.
+"""Finds the lanes and reminders that are due at time ?2 in the shards ?1. It skips those listed in ?4.
 
-The lanes and the reminders of each shard get an equal share of ?3 rows, plus one row that shows whether more are due.
-The last column has each shard's next due time after ?2.
+The limit of ?3 rows is divided into equal shares: one for each shard's due lanes, and one for its due reminders. Each
+share gets one extra row, which shows whether more are due. The last column has each shard's next due time after ?2.
 """
 
 READ_CALLS = f"""
@@ -69,8 +69,9 @@ READ_CALLS = f"""
         json_group_array(json_array(n, number)), group_concat(length(call), 's') || 's',
         CAST(group_concat(call, '') AS BLOB)
     FROM taken CROSS JOIN owed USING (row) WHERE n < (SELECT n FROM cut)"""  # noqa: S608 - our own constants
-"""Reads the encoded commands of the lanes and reminders whose first rows are ?1. It stops at ?2 bytes, but always reads
-the first lane or reminder.
+"""Reads the encoded commands of lanes and reminders. ?1 lists the id of the first row of each.
+
+It stops at ?2 bytes, but always reads the first lane or reminder.
 """
 
 _READ_UNACKNOWLEDGED = """
@@ -87,7 +88,7 @@ _READ_UNACKNOWLEDGED = """
         WHERE wanted.name IS NULL
         UNION ALL SELECT n FROM wanted CROSS JOIN owed
             ON lane = 0 AND stream = sender AND owed.name = wanted.name AND owed.number = wanted.number)"""
-"""Selects those of the given messages and reminders that are still in the outbox.
+"""Finds out which of the given messages and reminders are still in the outbox.
 
 The arguments (``Settlement`` values) do not name a message's receiver, so every lane of the sender is searched.
 """
@@ -137,7 +138,10 @@ class SqliteOutbox:
 
 
 class DueRows(NamedTuple):
-    """The outbox rows chosen for one ``DuePage``, each as (row id, shard, due time), and each shard's next due time."""
+    """The outbox rows that were chosen for one ``DuePage``.
+
+    Each item of ``rows`` is (row id, shard, due time). ``next_us`` maps each shard to its next due time.
+    """
 
     rows: list[tuple[int, int, int]]
     next_us: dict[int, int]
@@ -200,7 +204,10 @@ def page_of(found: DueRows, row: Sequence[Any]) -> DuePage:
 
 
 def _retry_rejected(db: sqlite3.Connection, id: int) -> bool:
-    """Move a dead letter back into its lane. A reminder has no message number, so it gets a unique negative one."""
+    """Move a dead letter back into its lane, and return False if it does not exist.
+
+    A rejected reminder has no message number, so it gets a unique negative one.
+    """
     rejected = db.execute("SELECT sender, target, time_us FROM refused WHERE id = ?", (id,)).fetchone()
     if rejected is None:
         return False

@@ -38,10 +38,10 @@ _LOAD_LANES = f"""
         CASE number WHEN settled THEN 1 ELSE (SELECT count(*) FROM owed WHERE {_SAME} AND number <= settled) END
         + EXISTS (SELECT 1 FROM owed WHERE {_SAME} AND number > settled) END))
     FROM wanted CROSS JOIN owed AS first ON row = {_FIRST}"""  # noqa: S608 - our own constants
-"""Reads the first row of each lane, and counts the lane's messages up to ``settled``.
+"""Reads the first row of each lane, and counts the lane's messages up to the number ``settled``.
 
-``settled`` is the number of the last message that the batch of appends acknowledges. All later messages together add
-one to the count, because only their existence matters.
+``settled`` is the number of the last message that the batch of appends acknowledges. If the lane has later messages,
+the count is one higher. Their exact number does not matter.
 """
 _LOAD_MESSAGES = """
     WITH wanted(n, lane, stream, name, number) AS (VALUES {wanted})
@@ -57,18 +57,23 @@ class _LaneChanges(msgspec.Struct, gc=False):
     """The state of one lane or reminder while a batch of appends is being applied."""
 
     messages: dict[int, int | bytes]
-    """The messages that the batch touches, by number. The value is the row id, or the call if it is not stored yet."""
+    """The messages that the batch touches, by number. The value is a stored message's row id, or a new message's
+    encoded command.
+    """
     shard: int
     at_us: int
     tries: int
     row: int
     """The id of the row that holds the lane's due time, or 0 if the time must be written to the lane's first row."""
     stored: int
-    """The lane's message count from ``_LOAD_LANES``, less the stored messages that the appends have deleted."""
+    """The number of stored messages as ``_LOAD_LANES`` counted them, minus those that the batch has deleted since."""
 
 
 class OutboxChanges:
-    """The lanes and reminders that a batch of appends touches, with the changes of the appends accepted so far."""
+    """Collects a batch's changes to the outbox in memory, until ``store`` writes them.
+
+    It holds each lane and reminder that the batch touches, as the appends accepted so far have left it.
+    """
 
     def __init__(self, db: sqlite3.Connection, batch: Sequence[Append]) -> None:
         """Read the lanes and reminders that the batch touches."""
@@ -77,7 +82,9 @@ class OutboxChanges:
         self._deleted: list[int] = []
         self._rejected: list[Any] = []
         self._reminders: dict[str, set[str]] = {}
-        """For each stream that an append deletes: the names of its reminders, stored or set by an earlier append."""
+        """The reminder names of each stream that the batch deletes. They include the stored reminders, and those that
+        earlier appends of the batch have set.
+        """
         self._load(batch)
 
     def _load(self, batch: Sequence[Append]) -> None:
@@ -146,10 +153,10 @@ class OutboxChanges:
         return True
 
     def add(self, append: Append, position: int) -> bool:
-        """Add the append's messages, reminders and delivery retry times to this batch's changes of the outbox.
+        """Apply the append's messages, reminders and delivery retry times to the outbox in memory.
 
-        Return True if the append sends messages and each is the only undelivered one from its sender to its receiver.
-        The messages are numbered from ``position``, the log position of the append's last record.
+        Return True if the append sends messages, and none of them has an undelivered message ahead of it in its lane.
+        The message numbers are derived from ``position``, the log position of the append's last record.
         """
         shard, stream, lanes = append.shard, append.stream, self._lanes
         reminders: Sequence[tuple[str, int, bytes]] = append.reminders
@@ -219,12 +226,15 @@ class OutboxChanges:
 
 
 def _acknowledged(stream: str, settles: Settlement) -> tuple[_Name, int]:
-    """Return the key of the lane or reminder that ``stream`` acknowledges, and the number of the message."""
+    """Return the lane's or reminder's key and the message number for ``settles``, an acknowledgement by ``stream``."""
     sender, number, name = settles.sender, settles.number, settles.name
     return ((1, sender, stream) if name is None else (0, sender, name)), number
 
 
 def set_due_times(db: sqlite3.Connection, lanes: Sequence[tuple[object, ...]]) -> None:
-    """Write each lane's due time and tries into its first row. An item is the lane's key, then these two values."""
+    """Write each lane's due time and number of tries into its first row.
+
+    Each item of ``lanes`` is ``(*key, at_us, tries)``, where ``key`` is a ``_Name``.
+    """
     for _, statement, parameters in look_up(_SET_DUE_TIMES, lanes):
         db.execute(statement, parameters)

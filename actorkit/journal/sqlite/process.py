@@ -43,11 +43,13 @@ __all__ = ["AppendHelper", "AppendProcess"]
 _START_MAX_S = 30.0
 """The time that the append process may take to start on a busy machine. The writer thread appends meanwhile."""
 _LARGE_BATCH = 16
-"""The smallest batch whose appends count towards ``process_after_appends``. Smaller batches mean that the event loop is
-not busy, so it needs no append process.
+"""Only batches with at least this many appends count towards ``process_after_appends``. Smaller batches mean that the
+event loop is not busy, so it needs no append process.
 """
 _ANSWER_MAX_S = 5.0
-"""The append process is killed if a batch takes longer than this plus twice ``busy_timeout_s``, which is for locks."""
+"""The time that the append process gets for one batch before it is killed. Twice ``busy_timeout_s`` is added to it, to
+allow for waiting for locks.
+"""
 _MAIN = (
     "import sys; sys.path[:] = sys.argv[2:]; import importlib.util as util; "
     "sys.modules['actorkit'] = util.module_from_spec(util.find_spec('actorkit')); "
@@ -65,7 +67,7 @@ _log = get_logger("actorkit.journal")
 
 
 OnFailure: TypeAlias = Callable[[AppendUncertain | JournalFailed], None]
-"""Called with the error of a commit whose outcome is unknown, before the caller of ``append`` receives that error."""
+"""A callback for a commit whose outcome is unknown. It receives the error before the caller of ``append`` does."""
 
 
 Answered: TypeAlias = Callable[[Receipt | JournalError], None]
@@ -304,9 +306,11 @@ class AppendHelper:
             await self._start()
 
     def ready_for(self, appends: int) -> AppendProcess | None:
-        """Return the append process if it runs, or ``None`` if the writer thread must store this batch of appends.
+        """Return the append process if it is running. Otherwise return ``None``, and the writer thread stores the
+        batch.
 
-        The process is started once the appends in large batches add up to ``process_after_appends``.
+        ``appends`` is the size of the batch. The process is started once the sizes of large batches add up to
+        ``process_after_appends``.
         """
         if self._process is not None and not self._process.gone:
             return self._process

@@ -136,7 +136,7 @@ class _AppendServer:
 
     @property
     def failure(self) -> Receipt | None:
-        """The reply that reports the fatal error which has stopped all writing, or ``None`` without such an error."""
+        """The reply that reports a fatal error, or ``None`` if there was none. A fatal error stops all writing."""
         return None if self._connection.failed is None else _failed(self._connection.failed)
 
     def close(self) -> None:

@@ -24,7 +24,9 @@ class _Table(NamedTuple):
 
     add: str
     read: str = ""
-    """Selects the rows after a key, in key order. Empty if ``journal copy`` reads them by another store method."""
+    """The query for the rows after a given key, in key order. Empty if ``journal copy`` reads this table through
+    another method of the store.
+    """
 
 
 _FIRST = """FROM owed AS first WHERE first.lane = 1 AND first.stream = owed.stream AND first.name = owed.name

@@ -37,15 +37,17 @@ ACTIVE_RUNS: Final = """
             WHERE stream IS NOT NULL
         ORDER BY 1 NULLS LAST LIMIT ?3)
     SELECT stream FROM next WHERE stream IS NOT NULL ORDER BY stream"""
-"""Lists the active runs of the shards ?1 by merging the shards' index ranges, so it reads about ?3 rows."""
+"""Lists up to ?3 active runs of the shards ?1. It merges the shards' index ranges, so it reads only about ?3 rows."""
 
 _AFTER = """SELECT stream FROM run WHERE type = ?1 AND phase = ?2 AND (step, begun_us, stream) > ({key})
     ORDER BY step, begun_us, stream LIMIT 1"""
 _NEXT_KEY = f"+found.step, CASE WHEN found.begun_us <= ?4 THEN found.begun_us ELSE {INT64_MAX} END, +found.stream"
-"""The index key (step, start time, stream) after which ``READ_RUNS`` seeks the next run. If the last run found began
-after ?4, the key skips the remaining runs at the same workflow step.
+"""The index key (step, start time, stream) from which ``READ_RUNS`` continues its search.
 
-The unary plus turns a column into a plain value, without which SQLite would not use the index.
+Normally this is the key of the run that was just found. If that run began after the time ?4, the key skips the
+remaining runs at the same workflow step.
+
+The unary plus turns a column into a plain value. Without it, SQLite would not use the index.
 """
 READ_RUNS: Final = f"""
     WITH RECURSIVE found AS (
@@ -55,7 +57,9 @@ READ_RUNS: Final = f"""
         WHERE ?3 IS NULL OR found.step = ?3)
     SELECT stream, phase, step, tries, why, begun_us, changed_us FROM found
     WHERE begun_us <= ?4 AND (?3 IS NULL OR step = ?3) LIMIT ?8"""  # noqa: S608 - our own constants
-"""Reads a page of runs with one index seek for each, so that runs that began after ?4 are skipped, not scanned."""
+"""Reads a page of the runs that began no later than ?4. Each run takes one index seek, which lets the query skip newer
+runs without scanning them.
+"""
 
 _COUNT_RUNS: Final = "SELECT type, phase, count(*) FROM run GROUP BY type, phase"
 

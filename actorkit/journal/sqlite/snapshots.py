@@ -20,7 +20,10 @@ _READ_SNAPSHOTS = """SELECT stream, sequence, time_us, payload FROM snapshot
 
 
 class _Group:
-    """Snapshots that share one transaction, each with how many its stream keeps, and the task that stores them."""
+    """The snapshots that share one transaction, and the task that stores them.
+
+    Each snapshot is paired with the number of snapshots to keep for its stream.
+    """
 
     __slots__ = ("snapshots", "task")
 
@@ -88,7 +91,10 @@ def _save(db: sqlite3.Connection, snapshots: Sequence[tuple[StoredSnapshot, int]
 
 
 def _delete(db: sqlite3.Connection, name: str, limit: int) -> int:
-    """Delete snapshots by stream or type. A type's streams lie between ``type/`` and ``type0``, as "0" follows "/"."""
+    """Delete up to ``limit`` snapshots. ``name`` is a stream, an entity type, or empty for all streams.
+
+    A type's stream names lie between ``type/`` and ``type0``, because "0" is the character after "/".
+    """
     first, end = (name, f"{name}\0") if "/" in name else (f"{name}/", f"{name}0") if name else ("", "\U0010ffff")
     return db.execute(
         """DELETE FROM snapshot WHERE rowid IN

@@ -13,8 +13,8 @@ KEYS_AT_ONCE = 512
 """The maximum number of keys that one statement looks up."""
 
 _ROWS_AT_ONCE = (256, 64)
-"""The numbers of rows per statement into which a large insert is split. The remaining rows get a statement of their
-exact count, and the connection caches all these statements.
+"""A large insert is split into statements with these numbers of rows. One more statement takes the remaining rows. The
+connection caches all these statements.
 """
 
 

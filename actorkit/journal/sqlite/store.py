@@ -41,7 +41,9 @@ from actorkit.journal.store import ComposedStore
 __all__ = ["SqliteJournal"]
 
 _SQLITE_OLDEST = (3, 37, 1)
-"""The oldest supported SQLite. Before it, ``group_concat`` stops at a zero byte, so events could not be read back."""
+"""The oldest supported SQLite. In older versions ``group_concat`` stops at a zero byte, so events could not be read
+back.
+"""
 
 
 class SqliteJournal(ComposedStore):
@@ -80,7 +82,8 @@ class SqliteJournal(ComposedStore):
         self.generation = 0
         self.secret = b""
         self.identity = 0
-        """The identity that ``actorkit journal copy`` took over from the source journal, or 0. Set by ``open``."""
+        """The source journal's identity if ``actorkit journal copy`` made this journal, otherwise 0. Set by ``open``.
+        """
         self.local_host = "127.0.0.1"
         self._database = SqliteDatabase(self._file, settings)
         self._helper = AppendHelper(str(self._file), settings)

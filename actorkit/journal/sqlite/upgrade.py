@@ -1,7 +1,8 @@
-"""Migrates an older SQLite journal to the newest schema, with exclusive access, after a backup, in one transaction.
+"""Migrates an older SQLite journal to the newest schema.
 
-A kill at any point leaves either the old journal or the migrated one. Processes that start together take turns at a
-lock file: the first migrates, and the others wait for it and then find nothing to do.
+The migration needs exclusive access to the file. It makes a backup first, and then runs in one transaction. So a kill
+at any point leaves either the old journal or the migrated one. Processes that start together take turns at a lock file:
+the first migrates, and the others wait for it and then find nothing to do.
 """
 
 from __future__ import annotations

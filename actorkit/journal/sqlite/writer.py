@@ -32,7 +32,7 @@ _log = get_logger("actorkit.journal")
 
 
 class _Job(msgspec.Struct):
-    """Work for the thread, and the future that waits for it in the loop."""
+    """One piece of work for the writer thread, with the future on which the event loop awaits its result."""
 
     work: Callable[[], Any]
     future: asyncio.Future[Any]
