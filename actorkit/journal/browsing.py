@@ -29,7 +29,10 @@ def browser_of(store: Store) -> Browser:
 
 
 async def last_sequence(store: Store, stream: str, *, until_us: int = INT64_MAX) -> int:
-    """Return the sequence of a stream's last event not later than ``until_us``, or 0. Reads O(log n) events."""
+    """Return the sequence of the stream's last event at or before the time ``until_us``, or 0 if there is none.
+
+    This is a binary search, which reads O(log n) events.
+    """
     # The newest event is always in the database.
     events = parts_of(store).recent if until_us == INT64_MAX else store
 

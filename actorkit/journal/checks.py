@@ -25,9 +25,9 @@ __all__ = [
 ]
 
 NUMBER_BITS: Final = 12
-"""The number of bits for a message's index in its append. A message's number is ``position << 12 | index``."""
+"""The low bits of a message's number hold its index in its append: the number is ``position << 12 | index``."""
 CHANNEL_MAX_CALLS: Final = 64
-"""The maximum number of messages from one sender to one receiver that are delivered together."""
+"""The maximum number of messages in one delivery. They all have the same sender and the same receiver."""
 CHANNEL_MAX_BYTES: Final = 1 << 20
 STARTS_MAX_BYTES: Final = 4 << 20
 """The maximum total size of the payloads that one ``read_starts`` returns."""
@@ -57,7 +57,7 @@ def leaves_record(append: Append) -> bool:
 
 
 def first_calls(calls: Iterable[tuple[int, bytes]]) -> tuple[tuple[int, bytes], ...]:
-    """Return the leading ``(number, call)`` messages, up to the count and size limits of one delivery."""
+    """Return the first of the ``(number, call)`` messages, as many as fit into one delivery by count and size."""
     taken: list[tuple[int, bytes]] = []
     size = 0
     for call in calls:
@@ -69,10 +69,10 @@ def first_calls(calls: Iterable[tuple[int, bytes]]) -> tuple[tuple[int, bytes], 
 
 
 def note_run(rows: dict[str, Row], append: Append) -> None:
-    """Update ``rows`` with the append's change to its workflow run, if any.
+    """If the append changes the row of a workflow run, apply that change to ``rows``.
 
-    ``rows`` holds, by stream, what a batch of appends will write to the table of runs. A row has stream, type, phase,
-    step, begun_us, changed_us, tries, why, and the shard if the run is active.
+    ``rows`` maps each stream to the row that the current batch will write to the table of runs. A row has stream, type,
+    phase, step, begun_us, changed_us, tries, why, and the shard if the run is active.
     """
     run, stream, time_us = append.run, append.stream, append.time_us
     if append.origin is not None and append.origin.deletes:
@@ -87,7 +87,7 @@ def note_run(rows: dict[str, Row], append: Append) -> None:
 
 
 def runs_after(step: str | None, after: tuple[str, int, str] | None) -> tuple[str, int, str]:
-    """Return the step, start time and stream after which a page of ``read_runs`` begins."""
+    """Return the sort key ``(step, begun_us, stream)`` after which a page of ``read_runs`` begins."""
     first = step or "", -INT64_MAX, ""
     return first if after is None else max(first, after)
 
@@ -102,7 +102,7 @@ def shards_of_new(wanted: int | None) -> int:
 
 
 def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, strict: bool) -> dict[int, str]:
-    """Return the reason for each append that can never be stored, by its index in the batch.
+    """Find the appends that can never be stored. Return a map from their index in the batch to the reason.
 
     ``strict`` adds the slow check for text and numbers that an engine cannot represent.
     """

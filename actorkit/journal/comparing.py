@@ -26,7 +26,10 @@ _RECORDS_AT_ONCE: Final = 256
 
 
 class Lag(msgspec.Struct, frozen=True):
-    """A replica's lag: the number of records that the primary had and the replica, read just afterwards, lacked."""
+    """How far a replica is behind the primary. The primary is read first, and the replica just afterwards.
+
+    ``records`` is the number of records that the replica lacked.
+    """
 
     records: int
     shards: int
@@ -60,8 +63,9 @@ async def lost_records(
 ) -> AsyncIterator[Recorded]:
     """Yield the records that ``old`` has and ``new`` lacks, by shard and position. ``new`` may be in use.
 
-    ``not_compared`` is called with the number of records that could not be compared, because retention has removed them
-    from ``new`` and no later record is equal in both. Raises ``ConfigurationError`` if the two are different journals.
+    A record cannot be compared if retention has removed it from ``new`` and no later record is equal in both logs. The
+    function reports the number of such records by calling ``not_compared``. Raises ``ConfigurationError`` if the two
+    are different journals.
     """
     _check_same_journal(old, new)
     heads, new_heads = await _heads(old), await _heads(new)
@@ -77,7 +81,10 @@ async def lost_records(
 
 
 class _Tails:
-    """Compares two logs backwards from a position where a record was removed, so that only the epochs match."""
+    """Checks whether two logs really agree up to a position whose record was removed.
+
+    Only the epochs can be compared at such a position. They prove nothing, so the check goes on to earlier records.
+    """
 
     def __init__(self, old: Store, new: Store) -> None:
         self._old, self._new = old, new
@@ -86,8 +93,8 @@ class _Tails:
     async def check(self, shard: int, end: int) -> tuple[int, int]:
         """Search backwards from ``end`` for a record that both logs have.
 
-        Return the last position at which the logs may agree, and the number of records up to there that could not be
-        compared, because the new journal has removed them.
+        Return two numbers. The first is the last position at which the logs may agree. The second counts the records up
+        to there that could not be compared, because the new journal has removed them.
         """
         common, count, position = end, 0, end
         while position > 0:
@@ -110,7 +117,10 @@ class _Tails:
         return common, count
 
     async def _is_permanent(self, record: Recorded) -> bool:
-        """Return whether retention cannot have removed this event, because its entity has not been deleted since."""
+        """Return True if retention cannot have removed this record.
+
+        That holds for an event of a user's entity, unless either journal has a later deletion or checkpoint of it.
+        """
         if self._workflows is None:
             self._workflows = {type for type, _ in await self._old.count_runs()}
         type = record.stream.partition("/")[0]
@@ -132,7 +142,10 @@ async def _heads(store: Store) -> dict[int, int]:
 
 
 async def _last_common(one: Store, other: Store, ends: Mapping[int, int]) -> dict[int, int]:
-    """Find each shard's last position, up to ``ends``, at which both logs agree. Searches all shards together."""
+    """Return, for each shard, the last position at which both logs agree.
+
+    One binary search covers all shards at once. ``ends`` has the highest position to consider in each shard.
+    """
     high = {shard: ends[shard] for shard in await _differing(one, other, ends)}
     low = {shard: 0 if shard in high else end for shard, end in ends.items()}
     while middles := {shard: (low[shard] + end) // 2 for shard, end in high.items() if end - low[shard] > 1}:

@@ -37,7 +37,7 @@ _TABLES: Final[dict[str, Row]] = {
     "form": (b"", b"", 0, b""),
     "release": (0,),
 }
-"""The tables that every copy includes besides the logs, each with a key that sorts before all of its rows."""
+"""The tables that every copy includes besides the logs. Each maps to a key that sorts before all of its rows."""
 _ORIGINS: Final[dict[str, Row]] = {"origin": (b"", 0)}
 _GAPS: Final[dict[str, Row]] = {"gap": (0,)}
 """The table of gaps. It and ``_ORIGINS`` are copied only if the source has used deletion or retention, because
@@ -177,9 +177,9 @@ async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) ->
 
 
 async def _pages(read: _Read, after: Row, keys: int) -> AsyncIterator[tuple[Row, Sequence[Row]]]:
-    """Yield all rows in pages of similar size in bytes, as pairs of the key that a page starts after and its rows.
+    """Read all rows in pages that have about the same size in bytes. Yield ``(after, rows)`` for each page.
 
-    A row's key is its first ``keys`` columns.
+    ``after`` is the key after which the page starts. A row's key is its first ``keys`` columns.
     """
     limit = _ROWS_FIRST
     while rows := await read(after, limit):

@@ -1,4 +1,4 @@
-"""Features that release 0.1.1 would misread, and the mark that keeps that release away from a journal that uses one.
+"""Marks a journal that uses a feature which release 0.1.1 would misread. The mark locks that release out.
 
 The mark has three parts, all written in one transaction or before it:
 
@@ -37,8 +37,8 @@ _PROTOCOL_FIELD, _PROTOCOL_0_2_0 = 8, 2
 """The index of ``Member.protocol`` among the fields of a heartbeat record, and its value in release 0.2.0."""
 _SILENT_POLLS: Final = 12
 _POLL_S: Final = 0.25
-"""The pause between checks for heartbeats of older nodes. ``_SILENT_POLLS`` pauses add up to the default lease, so
-a node that is silent throughout has stopped.
+"""The pause between two checks for heartbeats of older nodes. A node counts as stopped if it is silent for
+``_SILENT_POLLS`` pauses, which add up to the default lease.
 """
 
 
@@ -47,7 +47,10 @@ def meta_name(feature: Feature) -> str:
 
 
 def features_in(place: str, meta_names: Iterable[str]) -> frozenset[Feature]:
-    """Return the features that these rows of ``meta`` name. Raises ``ConfigurationError`` for an unknown one."""
+    """Return the features that a journal uses, given the names of the rows in its table ``meta``.
+
+    Raises ``ConfigurationError`` for an unknown feature. The message calls the journal ``place``.
+    """
     names = {name.removeprefix(_PREFIX) for name in meta_names if name.startswith(_PREFIX)}
     known: tuple[Feature, ...] = get_args(Feature)
     if unknown := names.difference(known):
@@ -70,9 +73,9 @@ def _is_of_0_2_0(record: bytes) -> bool:
 
 
 def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], stopped: Heartbeats) -> None:
-    """Raise ``ConfigurationError`` if a node whose release would misread ``feature`` is still running.
+    """Raise ``ConfigurationError`` if a running node has a release that would misread ``feature``.
 
-    A node counts as running if its number of heartbeats differs from the earlier reading in ``stopped``.
+    ``stopped`` holds an earlier count of each node's heartbeats. A node is running unless its count is still the same.
     """
     live = [name for name, beats, record in members if _misreads(record, feature) and stopped.get(name) != beats]
     if live:
@@ -95,7 +98,10 @@ class FeatureMarker:
         self._attempts: dict[Feature, asyncio.Task[None]] = {}
 
     async def use(self, feature: Feature, generation: int) -> None:
-        """Record that the journal uses ``feature``, once per ``generation``: a fail-over or restore may undo that."""
+        """Record that the journal uses ``feature``.
+
+        This is done again in each new ``generation`` of the journal, because a fail-over or restore may lose the mark.
+        """
         if (feature, generation) in self._marked:
             return
         if feature not in get_args(Feature):

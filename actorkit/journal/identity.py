@@ -24,7 +24,10 @@ def journal_id(store: Store) -> str:
 
 
 def is_journal(store: Store, id: str) -> bool:
-    """Return whether ``id`` is this journal's ``journal_id``, or the different id that release 0.2.0 gives a copy."""
+    """Return whether ``id`` names this journal.
+
+    That is true of its ``journal_id``. Release 0.2.0 gives a copy an id of its own, which is accepted too.
+    """
     return id in (journal_id(store), _of_secret(store).hex())
 
 

@@ -27,7 +27,10 @@ async def all_streams(store: Journal, type: str, *, after: str, limit: int) -> l
 
 
 async def live_streams(scan: StreamScan, type: str, *, after: str, limit: int) -> list[str]:
-    """List a type's streams that are not deleted, for ``Journal.streams``. Many deleted ones take several reads."""
+    """List the streams of a type that are not deleted. This implements ``Journal.streams``.
+
+    Skipping many deleted streams takes several reads.
+    """
     names: list[str] = []
     wanted = limit
     while len(names) < limit:

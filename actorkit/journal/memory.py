@@ -84,7 +84,7 @@ class _StoredShard:
         self.head = 0
         self.log: list[Recorded] = []
         self.due: list[tuple[int, _Name]] = []
-        """The due time and key of each of the shard's outbox entries (reminders and message channels), sorted."""
+        """The shard's reminders and message channels, as sorted pairs of due time and key."""
         self.active: set[str] = set()
 
     def index_after(self, position: int) -> int:
@@ -95,7 +95,8 @@ class _StoredShard:
 class _DueRow:
     """An outbox entry: a reminder, or the messages from one sender to one receiver.
 
-    ``calls`` has the messages by ascending number, or the reminder's one call under its due time.
+    ``calls`` maps each message's number to its call, in ascending order. For a reminder, it maps the due time to the
+    reminder's call.
     """
 
     __slots__ = ("at_us", "calls", "shard", "tries")
@@ -155,7 +156,7 @@ class MemoryJournal:
         """The members, in the order in which they have joined."""
         self._joined = 0
         self._due: dict[tuple[str, bool], dict[str, _DueRow]] = {}
-        """The outbox: messages by ``(sender, True)`` and receiver, and reminders by ``(stream, False)`` and name."""
+        """The outbox. Messages are at ``[sender, True][receiver]``, and reminders at ``[stream, False][name]``."""
         self._refused: dict[int, tuple[RefusedCall, int, int]] = {}
         """The rejected calls by id, each with the sender's shard and the message's number."""
         self._refused_last = 0
@@ -166,7 +167,9 @@ class MemoryJournal:
         self._id_pages = MemoryIdPages()
         self._gaps = Gaps()
         self._origins: dict[str, dict[int, tuple[int, bool]]] = {}
-        """The time of each stream start, and whether earlier records await removal, by stream and sequence."""
+        """The deletions and checkpoints, by stream and sequence. Each value holds the event's time, and whether earlier
+        records still await removal.
+        """
 
     @property
     def capabilities(self) -> Capabilities:
@@ -389,7 +392,7 @@ class MemoryJournal:
         return True
 
     def _add_to_outbox(self, append: Append, head: int) -> None:
-        """Store the append's reminders and messages, and the next delivery attempts of its channels."""
+        """Store the append's reminders and messages, and reschedule the channels that ``append.lanes`` names."""
         shard, stream = append.shard, append.stream
         for name, at_us, call in append.reminders:
             self._set_due((stream, name, False), _DueRow(shard, at_us, {at_us: call}) if at_us else None)

@@ -38,13 +38,13 @@ _log = structlog.get_logger("actorkit.journal")
 
 WINDOW: Final = 8_192
 _ROWS_MIN: Final = 32
-"""The minimum number of gap rows that are worth packing into a bitmap page. Fewer take less space than the page."""
+"""A new bitmap page is made only for at least this many gap rows. Fewer rows take less space than a page."""
 _PAGES_AT_ONCE: Final = 8
 _ONES: Final = re.compile("1+")
 
 
 def window_of(position: int) -> int:
-    """Round a position down to the start of its window: the ``WINDOW`` positions that one bitmap page can cover."""
+    """Round a position down to a multiple of ``WINDOW``. A bitmap page covers at most one such window of positions."""
     return position - position % WINDOW
 
 
@@ -61,7 +61,7 @@ def gaps_of_page(page: GapPage, after: int = -1, until: int | None = None) -> It
 
 
 def _page_of(rows: Sequence[GapRow], pages: Sequence[GapPage]) -> GapPage:
-    """Merge gap rows and existing bitmap pages, all of one epoch and one window of positions, into one page."""
+    """Merge gap rows and existing bitmap pages into one page. All must have the same epoch and lie in one window."""
     first, bits = min([row.first for row in rows] + [page.first for page in pages]), 0
     for row in rows:
         bits |= ((1 << row.last - row.first + 1) - 1) << row.first - first
@@ -71,7 +71,10 @@ def _page_of(rows: Sequence[GapRow], pages: Sequence[GapPage]) -> GapPage:
 
 
 async def with_packed(tables: GapTables, found: list[Gap], ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
-    """Return ``found``, the gaps just read from the table ``gap``, plus the gaps in ``ranges`` from bitmap pages."""
+    """Add the gaps from the bitmap pages that overlap ``ranges`` to ``found``, and return the merged list.
+
+    ``found`` holds the gaps that the caller has just read from the table ``gap``.
+    """
     wanted = log_ranges(ranges)
     pages = await tables.pages([(window_of(after + 1), until) for after, until in wanted], limit=POSITION_MASK)
     by_shard = {after >> POSITION_BITS: (after, until) for after, until in wanted}
@@ -84,7 +87,10 @@ async def with_packed(tables: GapTables, found: list[Gap], ranges: Mapping[int, 
 
 
 def _merged(gaps: Iterable[Gap]) -> list[Gap]:
-    """Sort gaps, and merge those of one epoch that touch or overlap. A gap that is packed during a read comes twice."""
+    """Sort gaps, and merge those of one epoch that touch or overlap.
+
+    Gaps can overlap because a reader may see the same gap twice: first as a row, and then packed into a page.
+    """
     merged: list[Gap] = []
     for gap in sorted(gaps):
         if merged and (merged[-1].shard, merged[-1].epoch) == (gap.shard, gap.epoch) and gap[1] <= merged[-1].last + 1:
@@ -95,7 +101,10 @@ def _merged(gaps: Iterable[Gap]) -> list[Gap]:
 
 
 async def all_rows(tables: GapTables, *, after: int, limit: int) -> list[Row]:
-    """Read the gaps that end after a position, from rows and bitmap pages, all as rows for a journal copy."""
+    """Read up to ``limit`` gaps that end after position ``after``, for a journal copy.
+
+    Gaps from bitmap pages are included, and are returned as rows like the others.
+    """
     rows, packed, start = await tables.rows(after=after, limit=limit), list[GapRow](), window_of(after)
     while len(packed) < limit and (pages := await tables.pages([(start, 1 << 62)], limit=_PAGES_AT_ONCE)):
         packed += (gap for page in pages for gap in gaps_of_page(page, after))
@@ -104,11 +113,13 @@ async def all_rows(tables: GapTables, *, after: int, limit: int) -> list[Row]:
 
 
 async def pack_gaps(store: Store, boundaries: Mapping[int, int], *, turn_on: bool = False) -> int:
-    """Replace gap rows by bitmap pages, up to each shard's position in ``boundaries``. Return the number of rows.
+    """Pack gap rows into bitmap pages, and return the number of rows that were replaced.
 
-    Nodes may run meanwhile. The first page locks release 0.2.0 out of the journal. So a journal that an earlier release
-    has created is left alone until a call with ``turn_on``, which raises ``ConfigurationError`` while one of that
-    release's nodes is running.
+    ``boundaries`` has the last position to pack in each shard. Nodes may run meanwhile.
+
+    The first page locks release 0.2.0 out of the journal. So if an earlier release created the journal, nothing is
+    packed until a call passes ``turn_on``. That call raises ``ConfigurationError`` while a node of 0.2.0 or earlier is
+    running.
     """
     tables = parts_of(store).gap_tables
     if tables is None:

@@ -116,7 +116,7 @@ class Appender(Protocol):
 
 
 class EventReader(Protocol):
-    """Reads of one stream's events."""
+    """The part of a store that reads the events of one stream."""
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
         """Read the events of one stream.
@@ -140,7 +140,7 @@ class EventReader(Protocol):
 
 
 class Log(EventReader, Protocol):
-    """Reads of the records, by stream, by shard and by idempotency key."""
+    """The part of a store that reads records: by stream, by shard and by idempotency key."""
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
         """Read the log of one shard, including outcome records.
@@ -185,7 +185,10 @@ class Log(EventReader, Protocol):
         ...
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
-        """Return up to ``limit`` keyed records of ``stream`` with a time of at least ``since_us``, newest first."""
+        """Return up to ``limit`` records of ``stream`` that have an idempotency key, newest first.
+
+        Records from before the time ``since_us`` are left out.
+        """
         ...
 
     async def count_keys(self, stream: str, *, since_us: int) -> int:
@@ -238,7 +241,10 @@ class Runs(Protocol):
     """The table of workflow runs. Except for ``count_runs``, a read's cost depends only on the size of its result."""
 
     async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
-        """Return up to ``limit`` active runs of these ``shards`` whose streams sort after ``after``, ascending."""
+        """Return the stream names of up to ``limit`` active runs in these ``shards``, in ascending order.
+
+        Only names that sort after ``after`` are included.
+        """
         ...
 
     async def read_runs(
@@ -278,7 +284,10 @@ class Snapshots(Protocol):
     async def load_snapshots(
         self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
     ) -> list[StoredSnapshot]:
-        """Return up to ``limit`` snapshots of ``stream``, newest first, up to ``max_sequence`` and ``max_time_us``."""
+        """Return up to ``limit`` snapshots of ``stream``, newest first.
+
+        Snapshots with a sequence above ``max_sequence`` or a time after ``max_time_us`` are left out.
+        """
         ...
 
     async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
@@ -303,7 +312,7 @@ class Leases(Protocol):
     async def acquire(self, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:
         """Give ``owner`` each of the ``shards`` that is free or already its own, and raise the shard's epoch.
 
-        Raising the epoch of an own shard fences off the appends that are still in flight.
+        If ``owner`` already has the shard, the new epoch fences off its appends that are still in flight.
 
         Returns:
             One result for each shard.
@@ -332,7 +341,9 @@ class Members(Protocol):
     async def heartbeat(
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
-        """Record a heartbeat, and remove stalled members and members whose process the store knows to have ended.
+        """Record the caller's heartbeat, and remove the members that are stalled or dead.
+
+        A member is dead if the store knows that its process has ended.
 
         Args:
             member: The caller.
@@ -368,23 +379,29 @@ class Features(Protocol):
         ...
 
     async def features(self) -> frozenset[Feature]:
-        """Read the features that any process has marked the journal with."""
+        """Return the features that the journal is marked as using, whichever process marked it."""
         ...
 
 
 class Schemas(Features, Protocol):
-    """The recorded event schemas and features, by which a starting program checks that it can read the journal."""
+    """The recorded event schemas and features. A starting program uses them to check that it can read the journal."""
 
     async def read_schemas(self) -> StoredForms:
         """Return all recorded event schemas, and the releases of the program that recorded them."""
         ...
 
     async def register_release(self, digest: str) -> int:
-        """Return the number of the application release whose schemas hash to ``digest``. New ones count up from 1."""
+        """Return the number of an application release, which is identified by ``digest``, the hash of its schemas.
+
+        A new release gets the next number, starting at 1.
+        """
         ...
 
     async def forget_schemas(self, type: str, event: str | None = None) -> int:
-        """Delete the schemas of an entity ``type``, or of one ``event`` of it, and return their number. Events stay."""
+        """Delete the schemas of an entity ``type``, or only those of its ``event``, and return how many were deleted.
+
+        The stored events are not deleted.
+        """
         ...
 
 
@@ -400,7 +417,7 @@ class StreamScan(Protocol):
 
 
 class BulkReads(Protocol):
-    """Reads for deduplication that cover many records at once. Without them, each idempotency key costs one read."""
+    """Bulk reads that speed up deduplication. In a store without this part, each idempotency key costs one read."""
 
     async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
         """Look up many idempotency keys, like ``find_key``. Return each key's stored outcome, or ``None``.
@@ -419,29 +436,41 @@ class Removals(Protocol):
     """The operations behind deletion and retention. ``actorkit.journal.removal`` explains the terms."""
 
     async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
-        """Return the gaps that overlap ``ranges`` (as for ``read_logs``), unclipped, by shard and position."""
+        """Return the gaps that overlap ``ranges``, by shard and position.
+
+        ``ranges`` is as for ``read_logs``. Each gap is returned whole, even if it extends beyond its range.
+        """
         ...
 
     async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
-        """Return the sequence of the newest stream start of ``stream`` within these limits, or 0."""
+        """Return the sequence of the newest deletion or checkpoint of ``stream``, or 0 if there is none.
+
+        Those with a sequence above ``max_sequence`` or a time after ``max_time_us`` are ignored.
+        """
         ...
 
     async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
-        """Return up to ``limit`` stream starts of an entity type whose earlier records await removal, ascending.
+        """Return up to ``limit`` deletions and checkpoints whose earlier records still await removal, ascending.
 
-        Only stream starts with a time up to ``until_us`` are included.
+        Only those of the entity ``type`` are included, and only if their time is at most ``until_us``.
         """
         ...
 
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
-        """Return up to ``limit`` of the stream's records that hold no event, between two positions, ascending."""
+        """Return up to ``limit`` records of the stream that hold no event, ascending.
+
+        Their positions lie strictly between ``after`` and ``before``.
+        """
         ...
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         """Carry out the removals in one transaction. Call ``use_feature("retention")`` first.
 
-        A removal changes nothing, and its result is false, if the shard has another epoch, if one of its positions or
-        its stream start is in a gap already, or if it is ``whole`` and the stream has other records.
+        A removal changes nothing, and its result is false, in three cases:
+
+        - The shard has another epoch.
+        - One of the removal's positions, or its ``origin_position``, is in a gap already.
+        - The removal has ``whole`` set, but the stream has other records.
         """
         ...
 
@@ -453,9 +482,9 @@ class RemovedIds(Protocol):
     """
 
     async def read_id_pages(self, fingerprints: Sequence[int]) -> list[IdPage]:
-        """Return the pages of removal counts that cover these hashes of run ids, each page once, ascending.
+        """Return the pages that hold the removal counts for ``fingerprints``, which are hashes of run ids.
 
-        The result is empty if the journal lacks the table.
+        Each page is returned once, in ascending order. The result is empty if the journal lacks the table.
         """
         ...
 
@@ -482,11 +511,17 @@ class GapTables(Protocol):
         ...
 
     async def pages(self, ranges: Sequence[tuple[int, int]], *, limit: int) -> list[GapPage]:
-        """Return up to ``limit`` rows of ``gap_page`` per range, with ``first`` in the inclusive range, ascending."""
+        """Return the rows of ``gap_page`` whose ``first`` lies in one of the inclusive ``ranges``, ascending.
+
+        ``limit`` applies to each range separately.
+        """
         ...
 
     async def replace(self, rows: Sequence[GapRow], old: Sequence[GapPage], page: GapPage) -> bool:
-        """Replace gap rows and ``old`` bitmap pages by ``page``, unless one has changed. Return whether it did."""
+        """Replace the gap ``rows`` and the ``old`` bitmap pages by ``page``, and return True.
+
+        If any of them has changed since it was read, change nothing and return False.
+        """
         ...
 
 
@@ -495,9 +530,9 @@ class Inbox(Protocol):
     """A table into which other programs insert commands, in the same transaction as rows of their own."""
 
     def watch_inbox(self, wake: Callable[[], None]) -> None:
-        """Register ``wake``, which is called when a command is posted, from the first ``read_inbox`` on.
+        """Register ``wake`` to be called whenever a command is posted.
 
-        Notifications may be lost. Call this once, after ``open``.
+        Notifications begin with the first ``read_inbox``, and may be lost. Call this once, after ``open``.
         """
         ...
 
@@ -527,7 +562,7 @@ class Standby(Protocol):
         ...
 
     def allow_standby(self) -> None:
-        """Before ``open``: make the store read-only, so that it can connect to a standby server.
+        """Make the store read-only, so that it can connect to a standby server. Call this before ``open``.
 
         This has no effect if the URL names several servers.
         """
@@ -550,7 +585,10 @@ class Maintenance(Protocol):
     """
 
     async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
-        """Open the store like ``Journal.open``. An unfinished copy needs its negative generation as ``copy_of``."""
+        """Open the store like ``Journal.open``.
+
+        An unfinished copy has a negative generation. To open such a copy, pass that generation as ``copy_of``.
+        """
         ...
 
     async def find(self) -> None:
@@ -614,7 +652,10 @@ class Browser(Protocol):
         ...
 
     async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
-        """Return the live streams of one type whose id contains a text and whose name follows ``after``, ascending."""
+        """Return the streams of one type whose id contains the text ``containing``, ascending.
+
+        Only names that sort after ``after`` are included. Deleted streams are left out.
+        """
         ...
 
     async def pending(self, stream: str, *, limit: int) -> list[PendingRow]:
@@ -626,15 +667,18 @@ class Browser(Protocol):
         ...
 
     async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
-        """Return the records with one cause (an event or a request), by time and position.
+        """Return the records that one event or request has caused, by time and position.
 
-        ``link`` is the cause's ``Origin.link``, with which the metadata of these records ends. Archived records are
-        left out. Raises ``ConfigurationError`` if the journal lacks the lineage index.
+        ``link`` is the ``Origin.link`` of that cause. The metadata of each such record ends with it. Archived records
+        are left out. Raises ``ConfigurationError`` if the journal lacks the lineage index.
         """
         ...
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
-        """Return the first undelivered message of each pair of sender and receiver whose last delivery has failed."""
+        """Return the first undelivered message of each channel whose last delivery attempt failed.
+
+        A channel holds the messages from one sender to one receiver.
+        """
         ...
 
     async def backlog(self, now_us: int) -> Backlog:
@@ -663,8 +707,8 @@ FLAT_NAMES: Final = {
     "register_release": "enter_release",
     "forget_schemas": "forget_forms",
 }
-"""Maps the name of a method in this module's protocols to the older name of the same method in the public ``Store``
-protocol, which is kept for compatibility. Methods that have one name are not listed.
+"""Maps method names of this module's protocols to their older names in the public ``Store`` protocol. The older names
+are kept for compatibility. A method that has the same name in both is not listed.
 """
 
 WRITES: Final = frozenset(
@@ -745,7 +789,7 @@ class StoreParts:
 
     @property
     def recent(self) -> EventReader:
-        """Reads of a stream that may leave out archived events, and so never wait for the archive."""
+        """A reader of streams that never waits for the archive. It may leave out archived events."""
         own: EventReader | None = _own(self._store, "recent")
         if own is None:
             return self.log
@@ -771,13 +815,13 @@ class StoreParts:
 
     @property
     def removed_ids(self) -> RemovedIds | None:
-        """The counts of how often each run id was removed. A store written as one class sets ``counts_removals``."""
+        """The part that counts how often each run id was removed. A flat store declares it with ``counts_removals``."""
         own: RemovedIds | None = _own(self._store, "removed_ids")
         return self._store if own is None and getattr(self._store, "counts_removals", False) else own
 
     @property
     def gap_tables(self) -> GapTables | None:
-        """The tables of gaps, as rows and as the bitmap pages into which archiving packs them."""
+        """The part that stores gaps: as rows, and as bitmap pages once archiving has packed them."""
         part: GapTables | None = _own(self._store, "gap_tables")
         return part
 
@@ -846,7 +890,10 @@ class _StandardNames:
 
 
 class _RecentThroughOverride:
-    """Reads through a user's override of the store, starting at the first event that is still in the database."""
+    """Reads a stream's events that are not archived, for a store whose read methods a user has overridden.
+
+    It finds the first event that is still in the database, and calls the user's method from there.
+    """
 
     def __init__(self, database: EventReader, store: EventReader) -> None:
         self._database = database
@@ -869,17 +916,20 @@ def _own(store: Any, part: str) -> Any:
 
 
 def _released(store: Any, part: str, protocol: type, method: str) -> Any:
-    """Return an optional part whose methods a store may also have itself. Prefer the store, so that overrides apply."""
+    """Return the object that implements an optional part, or ``None`` if the store lacks the part.
+
+    If the store has the part's methods itself, return the store, so that a user's overrides apply.
+    """
     own = _own(store, part)
     is_flat = isinstance(store, protocol) if own is None else hasattr(store, method)
     return store if is_flat else own
 
 
 def _shortcut(store: Any, part: str, method: str, *replaced: str) -> Any:
-    """Return the object that has ``method``, a faster or fuller alternative to the store's ``replaced`` methods.
+    """Return the store or the part that has ``method``, or ``None`` if there is none that is safe to use.
 
-    Return ``None`` if a subclass, a monkeypatch or a proxy supplies one of the replaced methods, because the shortcut
-    would bypass that code.
+    ``method`` is a faster or fuller alternative to the store's ``replaced`` methods. It is not safe if a subclass, a
+    monkeypatch or a proxy supplies one of those methods, because it would bypass that code.
     """
     namespace = _first_definition(store, method, *replaced)
     if method in namespace:
@@ -888,7 +938,7 @@ def _shortcut(store: Any, part: str, method: str, *replaced: str) -> Any:
 
 
 def _first_definition(store: object, *names: str) -> Mapping[str, object]:
-    """Return the namespace, of the instance or of one of its classes, that first defines any of these names."""
+    """Return the first ``__dict__`` that defines one of the names. Search the instance first, then its classes."""
     for owner in (store, *type(store).__mro__):
         namespace: Mapping[str, object] = getattr(owner, "__dict__", {})
         if not namespace.keys().isdisjoint(names):

@@ -14,7 +14,7 @@ POSITION_MASK: Final = (1 << POSITION_BITS) - 1
 
 
 def log_ranges(ranges: Mapping[int, tuple[int, int]]) -> list[tuple[int, int]]:
-    """Turn ranges of positions by shard into ascending ranges of ``record.log``, and leave out the empty ones."""
+    """Convert each shard's range of positions into a range of ``record.log``. Sort the ranges, and drop empty ones."""
     return [
         ((shard << POSITION_BITS) + max(after, 0), (shard << POSITION_BITS) + min(until, POSITION_MASK))
         for shard, (after, until) in sorted(ranges.items())

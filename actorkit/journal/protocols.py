@@ -143,7 +143,7 @@ class Journal(Appender, Log, Protocol):
 
     @property
     def local_host(self) -> str:
-        """The address from which this machine reaches the store, and at which other members can reach this machine.
+        """This machine's address on its connection to the store. Other members can reach this machine at that address.
 
         Known once the store is open.
         """
@@ -246,11 +246,17 @@ class FormStore(Protocol):
         ...
 
     async def enter_release(self, digest: str) -> int:
-        """Return the number of the application release whose schemas hash to ``digest``. New ones count up from 1."""
+        """Return the number of an application release, which is identified by ``digest``, the hash of its schemas.
+
+        A new release gets the next number, starting at 1.
+        """
         ...
 
     async def forget_forms(self, type: str, event: str | None = None) -> int:
-        """Delete the schemas of an entity ``type``, or of one ``event`` of it, and return their number. Events stay."""
+        """Delete the schemas of an entity ``type``, or only those of its ``event``, and return how many were deleted.
+
+        The stored events are not deleted.
+        """
         ...
 
 

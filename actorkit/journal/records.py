@@ -145,9 +145,10 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Lane(NamedTuple):
-    """The time of the next attempt to deliver the appending stream's messages to ``target``. Ignored if there are none.
+    """Schedules the next attempt to deliver the appending stream's messages to ``target``.
 
-    Only the owner of the sender's shard sets it. It is not needed once all the messages have been handled.
+    It is ignored if there are no such messages. Only the owner of the sender's shard sets it. It is not needed once all
+    the messages have been handled.
     """
 
     target: str
@@ -157,7 +158,7 @@ class Lane(NamedTuple):
 
 
 class RunNote(NamedTuple):
-    """The new row of the appending workflow run in the table of runs. It replaces the previous row."""
+    """The row that a workflow run's append writes to the table of runs. It replaces the run's previous row."""
 
     phase: str
     """The run's phase: at most 256 characters, like ``step``."""
@@ -172,9 +173,9 @@ class RunNote(NamedTuple):
 
 
 class EventForm(NamedTuple):
-    """The schema of the stored events with one name and version, in one entity type.
+    """The schema of one version of an event, within one entity type.
 
-    It can also be the signature of a method. The name then starts with a dot, and the version is 0.
+    It can also be the signature of a method. ``event`` then starts with a dot, and ``version`` is 0.
     """
 
     type: str
@@ -212,7 +213,9 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     shard: int
     epoch: int
-    """The shard's epoch, from 1: an append under epoch 0 is always fenced, also in a shard that was never acquired."""
+    """The shard's epoch, which starts at 1. An append with epoch 0 is always fenced, even if the shard was never
+    acquired.
+    """
     stream: str
     expected: int
     """The stream's sequence before this append: 0 for a stream without events, or ``ANY`` to skip the check."""
@@ -220,8 +223,8 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     time_us: int
     """The records' time, in microseconds since 1970 UTC.
 
-    An event or an outcome is never older than the stream's previous event. An append of messages alone has the node's
-    wall time, because the messages are due then.
+    An event or an outcome is never older than the stream's previous event. If the append only sends messages, this is
+    the node's wall-clock time, because the messages become due at this time.
     """
     metadata: bytes
     """The encoded origin of the command, which says who caused it. Opaque to the store, and kept with each event."""
@@ -230,8 +233,8 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     outcome: bytes | None = None
     """The outcome of the command; opaque to the store, kept with the last event or as a record of its own."""
     sends: tuple[Sending, ...] = ()
-    """The messages to send, at most 4,096. They are due at ``time_us``, unless earlier messages to the same receiver
-    are undelivered. They then wait behind those, whose due time does not change.
+    """The messages to send, at most 4,096. They are due at ``time_us``. If earlier messages to the same receiver are
+    still undelivered, the new ones wait behind them, and the due time stays that of the earlier ones.
     """
     reminders: tuple[Reminder, ...] = ()
     """The reminders to set or delete, in order. They are applied after ``settles``, so the append that acknowledges a
@@ -240,25 +243,30 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     settles: Settlement | None = None
     """The message or reminder that the append acknowledges. Only the receiver's shard is fenced, not the sender's."""
     lanes: tuple[Lane, ...] = ()
-    """The next attempts to deliver the stream's messages, one per receiver; applied after the rest of this append."""
+    """When to try next to deliver the stream's messages, with one entry per receiver. The store applies these after the
+    rest of the append.
+    """
     forms: tuple[EventForm, ...] = ()
-    """The schemas of the append's events that may not be stored yet. A stored schema is not changed."""
+    """Schemas to record for the append's events, in case the store lacks them. A stored schema is not changed."""
     run: RunNote | None = None
     """The stream's new row in the table of runs, or ``None`` to leave it unchanged."""
     origin: StreamOrigin | None = None
-    """The stream start among the events, if any. Only for a ``RemovalStore``, and only after ``use_feature``."""
+    """The deletion or checkpoint among the events, if any. Set it only for a ``RemovalStore``, and only after calling
+    ``use_feature``.
+    """
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The append is stored and durable.
 
-    ``position`` is that of its last record, or the last position of the shard's log if it created no record.
+    ``position`` is the position of the append's last record. If the append created no record, it is the last position
+    of the shard's log.
     """
 
     position: int
     first_in_lanes: bool = False
-    """True if no undelivered message to the same receiver precedes any message of the append. The messages can then
-    be delivered without reading the outbox.
+    """True if each message of the append is first in its channel: no earlier message to its receiver is undelivered.
+    The messages can then be delivered without reading the outbox.
     """
 
 
@@ -378,7 +386,7 @@ DELETED_TYPE: Final = "actorkit.Deleted"
 
 
 class ScannedStream(NamedTuple):
-    """A stream's name, with the two facts that decide whether it is listed and whether it needs cleanup."""
+    """A stream's name, and two flags that say whether the stream is deleted and whether it needs cleanup."""
 
     stream: str
     is_deleted: bool = False
@@ -402,8 +410,8 @@ class Due(msgspec.Struct, frozen=True, gc=False):
     tries: int
     """The number of failed attempts to deliver these messages; 0 for a reminder."""
     calls: tuple[tuple[int, bytes], ...]
-    """Pairs of message number and encoded call. For messages, the first ones in order: at most 64, and at most 1 MiB
-    unless the first alone is larger. For a reminder, its one call, with its ``at_us`` as the number.
+    """Pairs of a number and an encoded call. A channel gives its first messages, in order: at most 64, and at most
+    1 MiB in total unless the first alone is larger. A reminder gives its one call, with ``at_us`` as the number.
     """
 
 
@@ -412,8 +420,8 @@ class DuePage(msgspec.Struct, frozen=True, gc=False):
 
     items: list[Due]
     next_us: dict[int, int]
-    """For each requested shard, the earliest due time among the entries that ``read_due`` did not return and was not
-    asked to skip. If that time is not after the read's ``until_us``, more entries can be read at once.
+    """For each requested shard, the time at which its next entry is due. Entries in this page or in ``skip`` do not
+    count. If the time is not after the read's ``until_us``, the caller can read more entries right away.
     """
 
 
@@ -487,7 +495,7 @@ class StoredForms(msgspec.Struct, frozen=True, gc=False):
 
     forms: list[EventForm]
     releases: dict[str, int]
-    """The number of each release of the user's program, by the hash of that release's schemas."""
+    """Maps each release of the user's program to its number. The key is the hash of that release's schemas."""
 
 
 # ----------------------------------------------------------------------------------------- members, leases and standbys
@@ -576,15 +584,17 @@ class Removal(NamedTuple):
     """The shard's current epoch. If the shard has another epoch, nothing is removed."""
     stream: str
     origin_position: int
-    """The position of the deletion or checkpoint that makes the records obsolete. When expired outcomes are removed
-    without one, the position of any of those outcomes.
+    """The position of the deletion or checkpoint that makes the records obsolete. Expired outcomes can be removed
+    without such an event. This is then the position of any one of those outcomes.
     """
     gaps: tuple[Gap, ...]
     """The positions of the records, as ``gaps_of`` gives them."""
     until: int
     """The last sequence to be removed. The stream's snapshots and stream starts up to it are removed too."""
     completes: bool = False
-    """True if this removal leaves no record before the deletion or checkpoint, which ``read_origins`` then omits."""
+    """True if this removal takes the last records before the deletion or checkpoint. ``read_origins`` then no longer
+    lists that event.
+    """
     whole: bool = False
     """True if the stream has no other records, and is removed altogether. The shard's log then grows by one position,
     listed as a gap, so that every writer notices the change and looks up its cached streams again.
@@ -608,8 +618,10 @@ class GapPage(NamedTuple):
 
 
 class IdPage(NamedTuple):
-    """A page of counts of how often each run id was removed. It covers the hashes of ids from ``first`` up to the next
-    page's ``first``. The first page begins at 0.
+    """One page of the table that counts how often each run id was removed.
+
+    The page covers the ids whose hash is at least ``first`` and less than the next page's ``first``. The first page
+    begins at 0.
     """
 
     first: int
@@ -650,7 +662,7 @@ class Backlog(NamedTuple):
     messages: int
     overdue_reminders: int
     failing_channels: int
-    """Pairs of sender and receiver whose last delivery has failed."""
+    """The number of channels whose last delivery failed. A channel is one pair of sender and receiver."""
 
 
 class RunSearch(NamedTuple):

@@ -1,4 +1,4 @@
-"""The cache of shards and streams that a SQL engine's appender keeps between batches, to save look-ups."""
+"""The cache in which a SQL engine's appender keeps shards and streams between batches. It saves look-ups."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ class KnownShard(msgspec.Struct, gc=False):
 
 
 class KnownStream(msgspec.Struct, gc=False):
-    """A stream's cached row id (0 if it has no row yet) and sequence. Valid while ``state`` equals its shard's."""
+    """A stream's cached row id and sequence. The id is 0 if the stream has no row yet.
+
+    The entry is valid while ``state`` equals the ``state`` of the stream's ``KnownShard``.
+    """
 
     name: str
     id: int

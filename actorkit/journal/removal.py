@@ -5,7 +5,7 @@ state. The API and the database call it an *origin*. Recovery begins at the newe
 it may be removed. A stream that ends with a deletion may be removed whole, and its name then starts again at sequence
 1.
 
-An expired outcome of a stream that is deleted or has no events may be removed without a stream start.
+If a stream is deleted or has no events, its expired outcomes may be removed without a stream start.
 
 Positions are never reused. Every removed position is listed as part of a **gap**, in the transaction that removes it. A
 position that has no record and lies in no gap means corruption. Gaps only grow, so a reader that finds records missing
@@ -53,7 +53,10 @@ def removal_store(store: object) -> RemovalStore | None:
 
 
 async def newest_origin(store: object, stream: str, max_sequence: int | None, max_time_us: int | None) -> int:
-    """Return the sequence of the newest stream start of ``stream`` within these limits, or 0."""
+    """Return the sequence of the newest deletion or checkpoint of ``stream``, or 0 if there is none.
+
+    Those beyond ``max_sequence`` or ``max_time_us`` are ignored. ``None`` means no limit.
+    """
     removing, unlimited = parts_of(store).removals, (1 << 63) - 1
     if removing is None:
         return 0
@@ -71,7 +74,10 @@ async def gaps_in(store: object, ranges: Mapping[int, tuple[int, int]]) -> Gaps:
 
 
 async def last_records(store: Journal, heads: Mapping[int, int]) -> list[Recorded]:
-    """Read each shard's last record up to its position in ``heads``. A shard with no such record is left out."""
+    """Read each shard's last record at or before the position that ``heads`` gives for the shard.
+
+    A shard is left out if no such record is found.
+    """
     found: list[Recorded] = []
     ranges = {shard: (head - 1, head) for shard, head in heads.items() if head}
     # Each round passes the gaps of one epoch. No caller needs a record that is more restarts old than this.
@@ -86,7 +92,7 @@ async def last_records(store: Journal, heads: Mapping[int, int]) -> list[Recorde
 
 
 def gaps_of(records: Iterable[Recorded]) -> tuple[Gap, ...]:
-    """Return the gaps that removing these records of one shard leaves."""
+    """Return the gaps that would be left if these records were removed. The records must belong to one shard."""
     gaps: list[Gap] = []
     for record in sorted(records, key=lambda each: each.position):
         if gaps and (gaps[-1].last, gaps[-1].epoch) == (record.position - 1, record.epoch):
@@ -111,7 +117,7 @@ class Gaps:
         return found[0] if found else None
 
     def within(self, shard: int, after: int, until: int) -> list[Gap]:
-        """Return the gaps that overlap the positions after ``after`` up to ``until``."""
+        """Return the shard's gaps that overlap the positions ``(after, until]``."""
         found: list[Gap] = []
         for index in range(self._index(shard, after + 1), len(self.all)) if after < until else ():
             gap = self.all[index]
@@ -121,7 +127,7 @@ class Gaps:
         return found
 
     def first_lost(self, shard: int, after: int, until: int, present: Iterable[int] = ()) -> tuple[int, int] | None:
-        """Return the first and last position of the first lost range within ``(after, until]``, or ``None``.
+        """Find the first range of lost positions in ``(after, until]``. Return ``(first, last)``, or ``None``.
 
         A position is lost if it is neither in ``present`` nor in a gap.
         """

@@ -1,8 +1,8 @@
 """Counts how often retention has removed a run of each id.
 
 The idempotency keys of a run's steps follow from its id and this count. A run that a restore has lost therefore gets
-the same keys again, and a run that reuses the id of a removed one gets new keys. The counts are never dropped: a count
-that changed between a backup and the repetition of a lost run would change that run's keys.
+the same keys again, and a run that reuses the id of a removed one gets new keys. The counts are never dropped.
+Otherwise a lost run could find another count when it is repeated after a restore, and so get other keys.
 
 An id takes ten bytes, a fingerprint and its count. The entries are kept sorted in pages, because a row for each id
 would take several times as much. A page covers the fingerprints from its ``first`` up to that of the next page.
@@ -34,10 +34,10 @@ async def removal_counts(store: object, streams: Sequence[str]) -> list[int] | N
 
 
 async def count_removals(store: object, earlier: Mapping[str, int | None]) -> dict[str, int | None]:
-    """Raise the removal count of each run id in ``earlier``, before the runs are removed. Return the new counts.
+    """Raise the removal counts of runs that are about to be removed. Return the new counts by stream.
 
-    ``earlier`` has the count with which each run began, so a repeated call counts nothing twice. The value is ``None``
-    for a run that began without a count. Raises ``JournalError``.
+    ``earlier`` maps each run's stream to the count with which the run began, or to ``None`` if it began without one. A
+    known count is raised only to that value plus one, so a repeated call counts nothing twice. Raises ``JournalError``.
     """
     paged, fingerprints = parts_of(store).removed_ids, {stream: _fingerprint(stream) for stream in earlier}
     wanted: dict[int, int] = {}
@@ -69,7 +69,7 @@ def _page_of(pages: Sequence[IdPage], fingerprint: int) -> IdPage:
 
 
 def _find(entries: bytes, fingerprint: int) -> tuple[int, int]:
-    """Return the start and end offsets of the entry for a run id's hash. They are equal if there is no such entry."""
+    """Find the entry for a run id's hash, and return its start and end offsets. They are equal if there is no entry."""
     wanted, starts = fingerprint.to_bytes(_FINGERPRINT_BYTES), range(0, len(entries), _ENTRY_BYTES)
     start = _ENTRY_BYTES * bisect_left(starts, wanted, key=lambda at: entries[at : at + _FINGERPRINT_BYTES])
     return start, start + _ENTRY_BYTES * entries.startswith(wanted, start)
@@ -81,7 +81,10 @@ def _count(page: IdPage, fingerprint: int) -> int:
 
 
 def _changed(page: IdPage, counts: Mapping[int, int]) -> list[IdPage]:
-    """Return a page updated with these removal counts, followed by the pages split off from it if it overflows."""
+    """Apply these removal counts to a page. Return the updated page, then any pages that were split off from it.
+
+    A page is split if it has too many entries.
+    """
     entries = page.entries
     for fingerprint, count in counts.items():
         start, end = _find(entries, fingerprint)

@@ -15,9 +15,8 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     10 µs to the commit.
     """
     batch_max_bytes: int = 8 << 20
-    """The maximum size of one commit. A larger append is committed alone. The appends that handle one sender's messages
-    to one receiver (at most 64) may stay together to keep their order, and then exceed this limit and
-    ``batch_max_appends``.
+    """The maximum size of one commit. A larger append is committed alone. Up to 64 appends may have to share a commit,
+    to keep one sender's messages to one receiver in order. That commit can exceed this limit and ``batch_max_appends``.
     """
     queue_max_appends: int = 65_536
     """The maximum number of appends that wait for a commit, about 1 s of work at full speed. Further commands get
@@ -39,8 +38,8 @@ class ArchiveSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Limits on one process's reads from a journal's archive. They are separate from the limits on the database."""
 
     reads_max: int = 8
-    """The number of reads from the archive that run at once. More speeds up a slow archive, and leaves less processor
-    time for commands.
+    """The maximum number of concurrent reads from the archive. A higher value speeds up a slow archive, but leaves less
+    processor time for commands.
     """
     waiting_max: int = 2_000
     """The number of reads that may wait for their turn. Further ones fail with ``JournalUnavailable``."""
@@ -56,8 +55,9 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     busy_timeout_s: float = 5.0
     """How long one operation waits for other processes: first for the lock file, then for SQLite's own lock."""
     gate_max_s: float = 0.25
-    """How long a process waits for the process ahead of it in the lock queue, which may be suspended, before it
-    overtakes. A shorter time is less fair when writes are slow. Keep it well below ``ClusterSettings.lease_s``.
+    """How long a process waits for its turn in the queue for the write lock. It then overtakes the process ahead of it,
+    which may be suspended. A shorter time is less fair when writes are slow. Keep it well below
+    ``ClusterSettings.lease_s``.
     """
     payload_max_bytes: int = 1 << 20
     """The maximum size of a record's payload, metadata or outcome. A large record delays the records behind it."""
@@ -79,17 +79,18 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     start after a crash.
     """
     wal_max_bytes: int = 256 << 20
-    """The size at which the write-ahead log is truncated, which waits for readers. Use at least twice the size that
-    ``checkpoint_pages`` gives.
+    """The size at which the write-ahead log is truncated. Truncating waits for readers. Use at least twice the size
+    that ``checkpoint_pages`` gives.
     """
     truncate_timeout_s: float = 0.2
-    """How long truncating the write-ahead log may block appends while it waits for readers. It is then retried later.
+    """How long appends may be blocked while the truncation of the write-ahead log waits for readers. After this time
+    the truncation is given up, and retried later.
     """
     cache_max_kib: int = 64 << 10
     """The size of the writer's page cache."""
     process_after_appends: int | None = 1_000
-    """The number of appends, in commits of 16 or more, after which a separate process takes over the writing. That
-    roughly doubles the throughput and costs about 30 MiB. Use 0 to start the process at once, and ``None`` never to
+    """A separate process takes over the writing after this many appends. Only commits of 16 or more appends count. The
+    process roughly doubles the throughput and costs about 30 MiB. Use 0 to start it at once, and ``None`` never to
     start it.
     """
     archive: ArchiveSettings = ArchiveSettings()
@@ -112,10 +113,12 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     discarded. Keep it below ``WriterSettings.append_timeout_s``, so that the writer continues on a new connection.
     """
     long_timeout_s: float = 3600.0
-    """The time limit for a migration, and for a query on projection tables that the server is still working on."""
+    """The time limit for a migration. It also applies to a query on projection tables, as long as the server is still
+    working on that query.
+    """
     lock_timeout_s: float = 4.0
-    """How long the server waits for a lock, such as that of a shard whose last append waits for a standby. Keep it
-    below ``answer_timeout_s``, so that a timeout proves that nothing was stored.
+    """How long the server waits for a lock. For example, a shard stays locked while its last append waits for a
+    standby. Keep it below ``answer_timeout_s``, so that a timeout proves that nothing was stored.
     """
     waiting_max: int = 10_000
     """The maximum number of statements that wait for a connection. Further statements get ``JournalUnavailable``."""

@@ -1,8 +1,12 @@
 """Checks a whole journal for corruption, for ``actorkit journal verify``.
 
-It reports positions of a shard or events of a stream that are missing, duplicated or out of order, records written
-under an older epoch after a newer one, time that goes back within a stream, and data that is not MessagePack. Positions
-that retention has removed are not missing.
+It reports these faults:
+
+- A shard's positions or a stream's events are missing, duplicated or out of order. Positions that retention has removed
+  are not missing.
+- A record has an older epoch than a record before it.
+- Time goes back within a stream.
+- Stored data is not MessagePack.
 
 Nodes may run meanwhile; records that they add are not checked. The check needs about 100 bytes of memory for each
 entity of one shard.
@@ -84,7 +88,7 @@ async def _retried(read: Callable[[], Awaitable[_T]]) -> _T:
 
 
 async def _check_head(store: Store, shard: ShardStatus, found: Survey) -> None:
-    """Report a record beyond the shard's stored last position, unless it was appended during the check."""
+    """Report a fault if the log has a record beyond the shard's head. Records appended during the check are fine."""
     if later := await _retried(partial(store.read_log, shard.shard, after=shard.head, limit=1)):
         (now,) = await _retried(partial(store.status, [shard.shard]))
         if later[0].position > now.head:
@@ -130,9 +134,10 @@ async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> Asyn
 
 
 async def _skip_removed(store: Store, record: Recorded, streams: dict[str, _SurveyedStream]) -> None:
-    """Update ``streams`` so that events missing before ``record`` are no fault, if they were removed on purpose.
+    """Accept the events missing before ``record`` if they were removed on purpose, by advancing ``streams`` past them.
 
-    That is the case if a stream start supersedes them, or if ``record`` itself has been removed since it was read.
+    They were removed on purpose if a deletion or checkpoint replaces them, or if ``record`` itself has been removed
+    since it was read.
     """
     if record.sequence <= (streams[record.stream].sequence if record.stream in streams else 0) + 1:
         return
@@ -149,7 +154,10 @@ def _add(found: Survey, fault: str) -> None:
 
 
 def _faults_of(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterator[str]:
-    """Yield the faults of a record, and store an event's sequence and time in ``streams`` for the next comparison."""
+    """Yield the faults of a record.
+
+    If the record is an event, also note its sequence and time in ``streams``, to check the stream's next event.
+    """
     if record.outcome and (why := _unreadable(record.outcome)):
         yield f"its stored outcome cannot be read: {why}"
     if record.metadata and (why := _unreadable(record.metadata)):

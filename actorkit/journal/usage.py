@@ -37,7 +37,7 @@ class TypeUsage(msgspec.Struct):
     archiving_frees_bytes: int = 0
     old_finished_runs: int = 0
     retention_frees_bytes: int = 0
-    """The part of ``database_bytes`` that belongs to runs that finished more than ``older_than`` ago."""
+    """The part of ``database_bytes`` that retention would free: the runs that finished over ``older_than`` ago."""
 
 
 class ArchiveUsage(msgspec.Struct):
@@ -72,7 +72,10 @@ async def measure_usage(
     progress: Callable[[str, int, int], None],
     now: datetime | None = None,
 ) -> Usage:
-    """Measure a SQLite or PostgreSQL journal, and the space that archiving or retention after ``older_than`` frees."""
+    """Measure the space that a SQLite or PostgreSQL journal takes.
+
+    Also estimate how much archiving or retention would free, if applied to data older than ``older_than``.
+    """
     index, now = archive_of(store).index, now or datetime.now(UTC)
     usage = Usage(tables=dict(await index.table_sizes()))
     boundaries = await _count_archive(store, usage)
@@ -112,7 +115,10 @@ async def _count_archive(store: Store, usage: Usage) -> dict[int, int]:
 
 
 async def _old_runs(store: Store, usage: Usage, finished_phases: Collection[str], until_us: int) -> set[int]:
-    """Flag the workflows in ``usage``, and return the ``hash`` of each run's stream if it finished by ``until_us``."""
+    """Find the runs that finished by ``until_us``, and return the ``hash`` of each one's stream name.
+
+    Also count them in ``usage``, and mark there which types are workflows.
+    """
     expired: set[int] = set()
     for type, phase in await store.count_runs():
         usage.of(type).workflow = True
@@ -128,7 +134,7 @@ async def _old_runs(store: Store, usage: Usage, finished_phases: Collection[str]
 
 
 class _ShardTally:
-    """Adds the sizes and counts of one shard's records that are in the database to a ``Usage``."""
+    """Counts and measures one shard's records in the database, and adds the results to a ``Usage``."""
 
     def __init__(self, usage: Usage, boundary: int, cutoff: Cutoff, expired: set[int]) -> None:
         self._usage = usage
@@ -137,7 +143,10 @@ class _ShardTally:
         self._expired = expired
         self._is_old = True
         self._staying: dict[str, list[tuple[int, int]]] = {}
-        """The position and size of each stream's newest event and newest keyed record. Archiving frees neither."""
+        """For each stream, the two records that archiving leaves in the database: the newest event, and the newest
+        record with an idempotency key. Each is a position and the bytes that were counted as freed, which ``finish``
+        subtracts.
+        """
 
     def add(self, record: Recorded) -> None:
         each, size_bytes = self._usage.of(record.stream), record_bytes(record)

@@ -48,14 +48,15 @@ again with the remaining pairs.
 """
 
 _HALVED_FROM = 128
-"""The writer halves a backlog of appends to overlap two commits, but never makes a batch smaller than this to do so."""
+"""The writer splits its backlog in half, so that two commits can overlap. It never splits off fewer appends than this.
+"""
 _IN_FLIGHT_MAX = 2
 _NEVER = sys.maxsize
 _log = structlog.get_logger("actorkit.journal")
 
 
 class _Batch(msgspec.Struct, eq=False):
-    """Appends that are committed together, each with the ``waiter`` and ``land`` that ``submit`` was given."""
+    """Appends that are committed together. Each has the ``waiter`` and ``land`` arguments of its ``submit`` call."""
 
     appends: list[Append]
     waiters: list[Any]
@@ -90,7 +91,7 @@ class GroupCommit:
         self.landed_s = 0.0
         """The event loop's time at which the last successful commit ended."""
         self.has_room = settings.queue_max_appends > 0
-        """True if the queue has room for one more append of the queue's average size."""
+        """True if the queue has room for one more append, assuming that it has the average size of the queued ones."""
         self._subscribers: list[Callable[[Sequence[Append]], None]] = []
         self._journal = journal
         self._is_pipelined = parts_of(journal).pipelined
@@ -104,15 +105,18 @@ class GroupCommit:
         self._in_flight: list[_Batch] = []
         """The batches that are being committed, in the order in which they were sent."""
         self._start_from = 1
-        """The number of queued appends at which the next batch is sent; ``_NEVER`` while the store can take no more."""
+        """The next batch is sent once this many appends are queued. It is ``_NEVER`` while the store can take no batch.
+        """
         self._last_appends = 0
-        """The size of the previous batch of appends. Its callers are likely to submit as many again once answered."""
+        """The number of appends in the previous batch. Their callers will probably submit as many again, once they have
+        their results.
+        """
         self._overdue: set[asyncio.Future[list[AppendResult]]] = set()
         self._stopped: JournalError | None = None
         self._failed: JournalFailed | None = None
         self._idle: asyncio.Event | None = None
         self._deferred: tuple[_Batch, list[AppendResult] | JournalError] | None = None
-        """An answered batch of appends with its results, which are delivered in the next turn of the event loop."""
+        """A batch that the store has answered, and its results. They are delivered in the event loop's next turn."""
 
     @property
     def failed(self) -> JournalFailed | None:
@@ -125,7 +129,10 @@ class GroupCommit:
         return len(self._queue)
 
     def subscribe(self, landed: Callable[[Sequence[Append]], None]) -> None:
-        """Call ``landed`` with the appends of each batch that the store answers, even with an error or too late."""
+        """Register ``landed`` to be called with a batch's appends whenever the store answers a batch.
+
+        It is also called if the answer is an error, or arrives after the timeout.
+        """
         self._subscribers.append(landed)
 
     def full(self) -> Overloaded:
@@ -191,7 +198,10 @@ class GroupCommit:
     # ------------------------------------------------------------------------------------------------------- batches
 
     def _start(self) -> None:
-        """Send queued appends to the store, as many batches as it accepts. Set the queue length for the next batch."""
+        """Send queued appends to the store, in as many batches as it accepts.
+
+        Then set ``_start_from``, the queue length at which the next batch is sent.
+        """
         self._start_scheduled = False
         in_flight, loop = self._in_flight, asyncio.get_running_loop()
         if not self._queue and not in_flight and self._idle is not None:

@@ -2,8 +2,8 @@
 
 For each segment: read a range of a shard's log, check that it has no hole, upload it, read it back, and list it in the
 index. Then the rows of all listed segments are deleted, in short transactions. A kill leaves at most unlisted files,
-and rows that are also in the archive. The next run deletes those rows. Finally, ``cleaning`` takes out of the archive
-what retention has removed.
+and rows that are also in the archive. The next run deletes those rows. Finally, ``cleaning`` rewrites the segments
+that hold records which retention has removed.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _T = TypeVar("_T")
 Progress: TypeAlias = Callable[[str, int, int], None]
 
 AGE_MIN: Final = timedelta(hours=26)
-"""The minimum age for archiving. Deduplication still reads younger records, with its default window."""
+"""The minimum age for archiving. Younger records are within the default deduplication window, and are still read."""
 KEEP_REPLACED: Final = timedelta(days=30)
 
 _SEGMENT_MAX_RECORDS: Final = 8_192
@@ -58,14 +58,14 @@ _PAGE_MAX: Final = 1_024
 _PURGE_ROWS: Final = 1_000
 _PURGE_GROWTH_MAX: Final = 32
 _PURGE_IDLE_S: Final = 0.25
-"""The target duration of a transaction that deletes archived rows, while no node appends. Its size starts at
-``_PURGE_ROWS`` rows and grows.
+"""How long one transaction that deletes archived rows should take, if no node is appending. The first transaction
+covers ``_PURGE_ROWS`` rows, and later ones grow towards this duration.
 """
 _SHARDS_AT_ONCE: Final = 4
 _REST_ROW_S: Final = 120e-6
-"""The archiver's pause for each row that it writes while nodes append. It is about six times the cost of a row.
+"""How long the archiver pauses per row written, while nodes are appending. It is about six times the cost of a row.
 
-The pause does not depend on the duration of the write, because a write mostly waits behind those of the nodes.
+The pause does not depend on how long the write took, because most of that time is spent waiting for the nodes' writes.
 """
 _BUSY_CHECK_S: Final = 0.25
 _CONFLICTS_MAX: Final = 10
@@ -81,7 +81,7 @@ class ArchiveResult(msgspec.Struct):
     size_bytes: int = 0
     """The compressed size of the segments."""
     cleanup: Cleanup = msgspec.field(default_factory=Cleanup)
-    """The result of taking removed records out of the archive, including any problems."""
+    """The result of cleaning the archive of removed records, including any problems."""
 
 
 class Cutoff:
@@ -123,7 +123,7 @@ async def archive_journal(
     dry_run: bool = False,
     progress: Progress | None = None,
 ) -> ArchiveResult:
-    """Move a journal's old records to its archive, and take the records that retention has removed out of it.
+    """Move a journal's old records to its archive. Then clean the archive of records that retention has removed.
 
     Nodes may run meanwhile, and read archived records without a restart. It is safe to cancel or kill the call at any
     point, and to repeat it. The first call that moves a record locks release 0.1.1 out of the journal.
@@ -134,16 +134,17 @@ async def archive_journal(
             only the first call needs it.
         older_than: The age from which records are moved. It must exceed 26 hours.
         now: The time from which ages are measured. The default is the current time.
-        keep_replaced: How long a segment's file stays after it was replaced by one without the removed records. A
-            backup of the journal that is older may lack those records.
-        delete_unlisted: Treat segments that the journal does not list as replaced. A killed call or a restore leaves
-            such files. Never set it if another journal uses the same location.
+        keep_replaced: How long to keep a segment's old file after the cleanup has rewritten the segment. A backup of
+            the journal that is older than this may need records that were deleted with the file.
+        delete_unlisted: Treat segments that the journal does not list as if they had been replaced, so that they are
+            deleted. A killed call or a restore leaves such files. Never set it if another journal uses the same
+            location.
         dry_run: Change nothing, and only estimate the number of records.
         progress: Called with the name of the task, the number of records done, and the estimated total.
 
     Returns:
         The archive's location, and what this call has moved. A cleanup that fails raises no error. It is logged, and
-        described in ``cleanup.problems``.
+            described in ``cleanup.problems``.
 
     Raises:
         ConfigurationError: The age is too short, the location is invalid or differs from the stored one, a node of
@@ -283,7 +284,11 @@ class _Archiver:
         raise JournalUnavailable(f"Shard {shard} or the archive's location keeps changing. Archive the journal again.")
 
     async def _read(self, shard: int, after: int, head: int) -> list[Recorded]:
-        """Read the records for the shard's next segment: those after a position that are old enough to archive."""
+        """Read the records for the shard's next segment.
+
+        They begin after position ``after``. They end at ``head``, at a record that is too young to archive, or when the
+        segment is full.
+        """
         records: list[Recorded] = []
         size_bytes, limit, is_full = 0, _PAGE_FIRST, False
         while not is_full and (page := await self._index.read_log(shard, after=after, limit=limit)):

@@ -1,4 +1,4 @@
-"""Takes the records that retention has removed out of the archive.
+"""Cleans the archive: rewrites segments without the records that retention has removed.
 
 A segment with removed records is replaced in three steps. A *note* is written, which says when the old file was
 replaced. Then a new version of the file is written, with the other records, and one transaction switches the index.
@@ -39,7 +39,10 @@ _REPORTED_MAX: Final = 20
 
 
 class Cleanup(msgspec.Struct):
-    """The result of taking the records that retention removed out of the archive, in one ``archive_journal`` call."""
+    """The result of cleaning the archive, in one ``archive_journal`` call.
+
+    Cleaning rewrites the segments that hold records which retention has removed.
+    """
 
     records: int = 0
     """The number of removed records in the segments that were replaced."""
@@ -50,15 +53,17 @@ class Cleanup(msgspec.Struct):
     waiting_files: int = 0
     """The number of replaced files that still exist. A later call deletes them."""
     unlisted_files: int = 0
-    """The number of segment files that this journal's index does not list and that it has not replaced. They stay."""
+    """The number of segment files that this journal neither lists in its index nor has replaced. They are not deleted.
+    """
     problems: list[str] = []
     """Why the cleanup is incomplete. The next call tries again."""
 
 
 class Cleaner:
-    """One pass that takes the records that retention has removed out of the archive.
+    """One cleanup of the archive. It rewrites segments without the records that retention has removed.
 
-    The caller supplies ``write(operation, rows)``, which runs a write to the index and pauses to spare running nodes.
+    The caller supplies ``write(operation, rows)``. That function runs a write to the index, and then pauses so that
+    running nodes are not slowed down.
     """
 
     def __init__(
@@ -158,7 +163,10 @@ class Cleaner:
         return last - first + 1 - sum(min(gap.last, last) - max(gap.first, first) + 1 for gap in gaps.all)
 
     async def _replace(self, old: Segment, *, may_go: bool) -> None:
-        """Replace a segment by a version without its removed records, unless another cleanup was faster."""
+        """Rewrite a segment without its removed records, unless another cleanup has replaced it first.
+
+        If ``may_go`` is true and no record is left, drop the segment from the index instead.
+        """
         try:
             name, data = await self._files.read_version(old.name, old.size_bytes)
         except SegmentUnreadable:
@@ -183,9 +191,10 @@ class Cleaner:
         self._result.replaced_segments += 1
 
     async def _clean_unlisted(self, versions: list[str], boundary: int) -> None:
-        """Delete the files of a segment that the index does not list, once they have been kept long enough.
+        """Delete the files of an unlisted segment, once they have been kept long enough.
 
-        Leave them alone if they may belong to another journal, or if an archiver may be about to list them.
+        A segment is unlisted if it is not in the index. Its files stay if they may belong to another journal, or if an
+        archiver may be about to list them.
         """
         is_ours = self._delete_unlisted or any(name in self._notes for name in versions)
         # Beyond the boundary, an archiver may be about to list the file.

@@ -26,7 +26,7 @@ _SIZE_MAX_BYTES: Final = 1 << 31
 
 
 class SegmentUnreadable(JournalCorrupt):
-    """A segment is missing or damaged. Unlike damage in the database, restoring that one file fixes the error."""
+    """A segment is missing or damaged. Unlike damage in the database, this is fixed by restoring one file."""
 
 
 class SegmentMissing(SegmentUnreadable):
@@ -107,7 +107,10 @@ class ArchiveFiles:
             return await self.read_substitute(name, missing)
 
     async def read_substitute(self, name: str, missing: SegmentMissing) -> tuple[str, bytes]:
-        """Read the largest file with the same positions as a missing segment. Raises ``missing`` if there is none."""
+        """Read another version of a segment whose file is missing, and return its name and content.
+
+        Choose the largest readable version. Raises ``missing`` if there is none.
+        """
         original, found = SegmentName.of(name).original, list[tuple[str, bytes]]()
         try:
             names = await self.names(name.partition("/")[0])

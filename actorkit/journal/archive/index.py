@@ -32,15 +32,16 @@ class Segment(NamedTuple):
 
 
 class StreamEntry(NamedTuple):
-    """The place of one stream's records in a segment."""
+    """An index entry that says where in a segment's file the records of one stream are."""
 
     stream: str
     last_sequence: int
     """The sequence of the stream's last event in the segment, or 0 if none of its records there is an event."""
     keyed_us: int | None
-    """The time of the stream's newest record in the segment that has an idempotency key, or ``None``."""
+    """The time of the newest of these records that has an idempotency key, or ``None`` if none has a key."""
     keys: bytes
-    """The concatenated four-byte hashes of the records' idempotency keys, so that looking up a new key reads no file.
+    """The four-byte hashes of the records' idempotency keys, concatenated. A key whose hash is not among them can be
+    ruled out without reading the file.
     """
     start: int
     size_bytes: int
@@ -98,10 +99,10 @@ class ArchiveIndex(Protocol):
         ...
 
     async def keyed_blocks(self, stream: str, *, since_us: int, after: int, fingerprint: bytes) -> list[Block]:
-        """Return the segment blocks in which the stream has an idempotency key from ``since_us`` on, newest first.
+        """Return the blocks that may hold an idempotency key of the stream, newest first.
 
-        Only segments that end after position ``after`` count. ``fingerprint``, unless empty, is the hash of a key that
-        the block must have.
+        Only keys used at or after ``since_us`` count, and only segments that end after position ``after``. If
+        ``fingerprint`` is not empty, a block must have a key with that hash.
         """
         ...
 
@@ -113,7 +114,10 @@ class ArchiveIndex(Protocol):
         ...
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
-        """Return the positions of the stream's keyed records that are in the database, from ``since_us`` on."""
+        """Return the positions of the stream's records that have an idempotency key and are still in the database.
+
+        Records from before the time ``since_us`` are left out.
+        """
         ...
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
@@ -123,9 +127,11 @@ class ArchiveIndex(Protocol):
     async def add(self, location: str, segment: Segment, entries: Sequence[StreamEntry], last_time_us: int) -> None:
         """Add a segment to the index, in one transaction.
 
-        Do nothing unless the archive is at ``location``, the segment follows the shard's last archived position, and
-        the record at the segment's last position has the time ``last_time_us``. Another archiver or a restore may have
-        changed these meanwhile.
+        Another archiver or a restore may have changed the journal meanwhile. So do nothing unless all of these hold:
+
+        - The archive is at ``location``.
+        - The segment follows the shard's last archived position.
+        - The record at the segment's last position has the time ``last_time_us``.
         """
         ...
 
@@ -145,17 +151,18 @@ class ArchiveIndex(Protocol):
         ...
 
     async def identity(self) -> tuple[str, str]:
-        """Return two strings by which ``sharing`` tells apart journals that use the same archive.
+        """Return two strings that identify this journal, so that ``sharing`` can tell it from others in one archive.
 
-        The first names the database, such as its file's path, and survives a restore. The second differs in a clone.
+        The first names the database, for example by its file's path, and survives a restore. The second differs between
+        the database and a clone of it.
         """
         ...
 
     async def purge(self, *, after: int, limit: int) -> tuple[int, int] | None:
         """Examine the next ``limit`` record rows, and delete the archived ones that the database need not keep.
 
-        ``after`` is 0 in the first call. Return its next value and the number of deleted rows, or ``None`` at the end.
-        Each engine takes the rows in the order that is cheapest for it.
+        Pass 0 as ``after`` in the first call. Return the ``after`` for the next call and the number of deleted rows, or
+        ``None`` at the end. Each engine takes the rows in the order that is cheapest for it.
         """
         ...
 
@@ -167,11 +174,12 @@ class ArchiveIndex(Protocol):
 
 
 def without_mark(rows: list[Any]) -> tuple[list[Any], bool]:
-    """Split the rows of an idempotency key look-up into the records, and whether the journal has an archive.
+    """Return the records among the rows of an idempotency key look-up, and whether the journal has an archive.
 
-    The look-up's statement adds a row of nulls, the mark, if the journal has an archive. Unlike a missing event, a
-    missing key leaves no hole that a reader could notice. Because the mark comes from the same statement, a journal
-    without an archive needs no second read, and a running node cannot miss the start of archiving.
+    If the journal has an archive, the look-up's statement adds a row of nulls, the mark. Readers need it because a
+    missing key, unlike a missing event, leaves no hole that they could notice. The mark comes from the same statement
+    as the records. So a journal without an archive needs no second read, and a running node cannot miss the start of
+    archiving.
     """
     records = [row for row in rows if row[0] is not None]
     return records, len(records) < len(rows)

@@ -30,12 +30,12 @@ LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
 _OBJECT_BYTES: Final = 350
 """The approximate memory that a decoded record takes in addition to its encoded size."""
 _SUBSTITUTE: Final = -1
-"""The block offset in the cache key of a ``Substitute``. No real block has this offset."""
+"""The block offset under which a ``Substitute`` is cached. No real block has this offset."""
 _position: Final = attrgetter("position")
 
 
 class Substitute(list[Recorded]):
-    """The records that stand in for a missing segment, by position, read from a rewritten version of its file.
+    """The records of a rewritten version of a segment, by position. They are used if the segment's own file is missing.
 
     The rewrite may have dropped records that this journal needs, if the journal was restored from an older backup.
     """
@@ -46,7 +46,9 @@ class _Cached(NamedTuple):
     size_bytes: int
     after: int = 0
     until: int = 0
-    """The entry holds all of a segment's records in the positions ``(after, until]``. 0 if it holds just one block."""
+    """The entry holds all of a segment's records in the positions ``(after, until]``. ``until`` is 0 if the entry holds
+    one block or a ``Substitute`` instead.
+    """
     next_index: int = 0
     """The index in ``records`` at which the next read of this segment will probably begin."""
 
@@ -128,9 +130,9 @@ class Loader:
         return cached.records[start:end]
 
     def outlived(self, location: str, name: str) -> JournalError:
-        """Return the error for a missing segment whose rewritten version lacks records that the journal needs.
+        """Return the error to raise when a segment's file is missing and its rewritten version lacks needed records.
 
-        Evict that version from the cache, so that the next read tries the original file again.
+        Also evict that version from the cache, so that the next read tries the original file again.
         """
         self._put((name, _SUBSTITUTE), None)
         self.failures += 1

@@ -34,7 +34,7 @@ class NeedsArchive(Exception):
 
 
 class DatabaseLog(EventReader, Protocol):
-    """The reads of ``Log`` and ``BulkReads``, limited to the records that are in one engine's database.
+    """The read methods of ``Log`` and ``BulkReads`` as a SQL engine implements them, without the archive.
 
     Each look-up of idempotency keys also returns whether the journal has an archive, which may hold further keys.
     """
@@ -187,7 +187,7 @@ class ArchivedLog:
 
 
 def without_archive(store: object) -> EventReader:
-    """Return reads of the store's streams that raise ``NeedsArchive`` instead of loading archived events."""
+    """Return a reader of the store's streams. It raises ``NeedsArchive`` instead of loading archived events."""
     parts = parts_of(store)
     archive = parts.archive
     return parts.log if archive is None else _WithoutArchive(parts.recent, archive)

@@ -36,7 +36,10 @@ class ArchiveReader:
     # ------------------------------------------------------------------------------------------------------ streams
 
     async def outcomes(self, found: list[Recorded], stream: str, after: int, before: int, limit: int) -> list[Recorded]:
-        """Return ``found``, the database's answer to ``Removals.read_outcomes``, merged with the archive's records."""
+        """Merge ``found`` with the stream's archived records that hold no event, and return the first ``limit``.
+
+        ``found`` is the database's answer to ``Removals.read_outcomes`` for the same arguments.
+        """
         records = {record.position: record for record in found}
         if limit > 0 and await self.index.is_used():
             count = 0
@@ -58,7 +61,10 @@ class ArchiveReader:
         )
 
     async def events_after(self, stream: str, after: int, limit: int, max_bytes: int | None = None) -> list[Recorded]:
-        """Return up to ``limit`` archived events after a sequence. Loading stops once it has ``max_bytes``."""
+        """Return up to ``limit`` archived events of the stream with a sequence above ``after``.
+
+        No further block is read once the payloads add up to ``max_bytes``.
+        """
         events: list[Recorded] = []
         size_bytes, after = 0, max(after, 0)
         if await self.index.is_used():
@@ -72,7 +78,10 @@ class ArchiveReader:
         return events[:limit]
 
     async def _blocks(self, stream: str, after_sequence: int) -> AsyncGenerator[list[Recorded]]:
-        """Yield a stream's archived records segment by segment. Later segments are prefetched in growing numbers."""
+        """Yield a stream's archived records, one list per segment.
+
+        Segments are loaded ahead in groups, whose size doubles up to ``_BLOCKS_AT_ONCE_MAX``.
+        """
         after_segment, count = 0, 1
         while blocks := await self.index.blocks(
             stream, after_sequence=after_sequence, after_segment=after_segment, limit=count
@@ -104,8 +113,9 @@ class ArchiveReader:
         return gaps.first_lost(shard, after, until, present) is not None
 
     async def _has_all_events(self, records: list[Recorded], block: Block) -> bool:
-        """Return True if ``records``, read from a rewritten segment, have all of one stream's events in ``block``.
+        """Return True if rewriting a segment has dropped none of one stream's events.
 
+        ``records`` are the stream's records in the rewritten segment, and ``block`` is their place in the original.
         Retention removes the oldest events first, so it is enough to check that the block had no earlier event.
         """
         if not records:
@@ -131,7 +141,7 @@ class ArchiveReader:
     # --------------------------------------------------------------------------------------------------------- logs
 
     async def check_segments(self, shard: int) -> None:
-        """Read each of the shard's segments whose records are also still in the database. Raises ``JournalError``.
+        """Check the shard's segments whose records are still in the database too. Raises ``JournalError``.
 
         A read of the whole log skips these segments, but the archiver relies on them when it later deletes the rows.
         """
@@ -151,9 +161,10 @@ class ArchiveReader:
     async def complete_log(
         self, found: list[Recorded], shard: int, after: int, until: int, limit: int
     ) -> list[Recorded]:
-        """Return ``found``, a shard's records from the database, merged with the archived ones in ``(after, until]``.
+        """Add the shard's archived records in ``(after, until]`` to ``found``, and return the merged list.
 
-        Beyond the first ``limit`` records of the result, archived records may be missing.
+        ``found`` holds the records that the database returned. Only the first ``limit`` records of the result are sure
+        to be complete: after those, archived records may be missing.
         """
         records: list[Recorded] = []
         present = [record.position for record in found]

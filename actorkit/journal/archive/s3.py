@@ -145,7 +145,10 @@ def _config(bucket: Bucket) -> dict[str, str | bool]:
 
 
 def _variable(option: str) -> str:
-    """Return an option's value from the environment, without the newline that a secret file may leave."""
+    """Return an option's value from the environment, or an empty string if it is not set.
+
+    Whitespace is stripped, because a value that comes from a secret file may end with a newline.
+    """
     for name in _VARIABLES[option]:
         if value := os.environ.get(name, "").strip():
             if option == "endpoint" and not is_endpoint(value):

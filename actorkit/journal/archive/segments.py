@@ -41,7 +41,7 @@ __all__ = [
 
 MAGIC: Final = b"actorkit segment 1\n"
 _BLOCK_BYTES: Final = 64 << 10
-"""A block is closed at this size, before compression. Recovering one entity decodes a whole block per segment."""
+"""The uncompressed size at which a block ends. Recovering one entity decodes a whole block in each of its segments."""
 _LENGTH_BYTES: Final = 4
 _FIXED_BYTES: Final = 64
 """The approximate size of a record's integer columns in a database."""

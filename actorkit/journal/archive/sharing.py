@@ -22,8 +22,8 @@ from actorkit.journal.archive.files import ArchiveFiles, SegmentMissing
 __all__ = ["SILENCE_S", "Mark", "Sharing"]
 
 SILENCE_S: Final = 30 * 86_400
-"""The time after which a marker file that is not renewed is deleted, if its journal has the same path or database
-name as this one. Such a file comes from a clone, or from this journal before a restore or fail-over.
+"""How long another instance's marker file may go without renewal before it is deleted. This applies only to markers
+with this journal's path or database name. They come from a clone, or from this journal before a restore or fail-over.
 """
 
 _FOLDER: Final = "notes/journals"
@@ -36,13 +36,16 @@ class Sharing(NamedTuple):
     others: list[str]
     """The names of the marker files that other journals have written into the archive."""
     is_unsure: bool
-    """True if a marker file younger than ``SILENCE_S`` may come from a clone of this journal, or may only predate a
-    restore or fail-over.
+    """True if the origin of a marker file is unclear: a clone may have written it, or this journal before a restore or
+    fail-over. Only markers younger than ``SILENCE_S`` count.
     """
 
 
 class Mark:
-    """The file by which a journal shows that it uses an archive. It holds the times of its first and last write."""
+    """The marker file by which a journal shows that it uses an archive.
+
+    The file holds the times at which it was first and last written.
+    """
 
     def __init__(self, files: ArchiveFiles, place: str, instance: str, now_s: int) -> None:
         self._files = files
@@ -52,9 +55,10 @@ class Mark:
         self._name = self._place + _digest(instance)
 
     async def renew(self) -> Sharing:
-        """Write this journal's marker file into the archive, and return what other markers show about other journals.
+        """Write this journal's marker file into the archive. Return what the other markers reveal about sharing.
 
-        Delete the markers of clones and former instances of this journal that were not renewed for ``SILENCE_S``.
+        Also delete the markers of this journal's clones and former instances, if they were not renewed for
+        ``SILENCE_S``.
         """
         # Without the permission to list, S3 reports a missing file as denied. The mark is written all the same.
         with suppress(SegmentMissing, JournalUnavailable):
