@@ -53,7 +53,7 @@ actorkit.run(main(sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), sys.argv[4] =
 """
 
 
-def calls_per_second(tree: Path, url: str, each: int, in_flight: int, runs: bool) -> float:
+def calls_per_second(tree: Path, url: str, each: int, in_flight: int, runs: bool = False) -> float:
     """Measures the actorkit in ``tree``, in a new process."""
     command = [sys.executable, "-c", _PROGRAM, url, str(each), str(in_flight), str(runs)]
     return float(subprocess.check_output(command, cwd=tree, env={**os.environ, "PYTHONPATH": str(tree)}))

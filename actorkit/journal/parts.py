@@ -497,7 +497,7 @@ class RemovedIds(Protocol):
 
 
 class GapTables(Protocol):
-    """The tables ``gap`` and ``gap_page``, between which ``actorkit.journal.packed_gaps`` moves gaps."""
+    """The operations that replace many rows of ``gap`` by one bitmap in ``gap_page``. See ``packed_gaps.py``."""
 
     async def packs_by_default(self) -> bool:
         """Return whether gaps may be packed into bitmap pages without the operator's consent.

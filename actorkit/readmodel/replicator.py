@@ -44,7 +44,7 @@ class OwnedShards(Protocol):
         ...
 
     def idle(self, shard: int) -> bool:
-        """Return whether no entity of the shard has work in progress. If so, all commits are published."""
+        """Return whether no entity of the shard has work in progress. If so, the local views are up to date."""
         ...
 
 

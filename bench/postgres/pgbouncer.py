@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from statistics import median
 
-from bench.against_checkout import THIS_TREE, commands_per_second
+from bench.against_checkout import THIS_TREE, calls_per_second
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import running_server
 
@@ -21,7 +21,7 @@ def main(rounds: int = 7, each: int = 50, in_flight: int = 1000) -> None:
     with running_server() as server, running_pgbouncer(server, "transaction") as pooled:
 
         def measure(url: str) -> float:
-            return commands_per_second(THIS_TREE, f"{url}&schema={server.new_schema()}", each, in_flight)
+            return calls_per_second(THIS_TREE, f"{url}&schema={server.new_schema()}", each, in_flight)
 
         pairs = [(measure(server.url), measure(pooled)) for _ in range(rounds)]
     direct, through = map(median, zip(*pairs, strict=True))

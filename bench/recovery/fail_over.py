@@ -19,8 +19,8 @@ import actorkit
 from actorkit import ActorSystem, CallError
 from bench.measure import result
 from bench.pools import Counter
-from tests.replication.kit import until
 from tests.replication.pair import Pair, running_pair, sql
+from tests.support.waiting import until
 
 TARGET_S = 2.0
 ENTITIES = 64

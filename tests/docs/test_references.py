@@ -62,7 +62,7 @@ def test_every_metric_is_listed():
     page = metrics.markdown()
     assert [name for name, kind in asyncio.run(exposed()) if f"| `{name}` | {kind} |" not in page] == []
     assert "| `actorkit_projection_stopped` | gauge | `projection`, `reason` |" in page
-    named = re.findall(r"`(actorkit_\w+)", CURRENT[DOCS / "how-to" / "monitor.md"])
+    named = re.findall(r"`(actorkit_\w+)", CURRENT[DOCS / "how-to" / "troubleshooting.md"])
     assert named
     assert [name for name in named if f"`{name}`" not in page] == []
 

@@ -21,6 +21,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite import process as sqlite_process
 from actorkit.testing.contract.journal import some_append
 from tests.journal.test_append_process import opened, patched_process, process_of, restart, sequences
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -302,7 +303,7 @@ async def test_starting_and_closing_at_any_moment_leaves_nothing_open(file: Path
     """27: cancelled at the n-th turn of the loop, for many n."""
     journal = await opened(file)
     await journal.close()
-    before = _open_files()
+    before, threads = _open_files(), _writer_threads()
     for turns in range(0, 40, 5):
         opening = asyncio.ensure_future(journal.open(None))
         for _ in range(turns):
@@ -310,8 +311,11 @@ async def test_starting_and_closing_at_any_moment_leaves_nothing_open(file: Path
         opening.cancel()
         await asyncio.wait([opening])
         await journal.close()
-    while _open_files() > before or any(thread.name.startswith("actorkit-journal") for thread in threading.enumerate()):
-        await asyncio.sleep(0.01)
+    await until(lambda: _open_files() <= before and _writer_threads() <= threads, "all files and threads are closed")
+
+
+def _writer_threads() -> set[threading.Thread]:
+    return {thread for thread in threading.enumerate() if thread.name.startswith("actorkit-journal")}
 
 
 def _open_files() -> int:

@@ -262,6 +262,7 @@ async def moved(store: Store, make: Callable[[], KeptStore]) -> Store:
     copy = make()
     assert await copy_journal(store, copy, in_use=False, progress=lambda what, done, total: None)
     await store.close()
+    await copy.close()
     await copy.open(SHARDS)
     return copy
 
