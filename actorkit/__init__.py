@@ -57,6 +57,7 @@ from actorkit.workflow.names import workflow_named
 from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run, current_run, in_workflow
+from actorkit.workflow.step_progress import last_progress, progress
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
 
 if TYPE_CHECKING:
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
     from actorkit.erasure import Erasure, Vault
     from actorkit.limits import Debounce, Limit, Rule
     from actorkit.schedules import Cron, Schedule
+    from actorkit.workers import Worker, Workers
 else:
     _LAZY = {
         "Client": "client",
@@ -74,6 +76,8 @@ else:
         "Rule": "limits",
         "Cron": "schedules",
         "Schedule": "schedules",
+        "Worker": "workers",
+        "Workers": "workers",
     }
     _deprecated_name = _deprecation.deprecated_names(
         __name__,
@@ -144,6 +148,8 @@ __all__ = [
     "Unavailable",
     "Vault",
     "View",
+    "Worker",
+    "Workers",
     "Workflow",
     "added",
     "applies",
@@ -160,6 +166,8 @@ __all__ = [
     "field",
     "in_workflow",
     "inject",
+    "last_progress",
+    "progress",
     "publish",
     "published",
     "query",

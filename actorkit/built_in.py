@@ -1,4 +1,4 @@
-"""The entity types of limits and schedules, which every node serves whatever its program imports.
+"""The entity types of limits, pools and schedules, which every node serves whatever its program imports.
 
 Each is imported when it is first needed, so that other programs do not pay for it.
 """
@@ -26,6 +26,12 @@ def _limit() -> type[Any]:
     from actorkit.limits.entity import LimitEntity
 
     return LimitEntity
+
+
+def _pool() -> type[Any]:
+    from actorkit.workers.entity import PoolEntity
+
+    return PoolEntity
 
 
 def _schedule() -> type[Any]:
@@ -63,6 +69,7 @@ BUILT_IN_TYPES: Final[Mapping[str, EntityType]] = _LazyTypes(
     {
         "actorkit.debounce": _debouncer,
         "actorkit.limit": _limit,
+        "actorkit.pool": _pool,
         "actorkit.schedule": _schedule,
         "actorkit.schedules": _catalog,
     }

@@ -11,13 +11,11 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits.permit import Permit
 from actorkit.limits.rules import DECLARED, Rule, Rules
 from actorkit.workflow.execution import current_execution
+from actorkit.workflow.queueing import check_name, check_turn
 from actorkit.workflow.run_context import Run
 
 __all__ = ["Limit"]
 
-_NAME_MAX_CHARS: Final = 100
-_KEY_MAX_CHARS: Final = 256
-_PRIORITY_MAX: Final = 1_000_000
 _HOLD_MIN, _HOLD_MAX = timedelta(seconds=1), timedelta(days=3650)
 
 
@@ -97,7 +95,7 @@ class Limit:
                 f"Limit {self._name!r} works only in a workflow function, with that function's own `run`. Put "
                 "`async with limit(run):` around the call of the step, not inside the step."
             )
-        _check_request(self._name, key, priority)
+        check_turn(f"limit {self._name!r}", key, priority)
         return Permit(execution, self._name, self._rules, str.__str__(key), int(priority))
 
     def __repr__(self) -> str:
@@ -105,10 +103,7 @@ class Limit:
 
 
 def _check_declaration(name: object, total: object, each_key: object) -> None:
-    if not isinstance(name, str) or not 1 <= len(name) <= _NAME_MAX_CHARS or not name.isprintable():
-        raise ConfigurationError(
-            f"The name of a limit must have 1 to {_NAME_MAX_CHARS} printable characters, not {name!r:.60}."
-        )
+    check_name("limit", name)
     if (total is None and each_key is None) or not all(isinstance(each, Rule | None) for each in (total, each_key)):
         raise ConfigurationError(f"Limit {name!r} needs a rule. Pass total=Rule(...), each_key=Rule(...), or both.")
 
@@ -124,16 +119,3 @@ def _hold_us(name: str, hold: object, on_expiry: object) -> int:
             "ten years."
         )
     return hold // timedelta(microseconds=1)
-
-
-def _check_request(name: str, key: object, priority: object) -> None:
-    if not isinstance(key, str):
-        raise TypeError(f"A key of limit {name!r} must be a str, not {type(key).__name__}. Convert it with str().")
-    if not isinstance(priority, int):
-        raise TypeError(f"A priority of limit {name!r} must be an int, not {type(priority).__name__}.")
-    if len(key) > _KEY_MAX_CHARS or key.encode(errors="replace").decode() != key:
-        raise ValueError(
-            f"A key of limit {name!r} must be valid text of at most {_KEY_MAX_CHARS} characters. Use a hash."
-        )
-    if abs(priority) > _PRIORITY_MAX:
-        raise ValueError(f"A priority of limit {name!r} must be from -{_PRIORITY_MAX:,} to {_PRIORITY_MAX:,}.")

@@ -31,6 +31,7 @@ async def run_attempt(
     """Run one attempt and return its result. This sets context variables, so the caller must give it its own task."""
     step, began_s = job.step, services.loop.time()
     attempt = job.current = Attempt(stream, step.name, job.attempt, partial(channels.take_back, step.key))
+    attempt.progress = job.progress
     try:
         if tracing.tracer is None:
             return await _run(services, channels, job, attempt, work, key)

@@ -419,8 +419,8 @@ class FunctionExecution(Follower):
         loop = self.loop
         if function_loop() is not loop:
             raise _misplaced(name)
-        if isinstance(work, FunctionCall) and work.attempts is not None:
-            # An interrupted attempt can only be counted if the stored history leads to this step.
+        if isinstance(work, FunctionCall) and (work.attempts is not None or work.on is not None):
+            # The run's next owner can count an attempt, or find it on a worker, only if the history leads to this step.
             self.depends_on = self.outcome_count
         number = self._counts[name] = self._counts.get(name, 0) + 1
         step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.depends_on)

@@ -30,6 +30,7 @@ class Job:
         "is_replayed",
         "is_stopped",
         "limit",
+        "progress",
         "reply",
         "slots",
         "standing",
@@ -59,6 +60,7 @@ class Job:
         self.began_s: float | None = None
         """The event loop's time when the newest attempt began, or ``None`` if it began before the run was loaded."""
         self.error = ""
+        self.progress = b""
         self.is_stopped = False
         """True once the step may start no further attempt."""
         self.is_interrupted = False

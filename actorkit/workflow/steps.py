@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial, update_wrapper
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, overload, runtime_checkable
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
@@ -13,13 +13,14 @@ from actorkit.serialization.signatures import Signature
 from actorkit.workflow.captures import Captures, callers
 from actorkit.workflow.closures import guarded
 from actorkit.workflow.dependencies import injected_parameters
-from actorkit.workflow.execution import current_execution
+from actorkit.workflow.execution import FunctionExecution, current_execution
 from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.hooks import call_with_hooks, hooks
 from actorkit.workflow.parts import checked_channel, encode_part
+from actorkit.workflow.queueing import check_turn
 from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.threads import in_thread
-from actorkit.workflow.work import FunctionCall, Slot, check_limits
+from actorkit.workflow.work import FunctionCall, Pooled, Slot, check_limits
 
 __all__ = ["StepFunction", "publish", "step", "step_cancelled", "step_key", "visible_names"]
 
@@ -27,20 +28,40 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+@runtime_checkable
+class Pool(Protocol):
+    """The interface of `Workers` for the steps that are declared on it."""
+
+    @property
+    def name(self) -> str: ...
+
+    def __add_step__(self, step: StepFunction[..., Any]) -> None: ...
+
+
 class StepFunction(Generic[P, R]):
     """A function marked with ``@step``. In a workflow a call is a step; anywhere else it is a plain call."""
 
-    def __init__(self, function: Callable[P, Any], *, name: str, attempts: int | None, timeout_s: float | None) -> None:
+    def __init__(
+        self,
+        function: Callable[P, Any],
+        *,
+        name: str,
+        attempts: int | None,
+        timeout_s: float | None,
+        on: Pool | None = None,
+    ) -> None:
         is_async = inspect.iscoroutinefunction(function)
         if not is_async and not _is_plain(function):
             raise DeclarationError(
                 f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)."
             )
         check_limits(name or function.__name__, attempts, timeout_s)
-        if timeout_s is not None and not is_async:
+        if on is not None:
+            _check_pool(function.__qualname__, on)
+        elif timeout_s is not None and not is_async:
             raise DeclarationError(
                 f"{function.__qualname__} cannot have timeout_s, because a plain def runs in a thread, which cannot be "
-                "interrupted. Set a timeout on the library that it calls, or make it async."
+                "interrupted. Set a timeout on the library that it calls, make it async, or run it on=Workers(...)."
             )
         self.function: Callable[P, Any] = function
         self.name = name or function.__name__
@@ -53,11 +74,41 @@ class StepFunction(Generic[P, R]):
         stored = _without(function, set(self._needs)) if self._needs else function
         self.signature = Signature(function.__module__, stored, visible_names(function), bound=False)
         update_wrapper(self, self.function)
+        self.on = on
+        if on is not None:
+            on.__add_step__(self)
+
+    def options(self, *, key: str = "", priority: int = 0) -> StepWithOptions[P, R]:
+        """Return this step with a key and a priority for its pool: `await transcode.options(key=customer)(source)`.
+
+        They are not part of a workflow's history, and have no effect on a step without `on=`.
+
+        Args:
+            key: The tenant, user or resource, in up to 256 characters. Keys take turns.
+            priority: Higher goes first, from -1,000,000 to 1,000,000.
+
+        Raises:
+            TypeError: `key` is not a `str`, or `priority` is not an `int`.
+            ValueError: `key` or `priority` is out of range.
+        """
+        check_turn(f"step {self.name!r}", key, priority)
+        return StepWithOptions(self, str.__str__(key), int(priority))
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         execution = current_execution()
         if execution is None:
             return await self._invoke(None, *args, **kwargs)
+        return await self.request(execution, args, kwargs)
+
+    def request(
+        self,
+        execution: FunctionExecution,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        key: str = "",
+        priority: int = 0,
+    ) -> Awaitable[R]:
+        """Register a call as a step of ``execution``, and return the future of its result. Internal."""
         signature = self.signature
         bound = signature.bind(args, kwargs)
         # An attempt may change its arguments, so each attempt decodes its own copy.
@@ -67,14 +118,25 @@ class StepFunction(Generic[P, R]):
         captures = Captures(execution.memory, self._declared, callers()) if self._is_local else None
         if captures is not None and captures.variables:
             begin = partial(guarded, execution, begin, captures.variables)
-        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot)
+        on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
+        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on)
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
         if captures is not None:
             begun.request = captures.request()
         if signature.has_records:
             begun.earlier_digests = partial(signature.earlier_digests, bound)
-        result: R = await begun.future
-        return result
+        return begun.future
+
+    def work(self, arguments: bytes, digest: bytes, timeout_s: float | None) -> FunctionCall:
+        """Return one attempt with the arguments that a node has sent. Internal.
+
+        Raises ``TypeError`` if they do not match this release's signature.
+        """
+        bound = self.signature.decode_sent(arguments, digest)
+        return FunctionCall(partial(self._begin, bound), self.attempts, timeout_s, self._slot)
+
+    def _encoded(self, kept: tuple[Any, ...] | bytes) -> bytes:
+        return kept if isinstance(kept, bytes) else self.signature.encode(kept)
 
     def _begin(self, kept: tuple[Any, ...] | bytes) -> Coroutine[Any, Any, R]:
         bound = self.signature.decode(kept) if isinstance(kept, bytes) else kept
@@ -109,6 +171,28 @@ class StepFunction(Generic[P, R]):
         return cast("R", await result if inspect.iscoroutine(result) else result)
 
 
+class StepWithOptions(Generic[P, R]):
+    """A step with a key and a priority, as `StepFunction.options` returns it."""
+
+    def __init__(self, step: StepFunction[P, R], key: str, priority: int) -> None:
+        self._step = step
+        self._key = key
+        self._priority = priority
+
+    async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        execution = current_execution()
+        if execution is None:
+            return await self._step(*args, **kwargs)
+        return await self._step.request(execution, args, kwargs, self._key, self._priority)
+
+
+def _check_pool(step: str, on: object) -> None:
+    if not isinstance(on, Pool):
+        raise DeclarationError(f'{step} has on={on!r:.60}. Pass a pool, as in on=Workers("gpu").')
+    if current_execution() is not None:
+        raise DeclarationError(f"{step} is declared in a workflow, so no worker can import it. Move it to a module.")
+
+
 def _is_plain(function: object) -> bool:
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         return False
@@ -140,9 +224,17 @@ def step(function: Callable[P, Coroutine[Any, Any, R]], /) -> StepFunction[P, R]
 @overload
 def step(function: Callable[P, R], /) -> StepFunction[P, R]: ...
 @overload
-def step(*, name: str = "", attempts: int | None = None, timeout_s: float | None = None) -> StepDecorator: ...
 def step(
-    function: Any = None, /, *, name: str = "", attempts: int | None = None, timeout_s: float | None = None
+    *, name: str = "", attempts: int | None = None, timeout_s: float | None = None, on: Pool | None = None
+) -> StepDecorator: ...
+def step(
+    function: Any = None,
+    /,
+    *,
+    name: str = "",
+    attempts: int | None = None,
+    timeout_s: float | None = None,
+    on: Pool | None = None,
 ) -> Any:
     """Declare a function as a workflow step. Its result is recorded, and it runs **at least once**.
 
@@ -169,11 +261,13 @@ def step(
             step raises `StepFailed`, although an attempt may have taken effect.
         timeout_s: The time limit for one attempt, in seconds. An attempt that times out has failed, even if it
             catches the cancellation and returns.
+        on: The pool of `Workers` on which the step runs, instead of on a node. There a plain `def` can be stopped, and
+            can have `timeout_s`. Adding or removing it does not affect the history of open runs.
 
     Raises:
         DeclarationError: The function is a generator, its signature cannot be serialized, or a limit is not positive.
     """
-    make: Any = partial(cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s)
+    make: Any = partial(cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s, on=on)
     return make if function is None else make(function)
 
 

@@ -20,6 +20,7 @@ __all__ = [
     "ChildWait",
     "FunctionCall",
     "PartForwarding",
+    "Pooled",
     "Slot",
     "Step",
     "Wait",
@@ -53,6 +54,16 @@ class Wait(msgspec.Struct, frozen=True, gc=False):
     """A readable form of the ``about`` value, for the run's status."""
 
 
+class Pooled(msgspec.Struct, frozen=True):
+    """The pool on which a step function runs. None of this is part of the run's history."""
+
+    pool: str
+    key: str
+    priority: int
+    arguments: Callable[[], bytes]
+    """Returns the encoded arguments. A replay does not need them."""
+
+
 class FunctionCall(msgspec.Struct, frozen=True):
     """A step that calls a ``@step`` function or a closure, on the process's event loop or in a thread."""
 
@@ -60,6 +71,7 @@ class FunctionCall(msgspec.Struct, frozen=True):
     attempts: int | None = None
     timeout_s: float | None = None
     slot: Slot = "task"
+    on: Pooled | None = None
 
 
 def check_limits(name: str, attempts: int | None, timeout_s: float | None) -> None:

@@ -1,0 +1,23 @@
+"""Worker pools: steps that run in other processes than the node that owns their run.
+
+A pool's entity decides where a step runs. The run's node then sends the step straight to that worker.
+
+1. Each attempt has a *ticket*, whose id follows from the run's stored history. The run passes it to the pool's
+   ``enter``. A run whose steps are all queued is passivated.
+2. The pool *places* the ticket on a worker, and then calls the run's ``placed``. It repeats that call for as long as
+   the placement lasts, and drops a ticket that the run does not know.
+3. The run sends ``Attach``. The worker starts each placement once, and answers with a ``Report`` of its parts, progress
+   and end. A new owner of the run repeats steps 1 and 3, and so finds the same attempt.
+4. The commit that stores the attempt's end also sends ``leave`` to the pool.
+5. The worker calls ``sync`` every second. It keeps the attempts and results that the pool lists, and stops the others.
+
+The run's side is ``actorkit.workflow.pooled_steps``, and the messages are in ``actorkit.workflow.pools``. Here are:
+
+- the API: ``declaration`` (``Workers``), ``worker`` (``Worker``) and ``listing``;
+- the pool: its ``entity`` and ``state``, the order of its ``backlog``, and the ``monitor`` that watches its workers;
+- the worker: its ``placements``, the ``service`` that syncs them, and the ``slots`` that run them.
+"""
+
+from actorkit.workers.declaration import Workers
+
+__all__ = ["Workers"]
