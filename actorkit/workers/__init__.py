@@ -19,5 +19,6 @@ The run's side is ``actorkit.workflow.pooled_steps``, and the messages are in ``
 """
 
 from actorkit.workers.declaration import Workers
+from actorkit.workers.worker import Worker
 
-__all__ = ["Workers"]
+__all__ = ["Worker", "Workers"]

@@ -23,6 +23,8 @@ class TimeLimit:
         self._timer: asyncio.TimerHandle | None = None
         self.exceeded = ""
         """The error message for the limit that was exceeded, or an empty string."""
+        self.on_set: Callable[[float, str], None] | None = None
+        """Called with the seconds and the error message of each new limit, so that another process can enforce it."""
 
     def start(self) -> None:
         """Start the timer with the attempt's full ``timeout_s``."""
@@ -39,6 +41,8 @@ class TimeLimit:
 
     def _set(self, seconds: float, why: str) -> None:
         self.stop()
+        if self.on_set is not None and not self.exceeded:
+            self.on_set(seconds, why)
         if seconds < inf:
             self._timer = asyncio.get_running_loop().call_later(seconds, self._expire, why)
 

@@ -1,0 +1,160 @@
+"""Runs a ``StepCall`` in the current process, which is a slot process or a worker with inline slots."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import nullcontext
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from actorkit._util.spans import tracing
+from actorkit.errors import ConfigurationError, HoldRun, Rejected
+from actorkit.ids import NO_TRACE, Trace
+from actorkit.logs import get_logger
+from actorkit.workers.declaration import POOLS
+from actorkit.workers.slots import AttemptListener
+from actorkit.workflow.failures import mark_permanent, permanent_cause
+from actorkit.workflow.invocation import StepServices, invoke
+from actorkit.workflow.outcomes import encode_checked_rejection
+from actorkit.workflow.parts import ChannelBusy, Channels, TooManyParts
+from actorkit.workflow.pools import AttemptEnd, RejectedChannel, StepCall
+from actorkit.workflow.scope import Attempt
+from actorkit.workflow.steps import StepFunction
+from actorkit.workflow.texts import error_text
+from actorkit.workflow.time_limit import TimeLimit
+
+__all__ = ["LocalAttempt", "step_names"]
+
+_log = get_logger("actorkit.workers")
+_decode_trace: Final = msgspec.msgpack.Decoder(Trace).decode
+
+
+def step_names(pool: str) -> tuple[str, ...]:
+    """Return the names of the pool's steps in this process. Raises ``ConfigurationError`` if it has none."""
+    if pool not in POOLS:
+        raise ConfigurationError(
+            f"No imported module declares Workers({pool!r}). Declared pools: {', '.join(sorted(POOLS)) or 'none'}. "
+            "Check the pool's name, and name the modules that define its steps."
+        )
+    if not POOLS[pool].steps:
+        raise ConfigurationError(
+            f"Pool {pool!r} has no steps. Name the modules that define them with @step(on=...): importing a package "
+            "does not import the modules in it."
+        )
+    return tuple(sorted(POOLS[pool].steps))
+
+
+class LocalAttempt:
+    """One attempt, in a task of its own. Implements ``RunningAttempt``, but cannot use force.
+
+    It calls the listener's ``progressed`` in the step's thread.
+    """
+
+    def __init__(
+        self,
+        services: StepServices,
+        pool: str,
+        call: StepCall,
+        listener: AttemptListener,
+        on_limit: Callable[[float, str], None] | None = None,
+    ) -> None:
+        self._services = services
+        self._pool = pool
+        self._call = call
+        self._listener = listener
+        self._channels = Channels("", lambda _: None)
+        self._rejected: dict[str, RejectedChannel] = {}
+        self._raised_in: dict[str, None] = {}
+        self._is_stopped = False
+        self.was_cancelled = False
+        """True if the attempt was stopped or has timed out."""
+        self.scope = scope = Attempt(call.run, call.step, call.attempt, lambda: None)
+        scope.progress, scope.on_progress = call.progress, self._progress
+        if call.timeout_s is not None:
+            scope.limit = TimeLimit(call.timeout_s, services.settings.open_timeout_s, self.cancel)
+            scope.limit.on_set = on_limit
+        self.task = services.loop.create_task(self._run(), name="actorkit.step")
+        self.task.add_done_callback(self._ended)
+
+    def stop(self) -> None:
+        if not self._is_stopped and not self.task.done():
+            self._is_stopped = True
+            self.cancel()
+
+    def cancel(self) -> None:
+        self.was_cancelled = self.scope.is_cancelled = True
+        self.task.cancel()
+
+    def reject(self, channel: RejectedChannel) -> None:
+        self._rejected[channel.channel] = channel
+
+    async def _run(self) -> AttemptEnd:
+        call, tracer = self._call, tracing.tracer
+        step = POOLS[self._pool].steps.get(call.step)
+        if step is None:
+            return AttemptEnd("mismatch", error=f"the worker has no step {call.step} in pool {self._pool}")
+        try:
+            work = step.work(call.arguments, call.digest, call.timeout_s)
+            trace = _decode_trace(call.trace) if call.trace else NO_TRACE
+        except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+            return AttemptEnd("mismatch", error=error_text(error))
+        now_us = self._services.clock.wall_us()
+        try:
+            with nullcontext() if tracer is None else tracer.step(call.run, call.step, call.attempt, trace, now_us):
+                result = await invoke(self._services, self.scope, work, trace, lambda: call.key, self._publish)
+        except Rejected as rejection:
+            return _encoded(step, rejection)
+        except (KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:  # noqa: BLE001 - also sys.exit() or a library's CancelledError is a failure
+            return self._failure(error)
+        return _encoded(step, (result,))
+
+    def _failure(self, error: BaseException) -> AttemptEnd:
+        call, cause = self._call, permanent_cause(error)
+        if not self._is_stopped:
+            _log.warning("worker.attempt_failed", run=call.run, step=call.step, attempt=call.attempt, exc_info=error)
+        if cause is None:
+            return AttemptEnd("failed", error=error_text(error))
+        return AttemptEnd("held" if isinstance(cause, HoldRun) else "incurable", error=error_text(cause))
+
+    def _ended(self, task: asyncio.Task[AttemptEnd]) -> None:
+        self.scope.is_cancelled = True  # A thread that the attempt has left behind can stop now.
+        error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        if self._is_stopped:
+            # A step that has swallowed its cancellation may have returned a partial result.
+            end = AttemptEnd("stopped")
+        else:
+            end = task.result() if error is None else self._failure(error)
+        self._listener.ended(replace(end, raised_in=tuple(self._raised_in)))
+
+    def _progress(self, value: bytes) -> None:
+        if not self.task.done():
+            self._listener.progressed(value)
+
+    def _publish(self, part: bytes, channel: str) -> None:
+        if self._is_stopped or self.task.done():
+            return
+        try:
+            if (rejected := self._rejected.get(channel)) is not None:
+                self._raised_in[channel] = None
+                raise (ChannelBusy if rejected.is_busy else TooManyParts)(rejected.message)
+            tail = self._channels.tail(channel)
+            tail.publish(self._call.step, part)
+        except TooManyParts as error:
+            mark_permanent(error)
+            raise
+        # The tail only enforces the limits.
+        self._listener.published(channel, tail.parts.pop())
+
+
+def _encoded(step: StepFunction[..., Any], reply: tuple[object] | Rejected) -> AttemptEnd:
+    try:
+        if isinstance(reply, Rejected):
+            return AttemptEnd("rejected", encode_checked_rejection(reply))
+        return AttemptEnd("returned", step.signature.reply.store(reply[0], f"the result of {step.name}")[0])
+    except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+        return AttemptEnd("unstorable", error=error_text(error))
