@@ -132,6 +132,11 @@ class Cluster:
     # ------------------------------------------------------------------------------------------------------ the members
 
     @property
+    def settings(self) -> ClusterSettings:
+        """The settings for failure detection."""
+        return self._settings
+
+    @property
     def myself(self) -> Member:
         """This node's own member record."""
         return self._membership.myself

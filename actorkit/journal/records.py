@@ -91,10 +91,10 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum size of a payload, metadata, outcome, call or rejection. A larger one makes an append ``Refused``."""
 
 
-Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention", "transactions"]
+Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention", "transactions", "workers"]
 """A journal feature that an earlier release would misread.
 
-Release 0.1.1 misreads all of them, and 0.2.0 only ``packing`` and ``transactions``.
+Release 0.1.1 misreads all of them, and 0.2.0 only ``packing``, ``transactions`` and ``workers``.
 """
 
 

@@ -21,7 +21,7 @@ import msgspec
 
 from actorkit.call_context import context
 from actorkit.ids import NO_TRACE
-from actorkit.limits.rules import DECLARED, Rules, gap_us, has_room, token_at_us
+from actorkit.limits.rules import DECLARED, Rules, grant_time_us, has_room, token_at_us
 from actorkit.limits.tickets import (
     LIMIT_TYPE,
     Admitted,
@@ -46,7 +46,7 @@ from actorkit.persistence.decision import current_decision
 from actorkit.workflow.calls import run_message
 from actorkit.workflow.entity import RunEntity
 
-__all__ = ["Answer", "LimitEntity"]
+__all__ = ["Answer", "LimitEntity", "batches", "is_full"]
 
 T = TypeVar("T")
 Answer: TypeAlias = Literal["granted", "queued", "full"]
@@ -59,8 +59,6 @@ _SENDS_AT_ONCE: Final = 500
 _OBSERVE_AFTER_US: Final = 1_000_000
 _POLL_MIN_US, _POLL_MAX_US = 10_000_000, 300_000_000
 _POLLED_MAX: Final = 20
-_LATE_MAX_US: Final = 50_000
-"""At rates above 20 a second, a grant may be dated back this far. Otherwise late reminders would lower the rate."""
 _STOPPING_MAX_US: Final = 30_000_000
 """The longest time that a cancelled run gets to return an expired permit."""
 _OUTAGE_US: Final = 60_000_000
@@ -96,7 +94,7 @@ class LimitEntity(
             return "queued" if known.place else "granted"
         rules, turns = self._prepare(rules)
         used = state.keys.get(key, _UNUSED_KEY)
-        if state.size >= SIZE_MAX + (SIZE_MAX // 4 if used.waiting < _FEW else 0):
+        if is_full(state.size, used):
             self._conclude(rules, turns)
             return "full"
         is_free = (
@@ -252,7 +250,6 @@ class LimitEntity(
     def _grant(self, rules: Rules, turns: Turns) -> int | None:
         """Grant permits to waiting tickets. Returns the time at which a rate allows more, if that is the obstacle."""
         state, now_us = self.state, self.context.now_us
-        late_us = _LATE_MAX_US if max(gap_us(rules.total), gap_us(rules.each_key)) < _LATE_MAX_US else 0
         for _ in range(_SENDS_AT_ONCE):
             if not has_room(rules.total, len(state.holders)):
                 return None
@@ -262,9 +259,8 @@ class LimitEntity(
                 return None if turns.next_token_us is None else max(turns.next_token_us, total_us)
             if total_us > now_us:
                 return total_us
-            key_us = token_at_us(rules.each_key, state.keys[ticket.key].full_us)
-            token_us = max(total_us, key_us)
-            self.emit(Granted(ticket.id, max(token_us, ticket.since_us, now_us - late_us) if token_us else now_us))
+            at_us = grant_time_us(rules, state.full_us, state.keys[ticket.key].full_us, ticket.since_us, now_us)
+            self.emit(Granted(ticket.id, at_us))
             turns.granted(ticket)
             # The context of the run that made room must not reach the history of this one.
             current_decision().call.trace = NO_TRACE
@@ -281,11 +277,11 @@ class LimitEntity(
         """Let the history so far be removed. A checkpoint holds 1 MB, so the tickets follow it in further events."""
         state = self.state
         loaded = [
-            *(Loaded(holders=each) for each in _batches(state.holders.values())),
-            *(Loaded(waiting=each) for each in _batches(state.waiting.values())),
-            *(Loaded(unobserved=each) for each in _batches(state.unobserved)),
-            *(Loaded(keys=each) for each in _batches(state.keys.items())),
-            *(Loaded(expiring=each) for each in _batches(state.expiring.items())),
+            *(Loaded(holders=each) for each in batches(state.holders.values())),
+            *(Loaded(waiting=each) for each in batches(state.waiting.values())),
+            *(Loaded(unobserved=each) for each in batches(state.unobserved)),
+            *(Loaded(keys=each) for each in batches(state.keys.items())),
+            *(Loaded(expiring=each) for each in batches(state.expiring.items())),
         ]
         self.emit(Unloaded(self.version))
         self.__checkpoint__()
@@ -293,11 +289,16 @@ class LimitEntity(
         self._turns = None
 
 
+def is_full(size: int, key: KeyState | None) -> bool:
+    """Return True if a limit or a pool of this size takes no further ticket of this key."""
+    return size >= SIZE_MAX + (SIZE_MAX // 4 if key is None or key.waiting < _FEW else 0)
+
+
 def _stopping_us(rules: Rules) -> int:
     return min(rules.hold_us or _STOPPING_MAX_US, _STOPPING_MAX_US)
 
 
-def _batches(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
+def batches(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
     iterator = iter(items)
     while batch := tuple(islice(iterator, _LOADED_AT_ONCE)):
         yield batch

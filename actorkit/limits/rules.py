@@ -14,6 +14,8 @@ __all__ = ["DECLARED", "Rule", "Rules"]
 
 _COUNT_MAX: Final = 100_000
 _RATE_MIN, _RATE_MAX = 1e-7, 1e6
+_LATE_MAX_US: Final = 50_000
+"""At rates above 20 a second, a grant may be dated back this far. Otherwise late reminders would lower the rate."""
 
 
 def _check_count(name: str, value: object, least: int) -> None:
@@ -84,6 +86,15 @@ def token_at_us(rule: Rule, full_us: int) -> int:
 def after_grant_us(rule: Rule, full_us: int, at_us: int) -> int:
     """The new ``full_us`` after a token is taken at ``at_us``."""
     return 0 if rule.per_second is None else max(full_us, at_us) + gap_us(rule)
+
+
+def grant_time_us(rules: Rules, total_full_us: int, key_full_us: int, since_us: int, now_us: int) -> int:
+    """The time to record for the grant of a ticket that has waited from ``since_us`` on."""
+    token_us = max(token_at_us(rules.total, total_full_us), token_at_us(rules.each_key, key_full_us))
+    if not token_us:
+        return now_us
+    late_us = _LATE_MAX_US if max(gap_us(rules.total), gap_us(rules.each_key)) < _LATE_MAX_US else 0
+    return max(token_us, since_us, now_us - late_us)
 
 
 def rescaled_us(old: Rule, new: Rule, full_us: int, now_us: int) -> int:

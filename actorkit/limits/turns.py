@@ -3,81 +3,76 @@
 Among the keys that their own rule allows, the highest priority goes first. At equal priority keys take turns: a key
 that gets a permit goes to the end of the queue. Within a key, tickets of equal priority go in the order of arrival.
 
-This is an index over ``LimitState``, and is never stored. Outdated heap entries are dropped when they reach the top.
+This is an index over a state, and is never stored. Outdated heap entries are dropped when they reach the top.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
-from typing import Final
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from actorkit.limits.rules import Rule, has_room, token_at_us
-from actorkit.limits.tickets import LimitState, Ticket
+from actorkit.limits.tickets import KeyState, LimitState, Ticket
 
-__all__ = ["Turns"]
+__all__ = ["Order", "Turns"]
 
 _SLACK: Final = 1_000
 
 
-class Turns:
-    """The order of one limit's waiting tickets. ``LimitEntity`` reports each change of a ticket."""
+class Waiting(Protocol):
+    """A ticket of a limit or of a pool. Tickets sort by rank, and then by place."""
 
-    def __init__(self, state: LimitState, each_key: Rule) -> None:
+    @property
+    def rank(self) -> int: ...
+    @property
+    def place(self) -> int: ...
+    @property
+    def id(self) -> int: ...
+    @property
+    def key(self) -> str: ...
+    def __lt__(self, other: Any, /) -> bool: ...
+
+
+T = TypeVar("T", bound=Waiting)
+
+
+class Queue(Protocol[T]):
+    """The state of a limit or of a pool."""
+
+    waiting: dict[int, T]
+    keys: dict[str, KeyState]
+
+
+class Order(Generic[T]):
+    """The order of some or all of a state's waiting tickets."""
+
+    def __init__(self, state: Queue[T], each_key: Rule, tickets: Iterable[T]) -> None:
         self._state = state
         self._each_key = each_key
-        self._lines: dict[str, list[Ticket]] = {}
+        self._lines: dict[str, list[T]] = {}
         """The waiting tickets of each key, as a heap."""
         self._ready: list[tuple[int, int, str]] = []
         """Rank, turn and key. Every key that has room and a waiting ticket is here or in ``_timed``."""
         self._timed: list[tuple[int, str]] = []
         """Keys that wait for a token of their own rate, with its time."""
-        self._further: dict[int, set[int]] = {}
-        """The ids of tickets by seed, except those whose id is the seed. Most executions have only that one."""
-        self._changes = 0
-        for ticket in state.holders.values():
-            self._note(ticket)
-        for ticket in state.waiting.values():
-            self._note(ticket)
+        for ticket in tickets:
             self._lines.setdefault(ticket.key, []).append(ticket)
         for key, line in list(self._lines.items()):
             heapify(line)
-            self._offer(key)
+            self.offer(key)
 
-    def fits(self, state: LimitState) -> bool:
-        """False if the index must be rebuilt: the state is another object, or outdated entries may have piled up."""
-        return state is self._state and self._changes < _SLACK + 2 * state.size
+    def queued(self, ticket: T) -> None:
+        line = self._lines.setdefault(ticket.key, [])
+        heappush(line, ticket)
+        if line[0] is ticket:
+            self.offer(ticket.key)
 
-    def added(self, ticket: Ticket) -> None:
-        self._note(ticket)
-        if ticket.place:
-            self._changes += 1
-            line = self._lines.setdefault(ticket.key, [])
-            heappush(line, ticket)
-            if line[0] is ticket:
-                self._offer(ticket.key)
-
-    def granted(self, ticket: Ticket) -> None:
-        self._offer(ticket.key)
-
-    def removed(self, ticket: Ticket) -> None:
-        if ticket.id != ticket.seed:
-            ids = self._further[ticket.seed]
-            ids.discard(ticket.id)
-            if not ids:
-                del self._further[ticket.seed]
-        if ticket.key in self._lines:
-            self._changes += 1
-            self._offer(ticket.key)
-
-    def ids_of(self, seed: int) -> list[int]:
-        """The ids that the tickets of one history of a run may have."""
-        return [seed, *sorted(self._further.get(seed, ()))]
-
-    def next(self, now_us: int) -> Ticket | None:
+    def next(self, now_us: int) -> T | None:
         """The next ticket among those that the rule of their key allows now."""
         ready, timed = self._ready, self._timed
         while timed and timed[0][0] <= now_us:
-            self._offer(heappop(timed)[1])
+            self.offer(heappop(timed)[1])
         while ready:
             key = ready[0][2]
             if self._entry(key) == ready[0]:
@@ -93,11 +88,8 @@ class Turns:
         """The time at which ``next`` may find a ticket that it does not find now."""
         return self._timed[0][0] if self._timed else None
 
-    def _note(self, ticket: Ticket) -> None:
-        if ticket.id != ticket.seed:
-            self._further.setdefault(ticket.seed, set()).add(ticket.id)
-
-    def _offer(self, key: str) -> None:
+    def offer(self, key: str) -> None:
+        """Update a key's position, after one of its tickets was granted or removed."""
         if (entry := self._entry(key)) is not None:
             heappush(self._ready, entry)
 
@@ -113,3 +105,48 @@ class Turns:
         return (
             (line[0].rank, max(line[0].place, state.served), key) if has_room(self._each_key, state.holding) else None
         )
+
+
+class Turns(Order[Ticket]):
+    """The order of one limit's waiting tickets. ``LimitEntity`` reports each change of a ticket."""
+
+    def __init__(self, state: LimitState, each_key: Rule) -> None:
+        super().__init__(state, each_key, state.waiting.values())
+        self._further: dict[int, set[int]] = {}
+        """The ids of tickets by seed, except those whose id is the seed. Most executions have only that one."""
+        self._changes = 0
+        for ticket in state.holders.values():
+            self._note(ticket)
+        for ticket in state.waiting.values():
+            self._note(ticket)
+
+    def fits(self, state: LimitState) -> bool:
+        """False if the index must be rebuilt: the state is another object, or outdated entries may have piled up."""
+        return state is self._state and self._changes < _SLACK + 2 * state.size
+
+    def added(self, ticket: Ticket) -> None:
+        self._note(ticket)
+        if ticket.place:
+            self._changes += 1
+            self.queued(ticket)
+
+    def granted(self, ticket: Ticket) -> None:
+        self.offer(ticket.key)
+
+    def removed(self, ticket: Ticket) -> None:
+        if ticket.id != ticket.seed:
+            ids = self._further[ticket.seed]
+            ids.discard(ticket.id)
+            if not ids:
+                del self._further[ticket.seed]
+        if ticket.key in self._lines:
+            self._changes += 1
+            self.offer(ticket.key)
+
+    def ids_of(self, seed: int) -> list[int]:
+        """The ids that the tickets of one history of a run may have."""
+        return [seed, *sorted(self._further.get(seed, ()))]
+
+    def _note(self, ticket: Ticket) -> None:
+        if ticket.id != ticket.seed:
+            self._further.setdefault(ticket.seed, set()).add(ticket.id)

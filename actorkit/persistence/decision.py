@@ -73,7 +73,7 @@ class Decision(msgspec.Struct, eq=False):
     """The error that the caller gets instead of the reply, if any."""
     has_returned: bool = False
     effects: Sequence[Callable[[], None]] = ()
-    """Functions that send the handler's messages to plain actors (deprecated). They run when the reply is sent."""
+    """Functions that run when the reply is sent. They send to plain actors (deprecated), or call a pool's runs."""
     nested_context: dict[str, str] | None = None
     """The context values set by a ``with actorkit.context(...)`` block in the handler, or else ``None``."""
     span_trace: Trace | None = None

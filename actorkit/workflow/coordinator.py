@@ -52,6 +52,8 @@ from actorkit.workflow.identity import scopes_of
 from actorkit.workflow.messages import TOO_LONG, Activity, CancelledBefore, HistorySummary, StaleExecution
 from actorkit.workflow.outcomes import CANCELLED, GIVEN_MAX_BYTES, OVERTAKING, StepOutcome, encode_checked_rejection
 from actorkit.workflow.parts import Channels
+from actorkit.workflow.pooled_steps import ASK_AGAIN_S
+from actorkit.workflow.pools import Place
 from actorkit.workflow.progress_saver import ProgressFields, ProgressSaver
 from actorkit.workflow.replay import HistoryReader, prepare, replay
 from actorkit.workflow.rewound import AfterRewind
@@ -71,7 +73,7 @@ AGAIN_S: Final = 0.1
 _TIMER_MAX_S: Final = 60.0
 """The longest sleep while a workflow's timer is pending. The wall clock is then read again, in case it was adjusted."""
 _CHILDREN_MAX: Final = 1_000
-"""A run that waits for more child runs than this stays in memory."""
+"""A run that waits for more child runs and slots than this stays in memory."""
 _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
 """The shortest and the longest interval at which a waiting run polls its child runs.
 
@@ -98,6 +100,8 @@ class _Parked(NamedTuple):
     execution: FunctionExecution
     saver: ProgressSaver
     replayed: _Replayed
+    attempts: dict[str, Attempts]
+    """The attempts of the steps that wait for a pool."""
 
     def close(self) -> None:
         self.replayed.is_replaying = True
@@ -154,6 +158,8 @@ class RunCoordinator:
         self._timer: tuple[int, asyncio.TimerHandle] | None = None
         self._active_s = services.loop.time()
         """The event loop's time when the newest outcome was delivered, or when this coordinator was created."""
+        self._last_saved: str = Phase.RUNNING
+        """The phase of the newest save."""
         self._closed = False
 
     # ---------------------------------------------------------------------------------------------------- begin and end
@@ -190,10 +196,11 @@ class RunCoordinator:
             return
         self._closed, self.is_live = True, False
         self._set_timer(None)
+        attempts = {job.step.key: job.record(running=False) for job in self._steps.pooled} if parks else {}
         self._steps.close(cancel=cancel)
         self._saver.close()
         if (execution := self._execution) is not None:
-            parked = _Parked(execution, self._saver, self._replayed) if parks else None
+            parked = _Parked(execution, self._saver, self._replayed, attempts) if parks else None
             if parked is None or not self._services.parking.park(
                 self._stream, parked, execution.outcome_count, parked.close
             ):
@@ -277,7 +284,8 @@ class RunCoordinator:
         if self._replayed.after_rewind is not None:
             self._replayed.after_rewind.forget_steps()
         self._attach(execution)
-        self._go_live(execution, [step for step in execution.open.values() if not isinstance(step.work, Wait)], {})
+        asked = [step for step in execution.open.values() if not isinstance(step.work, Wait)]
+        self._go_live(execution, asked, parked.attempts)
         return True
 
     def _overtakes(self, summary: HistorySummary) -> bool:
@@ -362,6 +370,23 @@ class RunCoordinator:
         # The entity is in the middle of a command, so the workflow function must not run yet.
         self._services.loop.call_soon(self._proceed)
 
+    def placed(self, id: int, place: Place | None) -> bool:
+        """Pass a pool's news to the step with this ticket. Return False if the run certainly has no such step."""
+        tickets = self._steps.tickets
+        step = None if tickets is None else tickets.by_id.get(id)
+        if not self.is_live:
+            # If the run is being saved as waiting, the next coordinator takes the news.
+            self._is_woken |= step is not None and self._last_saved == Phase.WAITING
+            return True
+        if step is not None:
+            step.notify(place)
+        return step is not None or id in self._saver.returning
+
+    def tickets(self) -> tuple[tuple[str, int], ...]:
+        """Return the pool and the id of each ticket that the run may have."""
+        current = (step.ticket for step in self._steps.pooled.values())
+        return (*filter(None, current), *((pool, id) for id, pool in self._saver.returning.items()))
+
     def verify_history(self) -> None:
         """Ask the entity whether the run has ended or restarted, and if so replay the run.
 
@@ -379,15 +404,17 @@ class RunCoordinator:
     def poll(self) -> None:
         """Called periodically to save the run's progress for display.
 
-        It also passivates a run that only waits for child runs.
+        It also passivates a run that only waits for child runs or pools.
         """
         execution = self._execution
         if self._steps.is_lost:
             self.start_over()
         elif self.is_live and execution is not None:
+            if self._steps.running or self._steps.pooled:
+                self._steps.save_progress()
             if self._saver.has_unsaved(execution) or execution.compensations.changed:
                 self._save()
-            if self._steps.children and not self._steps.is_busy:
+            if (self._steps.children or self._steps.queued) and not self._steps.is_busy:
                 self._proceed()
 
     def activity(self) -> Activity:
@@ -399,7 +426,8 @@ class RunCoordinator:
         if activity is None:
             step = next(iter(execution.open.values()), None)
             activity = Activity("" if step is None else storable(step.label))
-        awaited = waiting_for(execution, self._steps.children.values())
+        slots = (step.wanted for step in self._steps.queued) if self._steps.queued else ()
+        awaited = waiting_for(execution, self._steps.children.values(), slots)
         return msgspec.structs.replace(activity, waiting_for=awaited) if awaited else activity
 
     def compensations(self) -> dict[str, str]:
@@ -506,24 +534,32 @@ class RunCoordinator:
 
     def _wait_or_passivate(self, execution: FunctionExecution) -> None:
         """Handle a run that has no running step. Keep it in memory for a short wait, or else store it as waiting."""
-        services, children = self._services, self._steps.children
+        services, children, queued = self._services, self._steps.children, self._steps.queued
+        count = len(children) + len(queued)
+        # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
+        lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
         timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
-        if timer_us is None and not execution.waits and not children:
+        if timer_us is None and not execution.waits and not count:
             self._hold(
                 "The workflow function waits for something that can never happen. It may await only steps, signals and "
                 "timers."
             )
         elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
             self._stay_in_memory(execution, is_awaited=True)
-        elif len(children) > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * len(children):
+        elif count > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * lingering:
             # Each wake-up queries all children, so a parent of many children stays in memory for longer.
             self._stay_in_memory(execution, is_awaited=False)
         else:
             wake_us = NEVER_US if timer_us is None else timer_us
             if children:
                 wake_us = min(wake_us, now_us + min(max(now_us - execution.loop.now_us, _POLL_MIN_US), _POLL_MAX_US))
+            if queued and any(step.place.kind == "absent" for step in queued):
+                # No pool will wake the run. It asks less often the longer it has waited.
+                pause_us = max((now_us - execution.loop.now_us) // 2, int(ASK_AGAIN_S * 1e6))
+                wake_us = min(wake_us, now_us + min(pause_us, _POLL_MIN_US))
+            tickets = tuple(filter(None, (step.ticket for step in queued))) if queued else ()
             awaited = tuple(dict.fromkeys(children.values()))
-            self._save(Phase.WAITING, wake_us=0 if wake_us >= NEVER_US else wake_us, children=awaited)
+            self._save(Phase.WAITING, wake_us=0 if wake_us >= NEVER_US else wake_us, children=awaited, tickets=tickets)
 
     def _set_timer(self, at_us: int | None) -> None:
         if self._timer is not None:
@@ -575,6 +611,9 @@ class RunCoordinator:
         activity = activity or self.activity()
         if is_last:
             self.is_live = self._is_woken = False
+            self._last_saved = phase
+            if self._steps.tickets is not None:
+                self._steps.tickets.is_halted = True
         self._saver.save(execution, activity, partial(self._saved, phase), phase, **more)
 
     def _saved(self, phase: str, answer: asyncio.Future[bool]) -> None:

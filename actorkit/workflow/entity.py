@@ -52,7 +52,7 @@ from actorkit.workflow.events import (
     Superseded,
     Waits,
 )
-from actorkit.workflow.failures import KEEPS_INTERRUPTING
+from actorkit.workflow.failures import KEEPS_DYING, KEEPS_INTERRUPTING
 from actorkit.workflow.identity import first_seed, key_scope, next_seed
 from actorkit.workflow.messages import (
     TOO_LONG,
@@ -68,8 +68,10 @@ from actorkit.workflow.messages import (
 from actorkit.workflow.observing import run_continues, run_ended
 from actorkit.workflow.outcomes import GIVEN_MAX_BYTES, REWOUND, StepOutcome, encode_outcomes, rejection_as_stored
 from actorkit.workflow.parts import Cut
+from actorkit.workflow.pools import Place, leave_messages
 from actorkit.workflow.replay_rules import RULES
 from actorkit.workflow.state import Phase, RunState
+from actorkit.workflow.step_progress import shown_progress
 from actorkit.workflow.texts import storable
 
 if TYPE_CHECKING:
@@ -86,6 +88,7 @@ _WATCHERS_MAX: Final = 1_000
 
 The same limit applies separately to the schedules and limits that observe the run.
 """
+_NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING)
 _LISTED_MAX: Final = 1_000
 _RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
@@ -221,6 +224,7 @@ class RunEntity(
             self.emit(NotCompensated(step, f"{compensation} did not run"))
         why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
         self._wake_watchers()
+        self._return_tickets(self.state.tickets + (() if live is None else live.tickets()))
         self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True))
         step = "" if live is None else live.activity().step[:_STEP_MAX_CHARS]
         current_decision().attach(RunRow(RunNote(self.state.phase, False, step, 0, storable(self.state.why))))
@@ -312,6 +316,17 @@ class RunEntity(
             if (signal.name, signal.value) == (name, value):
                 self.emit(SignalConsumed(signal.number))
 
+    @command
+    def placed(self, id: int, place: Place) -> bool:
+        """Take a pool's news about a ticket, which may be late or repeated. Return False if the run lacks it."""
+        return self._notify_step(id, place if place.token else None, wakes=bool(place.token))
+
+    @command
+    def ticket_dropped(self, id: int) -> None:
+        """Wake the step whose ticket a pool has dropped, if there is one. It then enters the pool again."""
+        self._notify_step(id, None, wakes=True)
+        self._delete_if_removed()
+
     @query
     def expirable(self, ended_us: int) -> Expiry | None:
         """Return the facts that retention checks before it deletes the run. ``ended_us`` is when the run ended.
@@ -342,11 +357,12 @@ class RunEntity(
             now = live.activity()
         else:
             now = Activity(state.step, state.attempt, state.error, state.why, state.waiting_for)
-        why = now.why
+        why = now.why or (self._environment.pool_problem(now.waiting_for) if now.waiting_for else "")
         if state.phase == Phase.HELD and _has_cancel(state.signals):
             why += "; the run was cancelled, which takes effect once it is no longer held"
         waits = {name: about.hex() for name, about in state.waits}
-        return RunStatus(state.phase, why, waits, now.step, now.attempt, now.error, now.waiting_for)
+        progress = shown_progress(now.progress) if now.progress else None
+        return RunStatus(state.phase, why, waits, now.step, now.attempt, now.error, now.waiting_for, progress)
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:
@@ -375,10 +391,13 @@ class RunEntity(
         if progress.consumed or state.signals:
             self._check_signals(progress)
         self._store_progress(progress)
+        if returned := progress.returned + (state.tickets if progress.phase == Phase.DONE else ()):
+            # Sent with this commit, so a worker keeps a result until it is stored.
+            self._return_tickets(returned)
         step = now.step[:_STEP_MAX_CHARS]
         is_waiting = progress.phase == Phase.WAITING
         if progress.waits != state.waits or is_waiting or (state.phase, progress.phase) == (Phase.HELD, Phase.RUNNING):
-            self.emit(Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us))
+            self.emit(Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us, progress.tickets))
         if progress.again is not None and state.next is None:
             # Keep the first digest, because a repeated ``start`` has the run's first arguments.
             self._begin(progress.again, first_digest=state.digest)
@@ -398,7 +417,7 @@ class RunEntity(
             # Sent with this commit, so the wake-up cannot arrive before the run is stored as waiting.
             self._send(child, RunEntity.watch, self._entity.stream)
         why = f"waits for {', '.join(now.waiting_for)}" if is_waiting else state.why or now.why or now.error
-        is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(KEEPS_INTERRUPTING))
+        is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(_NOT_RETRIED))
         current_decision().attach(RunRow(RunNote(phase, is_active, step, now.failures, storable(why))))
         return phase != progress.phase and phase == Phase.RUNNING
 
@@ -512,6 +531,24 @@ class RunEntity(
         for observer, observed in self.state.observers.items():
             if observed:
                 self.send(run_ended(observer, self._entity.stream, observed))
+
+    def _notify_step(self, id: int, place: Place | None, *, wakes: bool) -> bool:
+        """Pass news to the step that has this ticket of a pool. Return False if there is certainly no such step."""
+        state, step, coordinator = self.state, self.state.step, self._coordinator()
+        if not state.phase or state.is_over:
+            return False
+        if coordinator is not None:
+            has_ticket = coordinator.placed(id, place)
+        else:
+            has_ticket = state.phase != Phase.WAITING or any(each == id for _, each in state.tickets)
+        if has_ticket and wakes and state.phase == Phase.WAITING:
+            self.emit(Waits(state.waits, False))
+            current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step)))
+        return has_ticket
+
+    def _return_tickets(self, tickets: Iterable[tuple[str, int]]) -> None:
+        for message in leave_messages(tickets):
+            self.send(message)
 
     def _random_seed(self) -> int:
         return int(self.context.new_id()[:16], 16) >> 1

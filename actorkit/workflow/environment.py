@@ -14,6 +14,7 @@ from actorkit.logs import get_logger
 from actorkit.persistence.attachments import Attachment
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.messages import Activity
+from actorkit.workflow.pools import Place
 
 __all__ = ["LiveRun", "RunEnvironment", "RunRow"]
 
@@ -43,6 +44,14 @@ class LiveRun(Protocol):
         """Queue a signal for the workflow function. The signal is not durable yet."""
         ...
 
+    def placed(self, id: int, place: Place | None) -> bool:
+        """Pass a pool's news to the step with this ticket. Return False if the run certainly has no such step."""
+        ...
+
+    def tickets(self) -> tuple[tuple[str, int], ...]:
+        """Return the pool and the id of each ticket that the run may have."""
+        ...
+
     def activity(self) -> Activity: ...
 
     def compensations(self) -> dict[str, str]:
@@ -63,6 +72,8 @@ class RunEnvironment:
     """
     has_old_owners: Callable[[], bool]
     """Returns True if a node of 0.2.0 or earlier may take over a run."""
+    pool_problem: Callable[[tuple[str, ...]], str]
+    """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""
     _has_warned: bool = False
 
     async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:

@@ -64,6 +64,11 @@ class Attempts(msgspec.Struct, frozen=True):
     running: bool
     """True if another attempt is about to start."""
     error: str
+    progress: bytes = added(default=b"")
+    tickets: int = added(default=0)
+    """The number of tickets that the step has returned to its pool. This and the next fields are as in ``Job``."""
+    turn: int = added(default=0)
+    is_alone: bool = added(default=False)
 
 
 class Began(Event):
@@ -182,6 +187,8 @@ class Waits(Event):
     """Readable descriptions of the signals, runs and timer that the run waits for."""
     step: str = added(default="")
     wake_us: int = added(default=0)
+    tickets: tuple[tuple[str, int], ...] = added(default=())
+    """If the run is waiting, the pool and the ticket of each of its queued steps."""
 
 
 class PartsPublished(Event, name="Published"):

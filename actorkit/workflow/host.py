@@ -38,6 +38,7 @@ from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.state import Phase
 from actorkit.workflow.threads import StepThreads
 from actorkit.workflow.versions import Versions
+from actorkit.workflow.worker_links import WorkerLinks
 
 __all__ = ["RunHost"]
 
@@ -79,6 +80,7 @@ class RunHost:
         self.loop = asyncio.get_running_loop()
         self._stalls = stall_watch(self.loop)
         threads = StepThreads(settings.threads_max)
+        workers = WorkerLinks(region, cluster, remoting, settings)
         self.services = RunServices(
             loop=self.loop,
             region=region,
@@ -91,6 +93,7 @@ class RunHost:
             threads=threads,
             grace=Grace(self.loop, settings.stop_timeout_s),
             quarantine=Quarantine(self.loop),
+            workers=workers,
             begin_function=lambda _, call: call.begin(),
             begin_task=self._begin_task,
             execute_later=self._execute_later,
@@ -111,7 +114,8 @@ class RunHost:
         """True while the periodic ``_poll`` is scheduled, which is as long as any run is in memory."""
         self._closed = False
         versions = Versions(cluster, types)
-        region.provide(RunEnvironment(self.live_run, versions.of_new_run, versions.has_old_owners))
+        region.provide(RunEnvironment(self.live_run, versions.of_new_run, versions.has_old_owners, workers.problem))
+        region.provide(workers)
         region.subscribe(
             served=self._served,
             evicted=self.evicted,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from typing import Any, Final
 
 from actorkit.workflow.events import Attempts
 from actorkit.workflow.quarantine import Standing
@@ -13,18 +13,22 @@ from actorkit.workflow.work import FunctionCall, Step
 
 __all__ = ["Job"]
 
+_SAVE_PROGRESS_S: Final = 5.0
+
 
 class Job:
     """The attempts of one step, from the time when the workflow function requests it until it has an outcome."""
 
     __slots__ = (
         "attempt",
+        "avoid",
         "began_s",
         "current",
         "error",
         "failed",
         "has_crashed_alone",
         "interrupted",
+        "is_alone",
         "is_interrupted",
         "is_recorded",
         "is_replayed",
@@ -32,11 +36,15 @@ class Job:
         "limit",
         "progress",
         "reply",
+        "saved_progress",
+        "saved_s",
         "slots",
         "standing",
         "step",
         "task",
+        "tickets",
         "timer",
+        "turn",
     )
 
     def __init__(self, step: Step[Any], *, is_replayed: bool) -> None:
@@ -60,7 +68,17 @@ class Job:
         self.began_s: float | None = None
         """The event loop's time when the newest attempt began, or ``None`` if it began before the run was loaded."""
         self.error = ""
-        self.progress = b""
+        self.progress = self.saved_progress = b""
+        self.saved_s = 0.0
+        """The event loop's time when ``poll_progress`` last asked for a save."""
+        self.tickets = 0
+        """The number of tickets that the step has returned to its pool. It makes each attempt's ticket unique."""
+        self.turn = 0
+        """The position in the pool's queue that the next attempt keeps, or 0."""
+        self.avoid = ""
+        """The worker of the last attempt. The next one prefers another."""
+        self.is_alone = False
+        """True if the step must not share a slot process any more."""
         self.is_stopped = False
         """True once the step may start no further attempt."""
         self.is_interrupted = False
@@ -81,26 +99,49 @@ class Job:
         """
         return self.failed + (0 if self.limit is None else max(self.interrupted - 1, 0))
 
-    def resume(self, record: Attempts | None, *, after_crash: bool) -> None:
+    def resume(self, record: Attempts | None, *, after_crash: bool, is_pooled: bool = False) -> None:
         """Restore the counts of failed and interrupted attempts for a step that may have begun before.
 
-        ``after_crash`` means that the node that ran the step may have died.
+        ``after_crash`` means that the node that ran the step may have died. That interrupts no attempt on a worker.
         """
-        counts = self.limit is not None or (after_crash and isinstance(self.step.work, FunctionCall))
+        is_local_function = not is_pooled and isinstance(self.step.work, FunctionCall)
+        counts = is_local_function and (self.limit is not None or after_crash)
         if record is None:
             # A first attempt is not recorded, so it may have been under way.
             self.interrupted = int(counts)
         else:
             self.has_crashed_alone = counts and record.running
             self.failed, self.error = record.failed, record.error
+            self.progress = self.saved_progress = record.progress
+            self.tickets, self.turn, self.is_alone = record.tickets, record.turn, record.is_alone
             self.interrupted = record.interrupted + self.has_crashed_alone
             self.attempt = self.spent + 1
         self.is_recorded = counts or self.interrupted > 0
 
     def record(self, *, running: bool) -> Attempts:
+        """Return the record of the attempts so far, which the caller saves."""
+        self.saved_progress = self.newest_progress
+        rest = self.error, self.saved_progress, self.tickets, self.turn, self.is_alone
         if running and self.standing and self.limit is None:
-            return Attempts(self.step.key, self.failed, self.interrupted + self.standing, False, self.error)
-        return Attempts(self.step.key, self.failed, self.interrupted, running, self.error)
+            return Attempts(self.step.key, self.failed, self.interrupted + self.standing, False, *rest)
+        return Attempts(self.step.key, self.failed, self.interrupted, running, *rest)
+
+    def is_used_up(self, interruptions_max: int) -> bool:
+        """Return True if a step on a pool has had all its attempts, or has lost too many processes."""
+        return self.interrupted >= interruptions_max if self.limit is None else self.spent >= self.limit
+
+    @property
+    def newest_progress(self) -> bytes:
+        return self.progress if self.current is None else self.current.progress
+
+    def poll_progress(self, now_s: float) -> bool:
+        """Return True if new progress is due to be saved. A long attempt saves less often, to bound its history."""
+        if self.began_s is None or self.newest_progress == self.saved_progress:
+            return False
+        if now_s - max(self.saved_s, self.began_s) < max(_SAVE_PROGRESS_S, (now_s - self.began_s) / 100):
+            return False
+        self.saved_s = now_s
+        return True
 
     def cancel(self) -> bool:
         """Cancel the running attempt. Return False if there is none."""

@@ -5,7 +5,7 @@ These values may travel between nodes of different releases. A field that has ``
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -48,6 +48,7 @@ class Activity(msgspec.Struct, frozen=True):
     waiting_for: tuple[str, ...] = ()
     failures: int = 0
     """The number of failed attempts of the step."""
+    progress: bytes = b""
 
 
 class RunProgress(msgspec.Struct, frozen=True):
@@ -81,6 +82,10 @@ class RunProgress(msgspec.Struct, frozen=True):
     again: Beginning | None = None
     checksums: tuple[int, ...] = ()
     """The checksums of the ``consumed`` signals."""
+    tickets: tuple[tuple[str, int], ...] = ()
+    """The pools' tickets of a run that is being passivated."""
+    returned: tuple[tuple[str, int], ...] = ()
+    """The tickets of the attempts whose end this save stores."""
 
 
 class HistorySummary(msgspec.Struct, frozen=True):
@@ -128,6 +133,8 @@ class RunStatus(msgspec.Struct, frozen=True):
     """The last error of that step."""
     waiting_for: tuple[str, ...] = ()
     """Descriptions of the signals, runs and timer that the run waits for, such as ``signal Approval about 'o-17'``."""
+    progress: Any = None
+    """The newest value that the current step has passed to `progress`, in its JSON form."""
 
 
 class Expiry(msgspec.Struct, frozen=True):

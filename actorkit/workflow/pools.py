@@ -1,4 +1,4 @@
-"""The values that a run exchanges with a pool's entity and with a worker. ``actorkit.workers`` explains the protocol."""
+"""The values that a run exchanges with a pool and with a worker. ``actorkit.workers`` explains the protocol."""
 
 from __future__ import annotations
 
@@ -47,6 +47,7 @@ class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies this placement. It is random, so that a restored journal does not repeat it."""
     round: int = 0
     """The number of the worker's newest ``sync`` that the pool had handled when it answered."""
+    age_us: int = 0
 
 
 class StepCall(msgspec.Struct, frozen=True, array_like=True):
@@ -68,7 +69,17 @@ class StepCall(msgspec.Struct, frozen=True, array_like=True):
 
 
 EndKind: TypeAlias = Literal[
-    "returned", "rejected", "failed", "incurable", "held", "unstorable", "crashed", "shared", "stopped", "mismatch"
+    "returned",
+    "rejected",
+    "failed",
+    "incurable",
+    "held",
+    "unstorable",
+    "crashed",
+    "lost",
+    "shared",
+    "stopped",
+    "mismatch",
 ]
 """The ways in which an attempt on a worker ends.
 
@@ -76,6 +87,7 @@ EndKind: TypeAlias = Literal[
 - ``failed``: it has raised an error or timed out. ``incurable``: no retry can cure the error. ``held``: ``HoldRun``.
 - ``unstorable``: its result or rejection cannot be encoded.
 - ``crashed``: its process has died while it ran no other step.
+- ``lost``: the step has lost too many workers. The run concludes this itself.
 
 The others do not count against the step's ``attempts``:
 

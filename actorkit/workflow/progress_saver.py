@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, TypedDict, Unpack
 
@@ -35,10 +35,11 @@ _ADVANCE: Final = RunEntity.advance
 
 
 class ProgressFields(TypedDict, total=False):
-    """The optional fields of ``RunProgress``. The first six are set only when a run begins to wait, or ends."""
+    """The optional fields of ``RunProgress``. The first seven are set only when a run begins to wait, or ends."""
 
     wake_us: int
     children: tuple[str, ...]
+    tickets: tuple[tuple[str, int], ...]
     result: bytes
     rejection: bytes
     not_compensated: tuple[tuple[str, str], ...]
@@ -49,6 +50,7 @@ class ProgressFields(TypedDict, total=False):
     attempts: tuple[Attempts, ...]
     compensations: tuple[tuple[str, str], ...]
     channels: tuple[ChannelParts, ...]
+    returned: tuple[tuple[str, int], ...]
 
 
 class ProgressSaver:
@@ -62,6 +64,7 @@ class ProgressSaver:
         self.began_at = 0
         self.key_scopes: tuple[str, str] = "", ""
         """The texts that keep the run's idempotency keys unique: one for entity commands, one for step functions."""
+        self.rewinds = 0
         self.trace = NO_TRACE
         self.stored = 0
         """The number of outcomes that the entity has confirmed as stored."""
@@ -74,6 +77,10 @@ class ProgressSaver:
         self._consumed: list[PendingSignal] = []
         self._attempts: dict[str, Attempts] = {}
         self._after_stored: list[Callable[[], None]] = []
+        self.returning: dict[int, str] = {}
+        """The pool of each ticket whose return is not stored yet."""
+        self._to_return: dict[str, list[tuple[str, int]]] = {}
+        """The tickets to return with an outcome, by its key. Those under an empty key go with the next save."""
         self._sent = 0
         self._chain = b""
         """The hash of all outcomes that were sent to the run's entity so far."""
@@ -87,6 +94,7 @@ class ProgressSaver:
         """Continue from a stored history. If the run is woken from the cache, ``parked`` is its previous saver."""
         self.began_at, self._chain, self._waits = summary.began_at, summary.chain, summary.waits
         self._sent = self.stored = summary.outcome_count
+        self.rewinds = len(summary.rewinds)
         self._commit_is_sent = self.commit_is_stored = summary.committed
         self._channels.stored = {"": (summary.published, summary.from_function), **summary.channels}
         if parked is not None:
@@ -117,6 +125,16 @@ class ProgressSaver:
         self._attempts[attempts.step] = attempts
         if after_stored is not None:
             self.flush(after_stored)
+
+    def return_ticket(self, ticket: tuple[str, int], outcome: str) -> None:
+        """Return a pool's ticket in the save that stores the outcome with this key, or else in the next save."""
+        self._to_return.setdefault(outcome, []).append(ticket)
+        self.returning[ticket[1]] = ticket[0]
+        self.is_wanted = True
+
+    def _returned(self, tickets: Iterable[tuple[str, int]]) -> None:
+        for _, id in tickets:
+            self.returning.pop(id, None)
 
     def flush(self, after_stored: Callable[[], None]) -> None:
         """Request a save soon, and call ``after_stored`` when all progress so far is stored."""
@@ -186,6 +204,10 @@ class ProgressSaver:
             progress["committed_after"], self._commit_is_sent = execution.committed_after, True
         if execution.waits_changes != self._waits_changes:
             self._waits, self._waits_changes = tuple(execution.waits), execution.waits_changes
+        if self._to_return:
+            keys = list(self._to_return) if is_end else ["", *(outcome.key for outcome in self._outcomes)]
+            progress["returned"] = tuple(ticket for key in keys for ticket in self._to_return.pop(key, ()))
+            self._after_stored.append(partial(self._returned, progress["returned"]))
         if not is_end:
             progress["attempts"] = tuple(self._attempts.values())
             progress["compensations"] = self._changed_compensations(execution)

@@ -20,6 +20,7 @@ from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.threads import StepThreads
 from actorkit.workflow.work import FunctionCall, Slot
+from actorkit.workflow.worker_links import WorkerLinks
 
 __all__ = ["RunServices", "Slots"]
 
@@ -67,6 +68,7 @@ class RunServices:
     threads: StepThreads
     grace: Grace
     quarantine: Quarantine
+    workers: WorkerLinks
     begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
     """Creates the coroutine of one attempt, given the step's name and its ``FunctionCall``.
 

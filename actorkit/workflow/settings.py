@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from actorkit.errors import ConfigurationError
@@ -67,7 +69,15 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     allows as many again. Replaying an outcome takes about 20 µs. `run.again` starts a new history.
     """
 
+    pools: Literal["auto", "workers", "local"] = "auto"
+    """Where steps with `on=` run: on their pool's `workers`, or `local` on this node like other steps. `auto` means
+    `workers`, except on `memory://` and on virtual time. There a step is local unless the system has had a `Worker` for
+    its pool. Use the same value on all nodes.
+    """
+
     def __post_init__(self) -> None:
+        if self.pools not in ("auto", "workers", "local"):
+            raise ConfigurationError(f"WorkflowSettings.pools is {self.pools!r}. Use 'auto', 'workers' or 'local'.")
         if self.threads_max < 1:
             raise ConfigurationError(f"WorkflowSettings.threads_max must be at least 1, not {self.threads_max}.")
         if not self.open_timeout_s > 0:

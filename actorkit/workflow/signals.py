@@ -22,6 +22,7 @@ from actorkit.workflow.work import Step, Wait
 
 __all__ = ["Signals", "waiting_for"]
 
+_SLOTS_READ_MAX: Final = 50
 _SHOWN_MAX: Final = 20
 _WAKE_US: Final = 100_000
 """A signal that arrives less than this long after a timer was due is still delivered before the timer.
@@ -110,14 +111,16 @@ class Signals:
         return None, None
 
 
-def waiting_for(execution: FunctionExecution, children: Iterable[str]) -> tuple[str, ...]:
-    """Describe the signals, the runs and the next timer that an execution waits for."""
+def waiting_for(execution: FunctionExecution, children: Iterable[str], slots: Iterable[str] = ()) -> tuple[str, ...]:
+    """Describe the signals, the runs, the pools' slots and the next timer that an execution waits for."""
     shown: list[str] = []
     for same in islice(execution.waits.values(), _SHOWN_MAX + 1):
         wait = next(iter(same)).work
         assert isinstance(wait, Wait)
         shown.append(storable(f"signal {wait.signal} about {wait.shown}" if wait.about else f"signal {wait.signal}"))
     shown += (f"run {child}" for child in islice(children, _SHOWN_MAX + 1))
+    if slots:
+        shown += dict.fromkeys(islice(slots, _SLOTS_READ_MAX))
     if len(shown) > _SHOWN_MAX:
         shown[_SHOWN_MAX:] = ["and more"]
     timer_us = execution.loop.next_timer_us

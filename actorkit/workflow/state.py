@@ -79,6 +79,8 @@ class RunState(State):
     waits: tuple[tuple[str, bytes], ...] = ()
     waiting_for: tuple[str, ...] = ()
     wake_us: int = 0
+    tickets: tuple[tuple[str, int], ...] = ()
+    """The pools' tickets that the run had when it last began to wait."""
     compensations: dict[str, str] = field(default_factory=dict[str, str])
     watchers: list[str] = field(default_factory=list[str])
     """The streams of the passivated parent runs to wake when this run ends."""
@@ -111,7 +113,7 @@ class RunState(State):
     def begin(self, event: Began) -> None:
         self._run()
         self.began_at, self.rules, self.outcome_count, self.chain = event.at, event.rules, 0, b""
-        self.committed, self.waits, self.from_function = False, (), 0
+        self.committed, self.waits, self.from_function, self.tickets = False, (), 0, ()
         self.began_us, self.began_seed, self.removals = event.now_us, event.seed, event.removals
         if event.parent:
             self.parents = [event.parent]
@@ -190,7 +192,7 @@ class RunState(State):
         self._run()
         self.waits, self.waiting_for, self.wake_us = event.signals, event.waiting_for, event.wake_us
         if event.is_waiting:
-            self.phase, self.step = Phase.WAITING, event.step
+            self.phase, self.step, self.tickets = Phase.WAITING, event.step, event.tickets
 
     @applies(PartsPublished)
     def publish(self, event: PartsPublished) -> None:
@@ -227,7 +229,7 @@ class RunState(State):
         if event.refusal:
             self.why = "; ".join(filter(None, (str(decode_rejection(event.refusal))[:_WHY_MAX_CHARS], not_compensated)))
         self.result, self.rejection = event.result, event.refusal
-        self.signals, self.waits, self.compensations = [], (), {}
+        self.signals, self.waits, self.compensations, self.tickets = [], (), {}, ()
         if event.terminated:
             self.next, self.next_signals = None, []
         if self.next is None:

@@ -17,12 +17,14 @@ from actorkit.persistence.calls import Call
 from actorkit.workflow.attempts import run_attempt
 from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.events import Attempts
-from actorkit.workflow.failures import KEEPS_INTERRUPTING, permanent_cause
+from actorkit.workflow.failures import KEEPS_DYING, KEEPS_INTERRUPTING, permanent_cause
 from actorkit.workflow.identity import step_key
 from actorkit.workflow.jobs import Job
 from actorkit.workflow.messages import Activity
 from actorkit.workflow.outcomes import StepOutcome, encode_checked_rejection, rejection_as_stored
 from actorkit.workflow.parts import Channels, TooManyParts
+from actorkit.workflow.pooled_steps import PooledStep, RunTickets
+from actorkit.workflow.pools import AttemptEnd
 from actorkit.workflow.progress_saver import UNSAVED_MAX, ProgressSaver
 from actorkit.workflow.quarantine import Standing
 from actorkit.workflow.services import RunServices, Slots
@@ -76,6 +78,10 @@ class StepDispatcher:
         """
         self.children: dict[Step[Any], str] = {}
         """The steps that only wait for a child run, each with the child's stream."""
+        self.queued: dict[PooledStep, None] = {}
+        """The steps that only wait for a slot of a pool."""
+        self.pooled: dict[Job, PooledStep] = {}
+        self.tickets: RunTickets | None = None
         self._jobs: dict[Step[Any], Job] = {}
         self._forwarding: set[Job] = set()
         self._notable: dict[Job, None] = {}
@@ -98,13 +104,13 @@ class StepDispatcher:
 
     @property
     def is_busy(self) -> bool:
-        """True if the run has an unfinished step that does more than wait for a child run."""
-        return len(self._jobs) > len(self.children)
+        """True if the run has an unfinished step that does more than wait for a child run or for a pool."""
+        return len(self._jobs) > len(self.children) + len(self.queued)
 
     @property
     def only_follows(self) -> bool:
-        """True if the run has steps, and all of them wait for other runs or forward their parts."""
-        return 0 < len(self._jobs) == len(self.children) + len(self._forwarding)
+        """True if the run has steps, and all of them wait for other runs or pools, or forward their parts."""
+        return 0 < len(self._jobs) == len(self.children) + len(self.queued) + len(self._forwarding)
 
     @property
     def has_blocked(self) -> bool:
@@ -126,7 +132,9 @@ class StepDispatcher:
             why = storable(f"{step.key} was abandoned, but keeps running because its compensation needs its result")
         elif step.is_abandoned:
             why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
-        return Activity(storable(step.label), job.attempt, job.error, why, failures=job.failed)
+        elif job in self.pooled:
+            why = self.pooled[job].why
+        return Activity(storable(step.label), job.attempt, job.error, why, (), job.failed, job.newest_progress)
 
     # ---------------------------------------------------------------------------------------- called by the coordinator
 
@@ -139,14 +147,18 @@ class StepDispatcher:
         after_crash = self._services.seen_alive.pop(self._stream, None) != self._fence[1]
         self._resumed_at = outcome_count if after_crash else -1
         for job in self._add(steps, is_replayed=True):
-            job.resume(attempts.get(job.step.key), after_crash=after_crash)
+            record = attempts.get(job.step.key)
+            if not self._add_to_pool(job, record):
+                job.resume(record, after_crash=after_crash)
             if job.failed:
                 self._notable[job] = None
 
     def add(self, steps: Iterable[Step[Any]]) -> None:
         """Queue steps that the workflow function has just requested. ``begin`` starts them."""
         for job in self._add(steps, is_replayed=False):
-            if job.step.depends_on <= self._resumed_at and isinstance(job.step.work, FunctionCall):
+            work = job.step.work
+            is_local = isinstance(work, FunctionCall) and (work.on is None or not self._add_to_pool(job, None))
+            if is_local and job.step.depends_on <= self._resumed_at:
                 job.resume(None, after_crash=True)
 
     def _add(self, steps: Iterable[Step[Any]], *, is_replayed: bool) -> Iterator[Job]:
@@ -187,6 +199,14 @@ class StepDispatcher:
             self._stop(job)
         return not self._jobs
 
+    def save_progress(self) -> None:
+        """Add the progress of the running step functions to the next save, where that is due."""
+        now_s = self._services.loop.time()
+        for job in self._jobs.values():
+            if job.task is not None and not job.is_interrupted and job.poll_progress(now_s):
+                job.is_recorded = self._saver.is_wanted = True
+                self._saver.add_attempts(job.record(running=job not in self.pooled))
+
     def halt(self) -> None:
         """Start no further attempt, because the run is held. Attempts that are cut off by this are not counted."""
         self._is_halted = True
@@ -197,9 +217,13 @@ class StepDispatcher:
     def close(self, *, cancel: bool) -> None:
         """Forget all steps.
 
-        With ``cancel``, also cancel running step functions, since they may start again elsewhere.
+        With ``cancel``, also cancel running step functions, since they may start again elsewhere. Attempts on workers
+        continue in any case.
         """
         self._is_halted, self.changed = True, _nothing
+        if self.tickets is not None:
+            self.tickets.is_halted, self.tickets.changed = True, _nothing
+            self.tickets.by_id.clear()
         self._services.grace.runs[self._fence[0]].pop(self, None)
         if self.running:
             self._services.note_alive(self._stream, self._fence[1])
@@ -211,12 +235,13 @@ class StepDispatcher:
                 job.timer.cancel()
             if job.task is None:
                 self._free_slot(job)
-            elif cancel:
+            elif cancel or job in self.pooled:
                 job.cancel()
             elif job.current is not None:
                 job.current.is_cancelled = True
         for collection in (self._blocked, self._notable, self._forwarding, self._deferred, self.children):
             collection.clear()
+        self.pooled = {}
 
     # -------------------------------------------------------------------------------------------------- called by Grace
 
@@ -235,8 +260,8 @@ class StepDispatcher:
         jobs = [job for job in jobs if job.task is None or job.cancel()]
         for job in jobs:
             job.is_interrupted = True
-            if job.is_recorded and job.limit is None:
-                self._saver.add_attempts(job.record(running=False))
+            if (job.is_recorded and job.limit is None) or job.newest_progress != job.saved_progress:
+                self._saver.add_attempts(job.record(running=job.limit is not None))
                 self._has_results = True
         self.flush()
         return [f"{self._stream} {job.step.key}" for job in jobs]
@@ -267,6 +292,8 @@ class StepDispatcher:
             # Forwarding takes no slot, or it could take all slots from the steps that it waits for.
             self._forwarding.add(job)
             self._begin_task(job)
+        elif job in self.pooled:
+            self._follow_on_pool(job)
         elif job.interrupted > 1:
             self._start_suspect(job)
         else:
@@ -277,16 +304,20 @@ class StepDispatcher:
         self.changed()
 
     def _failed(self, job: Job, raised: BaseException) -> None:
-        """Handle a failed attempt: schedule a retry, give the step up, or hold the run if no retry can help."""
         cause = permanent_cause(raised)
-        error = error_text(cause or raised)
-        if cause is not None and (job.limit is None or isinstance(cause, HoldRun)):
+        self._count_failure(
+            job, error_text(cause or raised), is_incurable=cause is not None, holds=isinstance(cause, HoldRun)
+        )
+
+    def _count_failure(self, job: Job, error: str, *, is_incurable: bool, holds: bool) -> None:
+        """Handle a failed attempt: schedule a retry, give the step up, or hold the run if no retry can help."""
+        if holds or (is_incurable and job.limit is None):
             self._hold(job, f"{job.step.key} has failed with an error that no retry can cure. {error}", error)
             return
         job.failed, job.error = job.failed + 1, error
         job.is_recorded |= job.limit is not None
         self._notable[job] = None
-        if job.limit is not None and (job.spent >= job.limit or cause is not None):
+        if job.limit is not None and (job.spent >= job.limit or is_incurable):
             self._give_up(job)
             return
         self._channels.ended(job.step.key, again=True)
@@ -318,7 +349,12 @@ class StepDispatcher:
         if job.is_stopped:
             return
         job.is_stopped = True
-        if job.task is None:
+        if job in self.pooled:
+            # Even without a task, an attempt may be running: the run's previous owner may have started it.
+            self._channels.ended(job.step.key, again=False)
+            self.pooled[job].stop()
+            self._follow_on_pool(job)
+        elif job.task is None:
             self._finish(job, rejection=_ABANDONED)
         else:
             # The outcome follows when the task has ended, so that a compensation does not overtake the attempt.
@@ -333,6 +369,8 @@ class StepDispatcher:
             job.timer.cancel()
         self._free_slot(job)
         del self._jobs[step]
+        if job in self.pooled:
+            self.pooled.pop(job).leave(with_outcome=True)
         self._forwarding.discard(job)
         self._notable.pop(job, None)
         self.children.pop(step, None)
@@ -534,6 +572,7 @@ class StepDispatcher:
         reply, job.reply, job.task = job.reply, None, None
         is_interrupted, job.is_interrupted = job.is_interrupted, False
         if job.current is not None:
+            job.progress = job.current.progress
             # A thread that the attempt has left behind can stop now.
             job.current.is_cancelled, job.current, self._has_results = True, None, True
         self._free_slot(job)
@@ -572,6 +611,83 @@ class StepDispatcher:
                 return
             stored = b"", _ABANDONED
         self._finish(job, *stored)
+
+    # --------------------------------------------------------------------------------------------------- steps on pools
+
+    def _add_to_pool(self, job: Job, record: Attempts | None) -> bool:
+        """Prepare a step to run on workers. Return False if it runs on this node."""
+        work, services = job.step.work, self._services
+        if not isinstance(work, FunctionCall) or work.on is None or not services.workers.uses_workers(work.on.pool):
+            return False
+        if self.tickets is None:
+            run = services, self._stream, self._fence, self._saver, self._channels
+            self.tickets = RunTickets(*run, self.changed, self.queued)
+        job.resume(record, after_crash=False, is_pooled=True)
+        self.pooled[job] = PooledStep(self.tickets, job, work, work.on, self._key_of(job.step))
+        return True
+
+    def _follow_on_pool(self, job: Job) -> None:
+        if job.task is None:
+            job.task = self._services.begin_task(self._attempt_on_pool(job, self.pooled[job]))
+
+    async def _attempt_on_pool(self, job: Job, pooled: PooledStep) -> None:
+        end = await pooled.attempt()
+        job.task = None
+        if self._is_halted:
+            # The worker keeps the attempt's end for the run's next coordinator.
+            return
+        if job.began_s is not None:
+            self._services.step_seconds.observe(self._services.loop.time() - job.began_s)
+        if end.kind == "rejected":
+            self._finish(job, rejection=end.value)
+        elif end.kind == "returned":
+            self._returned_on_pool(job, end.value)
+        elif job.is_stopped:
+            self._finish(job, rejection=_ABANDONED)
+        else:
+            self._failed_on_pool(job, end)
+        if job in self.pooled:
+            pooled.renew()
+        self.changed()
+
+    def _returned_on_pool(self, job: Job, result: bytes) -> None:
+        try:
+            job.step.reply.decode(result)
+        except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+            if job.is_stopped:
+                self._finish(job, rejection=_ABANDONED)
+            else:
+                why = f"A worker's result of {job.step.key} does not match this node's return type: {error}"
+                self._hold(job, f"{why}. Deploy the same code to nodes and workers.", error_text(error))
+        else:
+            self._finish(job, result)
+
+    def _failed_on_pool(self, job: Job, end: AttemptEnd) -> None:
+        key, kind, error, settings = job.step.key, end.kind, storable(end.error), self._services.settings
+        job.is_alone |= kind in ("shared", "crashed")
+        job.interrupted += kind == "crashed" and job.limit is None
+        if kind == "unstorable":
+            self._hold(job, f"The outcome of {key} cannot be stored: {error}", error)
+        elif kind in ("crashed", "lost") and job.limit is None and job.is_used_up(settings.interruptions_max):
+            # A retry of the run allows one more attempt.
+            job.interrupted = settings.interruptions_max - 1
+            why = (
+                f"{KEEPS_DYING}: {key} has reached WorkflowSettings.interruptions_max, which is "
+                f"{settings.interruptions_max}. Fix the step or its workers, and then retry the run. {error}"
+            )
+            self._hold(job, why, error)
+        elif kind == "lost":
+            self._give_up(job)
+        elif kind in ("shared", "stopped", "mismatch"):
+            self._channels.ended(key, again=True)
+            delay_s = 0.0
+            if kind == "mismatch":
+                job.error, self._notable[job] = error, None
+                _log.warning("workflow.step_not_accepted", run=self._stream, step=key, worker=job.avoid, why=error)
+                delay_s = backoff_s(job.tickets + 1, settings.retry_first_s, settings.retry_max_s)
+            job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
+        else:
+            self._count_failure(job, error, is_incurable=kind == "incurable", holds=kind == "held")
 
 
 def _nothing() -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final, TypeVar, overload
 
+import msgspec
+
 from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.parts import decode_part, encode_part
 from actorkit.workflow.scope import current_attempt
 
-__all__ = ["last_progress", "progress"]
+__all__ = ["last_progress", "progress", "shown_progress"]
 
 T = TypeVar("T")
 
@@ -61,6 +63,16 @@ def last_progress(default: Any = None) -> Any:
     """
     attempt = current_attempt.get(None)
     return decode_part(attempt.progress) if attempt is not None and attempt.progress else default
+
+
+def shown_progress(encoded: bytes) -> Any:
+    """Return encoded progress in its JSON form, or ``None`` if there is none."""
+    value = decode_part(encoded) if encoded else None
+    try:
+        shown = msgspec.json.encode(value)
+    except (TypeError, RecursionError):  # For example, a dict has the key None.
+        return repr(value)
+    return msgspec.json.decode(shown)
 
 
 def _is_on_loop() -> bool:

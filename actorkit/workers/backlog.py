@@ -1,0 +1,80 @@
+"""The order of a pool's waiting tickets. It is that of a limit, among the tickets that a free worker can run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from actorkit.limits.turns import Order
+from actorkit.workers.state import PoolState, StepTicket
+
+__all__ = ["Backlog", "Need", "need_of"]
+
+_SLACK: Final = 1_000
+_SUSPECT_LOSSES: Final = 3
+
+
+class Need(NamedTuple):
+    """What a ticket requires of a worker."""
+
+    step: str
+    is_suspect: bool
+    """True if the step has lost several workers. A worker runs one such step at a time, so that only the step that
+    kills workers keeps losing them.
+    """
+
+
+def need_of(ticket: StepTicket) -> Need:
+    return Need(ticket.step, ticket.lost >= _SUSPECT_LOSSES)
+
+
+class Backlog:
+    """An index over ``PoolState``, with one ``Order`` for each ``Need``. It is never stored."""
+
+    def __init__(self, state: PoolState) -> None:
+        self._state = state
+        self._changes = 0
+        by_need: dict[Need, list[StepTicket]] = {}
+        for ticket in state.waiting.values():
+            by_need.setdefault(need_of(ticket), []).append(ticket)
+        self._orders = {need: Order(state, state.rules.each_key, tickets) for need, tickets in by_need.items()}
+        self.counts = {need: len(tickets) for need, tickets in by_need.items()}
+
+    def fits(self, state: PoolState) -> bool:
+        """Return False if the index must be rebuilt, because the state is another or outdated entries have piled up."""
+        return state is self._state and self._changes < _SLACK + 4 * state.size
+
+    def added(self, ticket: StepTicket) -> None:
+        need = need_of(ticket)
+        if need not in self._orders:
+            self._orders[need], self.counts[need] = Order(self._state, self._state.rules.each_key, ()), 0
+        self._orders[need].queued(ticket)
+        self.counts[need] += 1
+
+    def removed(self, ticket: StepTicket) -> None:
+        """Note that a waiting ticket was placed or dropped."""
+        need = need_of(ticket)
+        self.counts[need] -= 1
+        if not self.counts[need]:
+            del self.counts[need], self._orders[need]
+        self.key_changed(ticket.key)
+
+    def key_changed(self, key: str) -> None:
+        self._changes += 1
+        for order in self._orders.values():
+            order.offer(key)
+
+    def next(self, now_us: int, can_run: Callable[[Need], bool]) -> StepTicket | None:
+        """Return the next ticket whose key's rule allows it now, and for which there is a worker."""
+        keys = self._state.keys
+        heads = (order.next(now_us) for need, order in self._orders.items() if can_run(need))
+        return min(
+            (ticket for ticket in heads if ticket is not None),
+            key=lambda ticket: (ticket.rank, max(ticket.place, keys[ticket.key].served), ticket.place),
+            default=None,
+        )
+
+    def next_token_us(self, now_us: int) -> int | None:
+        """Return the next time at which the rate of a key allows another ticket."""
+        times = (order.next_token_us for order in self._orders.values())
+        return min((at_us for at_us in times if at_us is not None and at_us > now_us), default=None)

@@ -1,0 +1,325 @@
+"""The entity of one pool. It decides which waiting step starts next, and on which worker.
+
+A placement is stored before the run or the worker learns of it, so every later owner of the run finds the same attempt.
+A ticket ends when its run sends ``leave``. If the pool drops a ticket for any other reason, it sends the run a message
+in the same commit, so that no run waits for a ticket that is gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+from functools import cached_property, partial
+from itertools import islice, takewhile
+from typing import Final
+
+from actorkit.ids import NO_TRACE
+from actorkit.limits.entity import batches, is_full
+from actorkit.limits.rules import grant_time_us, has_room, token_at_us
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.attachments import Attachment
+from actorkit.persistence.commands import command, query
+from actorkit.persistence.decision import current_decision
+from actorkit.persistence.entity import entity_of
+from actorkit.workers.backlog import Backlog, Need, need_of
+from actorkit.workers.declaration import POOLS
+from actorkit.workers.monitor import Heard, PoolMonitor, monitor_of
+from actorkit.workers.state import (
+    Configured,
+    Loaded,
+    Placed,
+    PoolState,
+    Queued,
+    Released,
+    Requeued,
+    StepTicket,
+    Unloaded,
+    WakeSet,
+    WorkerChanged,
+    WorkerLeft,
+    WorkerOffer,
+)
+from actorkit.workflow.calls import run_message
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.pools import POOL_TYPE, Place
+from actorkit.workflow.worker_links import PoolFigures, WorkerLinks
+
+__all__ = ["PoolEntity"]
+
+_AT_ONCE: Final = 500
+_NEAR_MAX: Final = 500
+"""While the queue is this short, a run stays in memory for a few seconds. Otherwise it is passivated at once."""
+_AUDITED: Final = 20
+"""The runs of this many of the oldest waiting tickets are asked whether they still wait, if a step has no worker."""
+_UNDECLARED_US: Final = 10_000_000
+_WAKE_BUSY_US, _WAKE_IDLE_US = 10_000_000, 300_000_000
+_CHECKPOINT_EVENTS: Final = 1_000
+
+
+class PoolEntity(
+    PersistentActor[
+        PoolState,
+        Configured | WorkerChanged | WorkerLeft | Queued | Placed | Requeued | Released | WakeSet | Unloaded | Loaded,
+    ],
+    name=POOL_TYPE,
+):
+    """The queue and the placements of the pool whose name is this entity's id."""
+
+    __keep__ = timedelta(hours=1)
+    __in_transactions__ = False
+    __size_is_limited__ = False  # A checkpoint stores all tickets in one command.
+
+    _index: Backlog | None = None
+
+    # -------------------------------------------------------------------------------------------------- called by runs
+
+    @command
+    def enter(self, id: int, run: str, step: str, key: str, priority: int, turn: int, lost: int, avoid: str) -> Place:
+        """Queue a ticket unless the pool has it, and return its place. A retry passes its earlier ``turn``."""
+        state = self.state
+        if (
+            id not in state.placed
+            and id not in state.waiting
+            and (turn or not is_full(state.size, state.keys.get(key)))
+        ):
+            backlog, place = self._prepare(), turn or state.places + 1
+            self.emit(Queued(StepTicket(-priority, place, id, run, step, key, self.context.now_us, lost, avoid)))
+            backlog.added(state.waiting[id])
+            self._conclude(backlog, asking=id)
+        return self._place_of(id)
+
+    @query
+    def find(self, id: int) -> Place:
+        return self._place_of(id)
+
+    @command
+    def lose(self, id: int, token: int) -> Place:
+        """Take a ticket from its worker, which the run's node cannot reach."""
+        if (placement := self.state.placed.get(id)) is not None and placement.token == token:
+            backlog = self._prepare()
+            self._requeue(backlog, placement.worker, [token], is_lost=True)
+            self._conclude(backlog)
+        return self._place_of(id)
+
+    @command
+    def leave(self, ids: tuple[int, ...]) -> None:
+        """Remove tickets whose attempts have ended, or whose run has."""
+        backlog = self._prepare()
+        for id in ids:
+            self._release(backlog, id)
+        self._conclude(backlog)
+
+    # ----------------------------------------------------------------------------------------------- called by workers
+
+    @command
+    def sync(
+        self, offer: WorkerOffer, round: int, idle: tuple[int, ...], returned: tuple[int, ...], expired: tuple[int, ...]
+    ) -> list[int]:
+        """Return the tokens of the worker's placements. This stores nothing unless something has changed.
+
+        The ``idle`` placements use no slot. The worker will never start the ``returned`` ones, and has given up waiting
+        for the runs of the ``expired`` ones.
+        """
+        state, heard = self.state, self._monitor.heard
+        if offer.id not in heard or round >= heard[offer.id].round:
+            backlog, heard[offer.id] = self._prepare(), Heard(round, frozenset(idle))
+            if state.workers.get(offer.id) != offer:
+                self.emit(WorkerChanged(offer))
+            tokens = state.tokens[offer.id]
+            self._drop(backlog, [tokens[token] for token in expired if token in tokens])
+            self._conclude(backlog, self._requeue(backlog, offer.id, returned, is_lost=False))
+        return list(state.tokens.get(offer.id, ()))
+
+    @command
+    def retire(self, worker: str) -> None:
+        """Remove a worker that has stopped all its steps."""
+        if worker in self.state.workers:
+            backlog = self._prepare()
+            self._conclude(backlog, self._remove(backlog, worker, is_lost=False))
+
+    # -------------------------------------------------------------------------------------------- called by the pool
+
+    @command
+    def wake(self) -> None:
+        """Start the pool's monitor, in case the pool has moved and no worker or run has called it since."""
+        self._conclude(self._prepare(), was_woken=True)
+
+    @command
+    def tick(self, unwanted: tuple[int, ...]) -> None:
+        """Do the work that depends on time. The runs of the ``unwanted`` tickets have said that they lack them."""
+        state, monitor, backlog, now_us = self.state, self._monitor, self._prepare(), self.context.now_us
+        self._drop(backlog, unwanted)
+        news: list[int] = []
+        for worker in monitor.lost_workers(state):
+            self.context.log.warning(
+                "pool.worker_lost", pool=self.entity_id, worker=worker, steps=len(state.tokens[worker])
+            )
+            news += self._remove(backlog, worker, is_lost=True)
+        active = [offer for offer in state.workers.values() if offer.slots]
+        unserved = {
+            need: count for need, count in backlog.counts.items() if all(need.step not in each.steps for each in active)
+        }
+        steps = sorted({need.step for need in unserved})
+        self._drop_undeclared(backlog, steps)
+        news += monitor.due([*state.placed, *islice(state.waiting, _AUDITED if steps else 0)])
+        self._conclude(backlog, news)
+        oldest_us = next((ticket.since_us for ticket in state.waiting.values()), now_us)
+        counts = len(state.placed), len(state.waiting), sum(unserved.values())
+        slots = sum(offer.slots for offer in active)
+        monitor.show(PoolFigures(len(state.workers), slots, *counts, (now_us - oldest_us) / 1e6), steps)
+
+    def _drop_undeclared(self, backlog: Backlog, unserved: list[str]) -> None:
+        """Wake the runs that wait for a step which neither a worker nor this node has on this pool.
+
+        A deploy has probably removed the step's ``on=``. If not, the run enters the queue again.
+        """
+        declared = POOLS.get(self.entity_id) if self._links.uses_workers(self.entity_id) else None
+        if steps := set(unserved).difference(() if declared is None else declared.steps):
+            old = takewhile(
+                lambda each: each.since_us < self.context.now_us - _UNDECLARED_US, self.state.waiting.values()
+            )
+            self._drop(backlog, list(islice((each.id for each in old if each.step in steps), _AT_ONCE // 5)))
+
+    # --------------------------------------------------------------------------------------------------------- tickets
+
+    def _place_of(self, id: int) -> Place:
+        state = self.state
+        if (placement := state.placed.get(id)) is not None:
+            ticket, worker, heard = placement.ticket, placement.worker, self._monitor.heard.get(placement.worker)
+            where = worker, state.workers[worker].address, placement.token, 0 if heard is None else heard.round
+            return Place("placed", ticket.place, ticket.lost, *where, self.context.now_us - placement.at_us)
+        if (waiting := state.waiting.get(id)) is None:
+            return Place("absent")
+        return Place(
+            "near" if state.workers and len(state.waiting) <= _NEAR_MAX else "far", waiting.place, waiting.lost
+        )
+
+    def _ticket(self, id: int) -> StepTicket | None:
+        placement = self.state.placed.get(id)
+        return self.state.waiting.get(id) if placement is None else placement.ticket
+
+    def _release(self, backlog: Backlog, id: int) -> StepTicket | None:
+        ticket, was_waiting = self._ticket(id), id in self.state.waiting
+        if ticket is not None:
+            self.emit(Released(id))
+            if was_waiting:
+                backlog.removed(ticket)
+            else:
+                backlog.key_changed(ticket.key)
+        return ticket
+
+    def _drop(self, backlog: Backlog, ids: Iterable[int]) -> None:
+        for id in ids:
+            if (ticket := self._release(backlog, id)) is not None:
+                self.send(run_message(ticket.run, RunEntity.ticket_dropped, id))
+
+    def _requeue(self, backlog: Backlog, worker: str, tokens: Iterable[int], *, is_lost: bool) -> list[int]:
+        """Return those of a worker's placements to the queue. Return the ids of their tickets."""
+        state, heard = self.state, self._monitor.heard.get(worker) or Heard()
+        ids = {token: state.tokens[worker][token] for token in tokens if token in state.tokens[worker]}
+        for token, id in ids.items():
+            self.emit(Requeued(id, is_lost and token not in heard.idle, self.context.now_us))
+            backlog.added(state.waiting[id])
+            backlog.key_changed(state.waiting[id].key)
+        return list(ids.values())
+
+    def _remove(self, backlog: Backlog, worker: str, *, is_lost: bool) -> list[int]:
+        ids = self._requeue(backlog, worker, self.state.tokens[worker], is_lost=is_lost)
+        self.emit(WorkerLeft(worker))
+        return ids
+
+    # --------------------------------------------------------------------------------------------------- every command
+
+    @property
+    def _links(self) -> WorkerLinks:
+        return entity_of(self).services.provided(WorkerLinks)
+
+    @cached_property
+    def _monitor(self) -> PoolMonitor:
+        return monitor_of(self._links, self.entity_id)
+
+    def _prepare(self) -> Backlog:
+        """Adopt this node's rules, and return the index of the waiting tickets."""
+        state, declared = self.state, POOLS.get(self.entity_id)
+        # The context of one run must not reach the records of the pool or of other runs.
+        current_decision().call.trace = NO_TRACE
+        if declared is not None and declared.rules != state.rules:
+            self.emit(Configured(declared.rules, self.context.now_us))
+            self._index = None
+        if self._index is None or not self._index.fits(state):
+            self._index = Backlog(state)
+        return self._index
+
+    def _conclude(
+        self, backlog: Backlog, news: Iterable[int] = (), *, asking: int = 0, was_woken: bool = False
+    ) -> None:
+        """Fill the free slots, tell runs of their tickets, set the reminder, and keep the history short."""
+        state, decision, monitor = self.state, current_decision(), self._monitor
+        ids = dict.fromkeys([*news, *(self._fill(backlog) if state.waiting else ())])
+        if told := [(ticket, self._place_of(id)) for id in ids if id != asking and (ticket := self._ticket(id))]:
+            decision.effects = (partial(monitor.tell, told),)
+        now_us = decision.time_us
+        after_us = _WAKE_BUSY_US if state.waiting or state.placed else _WAKE_IDLE_US if state.workers else 0
+        if was_woken or (after_us and not 0 < state.wake_us <= now_us + after_us):
+            self.emit(WakeSet(after_us and now_us + after_us, now_us))
+            if after_us:
+                self.remind("wake", self.wake(), after=timedelta(microseconds=after_us))
+        if self.version - state.unloaded_at >= _CHECKPOINT_EVENTS + 4 * (state.size + len(state.workers)):
+            self._checkpoint()
+        if decision.events and not entity_of(self).services.features.is_on("workers"):
+            decision.attach(Attachment(feature="workers", fails_without_feature=True))
+
+    def _fill(self, backlog: Backlog) -> list[int]:
+        """Place waiting tickets while there are free slots and the rules allow it. Return their ids."""
+        state, monitor, now_us = self.state, self._monitor, self.context.now_us
+        rules, free, placed = state.rules, self._free_slots(), list[int]()
+        while free and has_room(rules.total, len(state.placed)):
+            ticket = backlog.next(now_us, lambda need: any(self._can_run(worker, need) for worker in free))
+            total_us = token_at_us(rules.total, state.full_us)
+            if ticket is None or total_us > now_us or len(placed) == _AT_ONCE:
+                if (at_us := backlog.next_token_us(now_us) if ticket is None else total_us) is not None:
+                    monitor.hurry(max(at_us - now_us, 1_000) / 1e6)
+                break
+            need = need_of(ticket)
+            *_, worker = max((id != ticket.avoid, count, id) for id, count in free.items() if self._can_run(id, need))
+            at_us = grant_time_us(rules, state.full_us, state.keys[ticket.key].full_us, ticket.since_us, now_us)
+            self.emit(Placed(ticket.id, worker, int(self.context.new_id()[:15], 16) + 1, at_us))
+            backlog.removed(ticket)
+            placed.append(ticket.id)
+            free[worker] -= 1
+            if not free[worker]:
+                del free[worker]
+        return placed
+
+    def _free_slots(self) -> dict[str, int]:
+        state, monitor, free = self.state, self._monitor, dict[str, int]()
+        for id, heard in monitor.heard.items():
+            if (offer := state.workers.get(id)) is not None:
+                tokens = state.tokens[id]
+                count = offer.slots - len(tokens) + (len(tokens.keys() & heard.idle) if heard.idle else 0)
+                if count > 0 and monitor.is_responsive(offer):
+                    free[id] = count
+        return free
+
+    def _can_run(self, worker: str, need: Need) -> bool:
+        state = self.state
+        if need.is_suspect:
+            idle = self._monitor.heard[worker].idle
+            running = (state.placed[id].ticket for token, id in state.tokens[worker].items() if token not in idle)
+            if any(need_of(ticket).is_suspect for ticket in running):
+                return False
+        return need.step in state.workers[worker].steps
+
+    def _checkpoint(self) -> None:
+        """Let the history so far be removed. A checkpoint holds 1 MB, so the tickets follow it in further events."""
+        state = self.state
+        workers = [WorkerChanged(offer) for offer in state.workers.values()]
+        loaded = [
+            *(Loaded(waiting=each) for each in batches(state.waiting.values())),
+            *(Loaded(placed=each) for each in batches(state.placed.values())),
+            *(Loaded(keys=each) for each in batches(state.keys.items())),
+        ]
+        self._index = None
+        self.emit(Unloaded(self.version))
+        self.__checkpoint__()
+        self.emit(*workers, *loaded)

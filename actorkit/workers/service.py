@@ -1,0 +1,109 @@
+"""A worker's service to one pool, from its first ``sync`` to the end of its grace period."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from actorkit.call_context import detached
+from actorkit.errors import CallError, JournalError, JournalFailed
+from actorkit.logs import get_logger
+from actorkit.workers.monitor import SYNC_S
+from actorkit.workers.placements import Placements
+from actorkit.workers.slots import Slots
+from actorkit.workers.state import WorkerOffer
+from actorkit.workflow.worker_links import WorkerLinks
+
+__all__ = ["PoolService"]
+
+_log = get_logger("actorkit.workers")
+
+_HURRIED_S: Final = 0.1
+"""The interval between calls of ``sync`` while the worker stops, and after a call has failed."""
+_RETIRE_S: Final = 2.0
+_LOG_EVERY_S: Final = 60.0
+
+
+class PoolService:
+    """Offers slots to a pool. It never stops a step because it has lost contact: the nodes may only be restarting."""
+
+    def __init__(self, links: WorkerLinks, pool: str, slots: Slots, count: int) -> None:
+        self._links = links
+        self._pool = pool
+        self._slots = slots
+        self._offered = count
+        self._placements = Placements(links, pool, slots, count)
+        self.id = f"{links.cluster.myself.node.name}#{links.region.services.new_id()[:8]}"
+        self._steps: tuple[str, ...] = ()
+        self._round = 0
+        self._logged_s = -inf
+        self._hurried = asyncio.Event()
+        self._syncing: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Load the steps and offer the slots. This does not wait for a node."""
+        links = self._links
+        links.served.add(self._pool)
+        self._steps = tuple(sorted(await self._slots.open()))
+        links.workers[self.id] = self._placements.attach
+        with detached():
+            self._syncing = links.loop.create_task(self._keep_syncing(), name="actorkit.worker")
+        self._syncing.add_done_callback(self._synced_last)
+
+    async def stop(self, grace_s: float) -> None:
+        """Take no more steps, and wait up to ``grace_s`` until the results of the others are stored. Then stop them."""
+        if (syncing := self._syncing) is None:
+            return
+        placements, self._syncing, self._offered = self._placements, None, 0
+        placements.drain()
+        self._hurried.set()
+        try:
+            if placements.attempts:
+                await asyncio.wait([syncing], timeout=grace_s)
+        finally:
+            if placements.attempts:
+                hint = "They run again on another worker. Raise the grace period to let them finish and be stored."
+                _log.warning("worker.grace_over", pool=self._pool, steps=len(placements.attempts), hint=hint)
+            try:
+                await self._slots.close()
+            finally:
+                syncing.cancel()
+                del self._links.workers[self.id]
+            await asyncio.wait([syncing])
+            # Without this call, the pool notices a few seconds later.
+            with suppress(CallError, TimeoutError):
+                async with asyncio.timeout(_RETIRE_S):
+                    if self._round:
+                        await self._links.call(self._pool, "retire", self.id)
+
+    async def _keep_syncing(self) -> None:
+        while self._offered or self._placements.attempts:
+            self._hurried.clear()
+            try:
+                why_not, pause_s = await self._links.enable(), SYNC_S
+                if not why_not:
+                    await self._sync()
+            except (CallError, JournalError) as error:
+                why_not, pause_s = str(error), _HURRIED_S
+            if why_not and self._links.loop.time() - self._logged_s >= _LOG_EVERY_S:
+                self._logged_s = self._links.loop.time()
+                _log.warning("worker.pool_unavailable", pool=self._pool, why=why_not, hint="Running steps continue.")
+            if self._offered or self._placements.attempts:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_s if self._offered else _HURRIED_S):
+                        await self._hurried.wait()
+
+    async def _sync(self) -> None:
+        links, placements = self._links, self._placements
+        self._round += 1
+        offer = WorkerOffer(self.id, str(links.cluster.myself.node), links.address, self._offered, self._steps)
+        known, given_up = list(placements.attempts), (tuple(placements.returned), tuple(placements.expired))
+        listed = await links.call(self._pool, "sync", offer, self._round, placements.idle, *given_up)
+        placements.synced(self._round, known, listed)
+
+    def _synced_last(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            _log.critical("worker.crashed", pool=self._pool, exc_info=error)
+            self._links.region.services.fatal(JournalFailed(f"The worker of pool {self._pool} crashed: {error!r}"))
