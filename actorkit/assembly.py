@@ -21,7 +21,7 @@ import structlog
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit.actor.runtime import ActorRuntime
-from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT
+from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT, JOB_TYPES
 from actorkit.cluster.cluster import Cluster
 from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
@@ -120,7 +120,13 @@ async def open_store(store: Store, options: NodeOptions, opened: AsyncExitStack)
     if owns:
         await check_supported(store)
     schemas, newer = await check_schemas(
-        store, declared, built_in=BUILT_IN_TYPES, expiring_event=FIRST_RUN_EVENT, owns=owns, read_only=read_only
+        store,
+        declared,
+        built_in=BUILT_IN_TYPES,
+        jobs=JOB_TYPES,
+        expiring_event=FIRST_RUN_EVENT,
+        owns=owns,
+        read_only=read_only,
     )
     if newer:
         _log.warning("node.newer_events", problems=newer[:_NEWER_SHOWN], count=len(newer), hint=_NEWER)
@@ -215,7 +221,7 @@ async def assemble(
         randomness=randomness,
         settings=settings.sharding,
         persistence=persistence,
-        built_in=BUILT_IN_TYPES,
+        lazy_types=(BUILT_IN_TYPES, JOB_TYPES),
         fatal=fatal,
         system=system,
     )

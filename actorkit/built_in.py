@@ -1,6 +1,7 @@
 """The entity types of limits, pools and schedules, which every node serves whatever its program imports.
 
-Each is imported when it is first needed, so that other programs do not pay for it.
+Each is imported when it is first needed, so that other programs do not pay for it. The types of background jobs are
+declared when they are first needed too.
 """
 
 from __future__ import annotations
@@ -8,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.persistence.declaration import EntityType, entity_type_of
+from actorkit.workflow.background_jobs import JOB_STEPS, job_named
 
-__all__ = ["BUILT_IN_TYPES", "FIRST_RUN_EVENT"]
+__all__ = ["BUILT_IN_TYPES", "FIRST_RUN_EVENT", "JOB_TYPES"]
 
 FIRST_RUN_EVENT: Final = "Began"
 """The name of every run's first event. A stored entity type that has this event is a workflow."""
@@ -64,6 +67,27 @@ class _LazyTypes(Mapping[str, EntityType]):
     def __len__(self) -> int:
         return len(self._loaders)
 
+
+class _JobTypes(Mapping[str, EntityType]):
+    """The entity type for the jobs of each module-level step, by name. Only reading a value declares its class."""
+
+    def __getitem__(self, name: str) -> EntityType:
+        try:
+            return entity_type_of(job_named(name).runs)
+        except DeclarationError as error:
+            raise ConfigurationError(str(error)) from error
+
+    def __contains__(self, name: object) -> bool:
+        return name in JOB_STEPS
+
+    def __iter__(self) -> Iterator[str]:
+        return iter([*JOB_STEPS])
+
+    def __len__(self) -> int:
+        return len(JOB_STEPS)
+
+
+JOB_TYPES: Final[Mapping[str, EntityType]] = _JobTypes()
 
 BUILT_IN_TYPES: Final[Mapping[str, EntityType]] = _LazyTypes(
     {

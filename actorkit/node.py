@@ -481,12 +481,12 @@ class ActorSystem:
         An entity does not have to be created: the first call to an id activates it.
 
         Args:
-            cls: An entity class, or a function marked with `@workflow`.
+            cls: An entity class, a function marked with `@workflow`, or a `@step` to run as a background job.
             id: The id of the entity or run, 1 to 256 characters.
 
         Returns:
-            For an entity, a reference that is typed as the class and has its commands and queries. For a workflow, a
-            `RunReference`.
+            For an entity, a reference that is typed as the class and has its commands and queries. For a workflow or
+            a job, a `RunReference`.
 
         Raises:
             InvalidId: The id is empty, too long or not a string.
@@ -513,7 +513,7 @@ class ActorSystem:
         The listing reads the journal and activates no run.
 
         Args:
-            workflow: A function marked with `@workflow`.
+            workflow: A function marked with `@workflow`, or the `job` of a step.
             phase: Only runs in this phase, or in one of these phases.
             step: Only runs that are at this step, such as `Wallet.hold`.
             started_before: Only runs that started before this time.
@@ -528,7 +528,7 @@ class ActorSystem:
 
         self._check_here()
         if not isinstance(workflow, Workflow):
-            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow.")
+            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow, or a step's .job.")
         return RunListing(self.store, workflow.name, phase=phase, step=step, started_before=started_before)
 
     async def state_at(
@@ -658,9 +658,10 @@ class ActorSystem:
 
     def entity_type(self, name: str) -> EntityType | None:
         """Return the declaration of the entity type with this `name`, or `None` if it is unknown. For advanced use."""
+        from actorkit.built_in import JOB_TYPES
         from actorkit.sharding.region import declared_types
 
-        return declared_types(self._options.entities).get(name)
+        return JOB_TYPES.get(name) or declared_types(self._options.entities).get(name)
 
     def _registered(self, cls: type[Any]) -> EntityType:
         self._check_started()

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-__all__ = ["signature_of"]
+__all__ = ["signature_of", "visible_names"]
 
 _OPTIONS: dict[str, Any] = {}
 if sys.version_info >= (3, 14):
@@ -22,3 +22,13 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     Such a name may be imported only for type checkers, or be defined further down in its module.
     """
     return inspect.signature(function, **_OPTIONS)
+
+
+def visible_names(function: Callable[..., Any]) -> dict[str, Any]:
+    """Return the local names that are visible where ``function`` is defined, to resolve its string annotations."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_globals.get("__name__") == function.__module__ and frame.f_code.co_name != "<module>":
+            return dict(frame.f_locals)
+        frame = frame.f_back
+    return {}

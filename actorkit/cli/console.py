@@ -16,6 +16,7 @@ from actorkit import logs
 from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
+from actorkit.built_in import JOB_TYPES
 from actorkit.cli.modules import import_entity_class
 from actorkit.cli.node import import_modules
 from actorkit.cli.opened import journal_option, with_journal
@@ -97,7 +98,7 @@ def console(
             host = Host(
                 name=redact(journal),
                 store=store,
-                entity_type=lambda name: classes.get(name) or declared_types(()).get(name),
+                entity_type=lambda name: classes.get(name) or JOB_TYPES.get(name) or declared_types(()).get(name),
                 members=_no_members if is_standby else MemberWatch(store).members,
                 client=lambda: _client(journal, store),
                 databases=lambda: engines,

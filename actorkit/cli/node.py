@@ -2,102 +2,97 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import os
-import signal
 import sys
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, cast
 
 import click
 import structlog
 
 from actorkit import logs
 from actorkit._util.terminal import printable
+from actorkit.built_in import JOB_TYPES
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import journal_option
+from actorkit.cli.serving import (
+    Lifetime,
+    env_option,
+    member_options,
+    pool_options,
+    pop_pool_options,
+    pop_tls,
+    slots_by_pool,
+)
 from actorkit.node import ActorSystem
 from actorkit.process import run
 from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
+from actorkit.workers import Worker
 from actorkit.workflow.entity import RunEntity
 
 __all__ = ["import_modules", "module_name", "node"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 _log = structlog.get_logger("actorkit.node")
-_LEVELS: Final = ("debug", "info", "warning", "error", "critical")
-
-
-def _option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
-    """An option that an ``ACTORKIT_`` environment variable can also set."""
-    variables = [f"ACTORKIT_{each.lstrip('-').upper().replace('-', '_')}" for each in (name, *aliases)]
-    return click.option(name, *aliases, envvar=variables, show_envvar=True, show_default=True, **attributes)
 
 
 @click.command()
 @click.argument("modules", nargs=-1, required=True, metavar="MODULE...")
 @journal_option
-@_option("--schedules", metavar="MODULE:NAME", help="The dict of the declared schedules, such as shop.jobs:SCHEDULES.")
-@_option("--name", help="A name that no other running node has. The default is the host name with a random suffix.")
-@_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
-@_option(
-    "--listen",
-    "--remoting",
-    metavar="HOST:PORT",
-    help="The address on which to listen for other nodes; a free port by default.",
+@env_option(
+    "--schedules", metavar="MODULE:NAME", help="The dict of the declared schedules, such as shop.jobs:SCHEDULES."
 )
-@_option("--advertise", metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen.")
-@_option(
-    "--operations",
-    metavar="HOST:PORT",
-    default="127.0.0.1:9180",
-    help="The address for health checks, metrics and `actorkit drain`. If the port is taken, a free one is used. "
-    "An empty value turns it off.",
-)
-@_option(
-    "--operations-access",
-    type=click.Choice(("local", "token")),
-    default="local",
-    help="Who may view the operations port without the token: clients on this machine, or nobody.",
-)
-@_option(
+@env_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
+@env_option(
     "--console",
     type=click.Choice(("on", "read-only", "off")),
     default="on",
     help="Whether the operations port serves the web console at /console.",
 )
-@_option(
+@env_option(
     "--leave-delay-s",
     type=click.FloatRange(0, 3600),
     default=0.0,
     help="Seconds for which a stopping node reports that it is not ready before it hands over its shards.",
 )
-@_option(
-    "--log-level",
-    type=click.Choice(_LEVELS, case_sensitive=False),
-    default="info",
-    help="The lowest level that is logged.",
+@member_options
+@click.option(
+    "--serve",
+    multiple=True,
+    metavar="POOL[=N]",
+    help="Also be a worker for this pool, with N slots, as `actorkit worker` is. Repeat the option for several pools.",
 )
-def node(modules: tuple[str, ...], schedules: str | None, leave_delay_s: float, log_level: str, **options: Any) -> None:
+@pool_options
+def node(
+    modules: tuple[str, ...],
+    schedules: str | None,
+    leave_delay_s: float,
+    serve: tuple[str, ...],
+    slots: int,
+    **options: Any,
+) -> None:
     """Run a node for your entities and workflows.
 
     Each MODULE, such as shop.domain, is imported from the current directory or the Python path. On SIGTERM or Ctrl-C
-    the node hands off its shards and exits with status 0. A second signal stops it at once.
+    the node hands off its shards and exits with status 0. A second signal stops it at once. With --serve, the node
+    first waits up to --grace-s for the steps in its slots, and a second signal ends that wait.
     """
     if math.isnan(leave_delay_s):
         raise click.BadParameter("Give a number of seconds.", param_hint="--leave-delay-s")
     # Before the imports, so that a module may configure structlog in its own way.
-    logs.configure(json=not os.isatty(2), level=log_level)
+    logs.configure(json=not os.isatty(2), level=options["log_level"])
+    pools, settings, tls = slots_by_pool(serve, slots), pop_pool_options(options), pop_tls(options)
     import_modules(modules)
     plans = None if schedules is None else _schedules(schedules)
     types = _entity_types(modules)
-    run(_serve(ActorSystem(schedules=plans, **options), types, leave_delay_s))
+    system = ActorSystem(schedules=plans, tls=tls, **options)
+    worker = Worker(system, pools, modules=[module_name(each) for each in modules], **settings) if pools else None
+    run(_serve(system, worker, types, leave_delay_s))
 
 
 def import_modules(modules: tuple[str, ...]) -> None:
@@ -159,9 +154,9 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
         for name, each in declared_types(()).items()
         if not name.startswith("actorkit.") and (each is None or each.cls is not RunEntity)
     }
-    if not types:
+    if not types and not JOB_TYPES:
         raise click.ClickException(
-            f"No entity class or workflow is defined in {', '.join(modules)}. Name the modules that define them: "
+            f"No entity class, workflow or step is defined in {', '.join(modules)}. Name the modules that define them: "
             "importing a package does not import the modules in it."
         )
     if ambiguous := sorted(name for name, declared in types.items() if declared is None):
@@ -169,32 +164,20 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
             f"Several entity classes or workflows have the name {', '.join(ambiguous)}. Give each its own name=, and "
             "import each file under one module name only."
         )
-    return sorted(types)
+    return sorted(types or JOB_TYPES)
 
 
-async def _serve(system: ActorSystem, types: list[str], leave_delay_s: float) -> None:
-    loop = asyncio.get_running_loop()
-    stopping = asyncio.Event()
-    starting = loop.create_task(system.start())
-
-    def on_signal(number: int) -> None:
-        if stopping.is_set():
-            os._exit(128 + number)
-        stopping.set()
-        starting.cancel()
-
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, on_signal, number)
+async def _serve(system: ActorSystem, worker: Worker | None, types: list[str], leave_delay_s: float) -> None:
+    lifetime = Lifetime(system, worker)
     try:
-        await starting
-    except asyncio.CancelledError:
-        return
-    try:
+        if not await lifetime.started():
+            return
         _log.info("node.started", name=system.node.name, types=types, console=system.console_url)
         with suppress(OSError):  # a closed pipe is no reason to stop
             click.echo(printable(f"{system.node.name} runs {', '.join(types)}"))
-        await stopping.wait()
+        await lifetime.stopping.wait()
         _log.info("node.stopping", name=system.node.name)
+        await lifetime.stop_worker()  # First, so that this node can still store the results.
         await system.leave(after_s=leave_delay_s)
     finally:
         await system.stop()

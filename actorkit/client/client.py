@@ -118,7 +118,7 @@ class Client:
         """Returns a reference to an entity or a workflow run, like `ActorSystem.get`. It does not connect.
 
         Args:
-            cls: An entity class, or a function marked with `@workflow`.
+            cls: An entity class, a function marked with `@workflow`, or a `@step` to run as a background job.
             id: The id of the entity or run.
 
         Raises:

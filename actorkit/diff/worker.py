@@ -20,7 +20,7 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.importing import OutsideProject, import_from_project
-from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT
+from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT, JOB_TYPES
 from actorkit.diff.messages import LENGTH_BYTES, Fold, Folded, Load, Loaded, Replay, Request, framed
 from actorkit.diff.reading import open_for_reading
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
@@ -148,8 +148,9 @@ class _Worker:
         return request.modules or list(dict.fromkeys(named))
 
     async def loaded(self, request: Load, lacking: list[str]) -> Loaded:
+        stored = sorted({form.type for form in (await self._store.read_forms()).forms})
         declared, found = (
-            declared_types(()),
+            declared_types(JOB_TYPES[name].cls for name in stored if name in JOB_TYPES),
             Loaded(built_in=[*BUILT_IN_TYPES], models=_model_names(), not_imported=lacking),
         )
         for name, entity_type in declared.items():
@@ -171,6 +172,7 @@ class _Worker:
                 self._store,
                 declared,
                 built_in=BUILT_IN_TYPES,
+                jobs=JOB_TYPES,
                 expiring_event=FIRST_RUN_EVENT,
                 owns=True,
                 read_only=True,

@@ -132,7 +132,7 @@ class Debounce(Generic[P]):
 
     def __init__(self, workflow: Workflow[P, Any], *, quiet: timedelta, at_most: timedelta | None = None) -> None:
         if not isinstance(workflow, Workflow):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow.")
+            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow, or a step's .job.")
         self._workflow = workflow
         self._quiet_us = _delay_us("quiet", quiet)
         self._at_most_us = None if at_most is None else _delay_us("at_most", at_most)

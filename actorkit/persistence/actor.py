@@ -231,7 +231,7 @@ class PersistentActor(Generic[S, E]):
         Its calls cannot be awaited inside an entity.
 
         Args:
-            cls: An entity class, or a function marked with ``@workflow``.
+            cls: An entity class, a function marked with ``@workflow``, or a ``@step`` to run as a background job.
             id: The id of the entity or run.
 
         Raises:

@@ -43,6 +43,10 @@ _NO_CLASS = (
     "imported later, import it before the start. If it belongs to another application, use a separate journal. If it "
     "is no longer needed, run `actorkit journal forget JOURNAL {type}`."
 )
+_NO_STEP = (
+    "If the step was renamed, keep the stored name: @step(name={name!r}). If its module is imported later, import it "
+    "before the start. If its jobs are no longer needed, run `actorkit journal forget JOURNAL {type}`."
+)
 _NO_EVENT_CLASS = (
     "If the class was renamed, keep the stored name: class ...(Event, name={name!r}). If nothing emits it any more, "
     "keep the class and its @applies method. If no entity needs it, run `actorkit journal forget JOURNAL {type} "
@@ -146,6 +150,7 @@ async def check_schemas(
     declared: Mapping[str, EntityType | None],
     *,
     built_in: Mapping[str, EntityType],
+    jobs: Mapping[str, EntityType],
     expiring_event: str,
     owns: bool = True,
     read_only: bool = False,
@@ -154,7 +159,8 @@ async def check_schemas(
 
     ``declared`` has the program's entity types by name. The value is ``None`` if several classes have that name; such a
     class is checked on first use instead. If ``owns`` is False, the program hosts no shards and need not declare all
-    stored types. The ``built_in`` types are checked only if the journal has their events.
+    stored types. The ``built_in`` types are checked only if the journal has their events. So are the ``jobs``, whose
+    names alone are part of the release.
 
     If a type has an event named ``expiring_event``, retention removes its streams entirely. A program may stop
     declaring such a type once no stream is left.
@@ -165,12 +171,13 @@ async def check_schemas(
     found = await parts_of(store).schemas.read_schemas()
     if not owns:
         found = StoredForms([schema for schema in found.forms if schema.type in declared], found.releases)
-    # Omit the built-in types, so that importing them does not change the digest of a program.
-    types = [each for name, each in sorted(declared.items()) if each is not None and name not in built_in]
-    used = sorted(built_in.keys() & {schema.type for schema in found.forms})
-    declared = {**declared, **{name: built_in[name] for name in used}}
+    # Omit the types that are declared on first use, so that using them does not change the digest of a program.
+    lazy = {*built_in, *jobs}
+    types = [each for name, each in sorted(declared.items()) if each is not None and name not in lazy]
+    used = sorted({schema.type for schema in found.forms})
+    declared = {**declared, **{name: each[name] for each in (built_in, jobs) for name in used if name in each}}
     program = [schema for entity_type in types for schema in _declared(entity_type, 0)]
-    digest = blake2b(repr(program).encode(), digest_size=16).hexdigest()
+    digest = blake2b(repr([*program, *sorted(jobs)]).encode(), digest_size=16).hexdigest()
     # Entries are "events:commands". Earlier versions of actorkit wrote "events" alone.
     release = min((n for entry, n in found.releases.items() if entry.partition(":")[0] == digest), default=None)
     retired = await _retired(store, found.forms, declared, expiring_event)
@@ -246,7 +253,10 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
                 yield f"{type}{name}, {field!r}: {why}", _MISREAD.format(type=type, name=name), True
         return
     if type not in declared:
-        yield f"{type}: no class has this name", _NO_CLASS.format(type=type), False
+        if (step := type.removeprefix("job.")) != type:
+            yield f"{type}: no step has the name {step!r}", _NO_STEP.format(type=type, name=step), False
+        else:
+            yield f"{type}: no class has this name", _NO_CLASS.format(type=type), False
         return
     entity_type = declared[type]
     if entity_type is None:

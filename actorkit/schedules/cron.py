@@ -138,7 +138,7 @@ class Cron:
             TypeError: The arguments do not match the workflow's signature, or exceed 250 KB.
         """
         if not isinstance(workflow, Workflow):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow.")
+            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow, or a step's .job.")
         try:
             bound = workflow.signature.bind((_ANY_TICK, *args), kwargs)
         except TypeError as error:

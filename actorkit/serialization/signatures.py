@@ -50,7 +50,7 @@ class Signature:
         """Inspect ``function``. If ``bound`` is true, its first parameter is ``self`` and not an argument of calls."""
         self.name = function.__name__
         self.where = f"{owner}.{self.name}"
-        hints = hints_of(self.where, function, namespace)
+        self.hints = hints = hints_of(self.where, function, namespace)
         if "return" not in hints:
             raise DeclarationError(f"{self.where} has no return annotation. Add one, or -> None if it returns nothing.")
         parameters = list(inspect.signature(function).parameters.values())[bound:]

@@ -7,7 +7,7 @@ loop. A transaction goes to its coordinator, and all other calls are routed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final, Protocol
 
@@ -89,20 +89,20 @@ class Region:
         randomness: Randomness,
         settings: ShardingSettings,
         persistence: PersistenceSettings,
-        built_in: Mapping[str, EntityType],
+        lazy_types: Sequence[Mapping[str, EntityType]],
         fatal: Callable[[JournalFailed], None],
         system: object = None,
     ) -> None:
         """Create the region and its components.
 
-        ``built_in`` has the entity types that every node serves. ``fatal`` is called to stop the node after a failure.
+        ``lazy_types`` has the entity types that are declared on first use. ``fatal`` stops the node after a failure.
         """
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._node = node
         self._settings = settings
         self._views = views
-        self._built_in = built_in
+        self._lazy_types = lazy_types
         self._types: dict[str, EntityType] = {}
         self._on_served: list[Callable[[Shard], None]] = []
         self._on_evicted: list[Callable[[Shard], None]] = []
@@ -387,14 +387,15 @@ class Region:
         """
         if name in self._types:
             return self._types[name]
-        if name in self._built_in:
-            return self.register(self._built_in[name].cls)
+        for types in self._lazy_types:
+            if name in types:
+                return self.register(types[name].cls)
         found = [declared for declared in _declared(PersistentActor) if declared.name == name]
         if len(found) != 1:
             what = "no entity class" if not found else f"{len(found)} entity classes"
             raise ConfigurationError(
                 f"The program of node {self._node.name} has {what} named {name!r}. Check the name, and import the "
-                "right class or @workflow function there. Pass a class in ActorSystem(entities=[...])."
+                "right class, @workflow or module-level @step there. Pass a class in ActorSystem(entities=[...])."
             )
         return self.register(found[0].cls)
 

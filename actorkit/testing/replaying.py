@@ -8,6 +8,7 @@ Replaying the whole history passes every point at which a run can be taken over.
 from __future__ import annotations
 
 import importlib
+import inspect
 import os
 import subprocess
 import sys
@@ -227,7 +228,7 @@ def _elsewhere(
         raise AssertionError(
             f"Another process cannot import {function.__qualname__}. Define it at the top level of a module."
         )
-    code: CodeType = function.__code__
+    code: CodeType = inspect.unwrap(function).__code__
     task = _ReplayJob(sys.path, function.__module__, code.co_filename, function.__qualname__, run, events)
     command = [sys.executable, "-c", f"from {__name__} import replay_as_asked; replay_as_asked()"]
     processes = [

@@ -8,6 +8,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
+from actorkit._util.introspection import visible_names
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
@@ -19,17 +20,25 @@ from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.posted import PostedCommands
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run
-from actorkit.workflow.steps import visible_names
 
 if TYPE_CHECKING:
     from actorkit.workflow.entity import RunEntity
 
-__all__ = ["Workflow", "workflow"]
+__all__ = ["Workflow", "check_keep", "workflow"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 _KEEP_MIN: Final = timedelta(seconds=1)
+
+
+def check_keep(function: Callable[..., Any], keep: object) -> None:
+    """Raise ``DeclarationError`` unless ``keep`` is a valid retention period."""
+    if keep is not None and not (isinstance(keep, timedelta) and keep >= _KEEP_MIN):
+        raise DeclarationError(
+            f"{function.__qualname__} has keep={keep!r}. Give a timedelta of at least one second, such as "
+            "keep=timedelta(days=90), or None to keep its runs for ever."
+        )
 
 
 class Workflow(Generic[P, R]):
@@ -58,16 +67,12 @@ class Workflow(Generic[P, R]):
             raise DeclarationError(
                 f"The version of {function.__qualname__} must be an integer of at least 1, not {version}."
             )
-        if keep is not None and not (isinstance(keep, timedelta) and keep >= _KEEP_MIN):
-            raise DeclarationError(
-                f"{function.__qualname__} has keep={keep!r}. Give a timedelta of at least one second, such as "
-                "keep=timedelta(days=90), or None to keep its runs for ever."
-            )
+        check_keep(function, keep)
         self.function = function
         self.keep = keep
         self.name = name or function.__name__
         self.version = version
-        self.signature = Signature(function.__module__, function, visible_names(function))
+        self.signature = self._signature()
         self.__doc__ = function.__doc__
         posted = PostedCommands(self.name, function, self.signature, self.beginning)
         self.runs: type[RunEntity] = type(
@@ -77,6 +82,9 @@ class Workflow(Generic[P, R]):
             name=self.name,
         )
         """The entity class that stores the runs."""
+
+    def _signature(self) -> Signature:
+        return Signature(self.function.__module__, self.function, visible_names(self.function))
 
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
         """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, cast
 
+from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import NOWHERE
+from actorkit.workflow.background_jobs import JOB_STEPS, job_named
 from actorkit.workflow.calls import run_entity
 from actorkit.workflow.declaration import Workflow
 
@@ -16,7 +18,8 @@ def workflow_named(name: str) -> Workflow[..., Any]:
     """Find a workflow by its stored name: `system.get(workflow_named(listed.workflow), listed.id)`.
 
     Args:
-        name: The workflow's `name=`, or else the name of its function.
+        name: The workflow's `name=`, or else the name of its function. For a background job, `job.` and the name of
+            its step.
 
     Returns:
         The workflow that this program has declared under that name.
@@ -24,6 +27,11 @@ def workflow_named(name: str) -> Workflow[..., Any]:
     Raises:
         LookupError: The program has no workflow of this name, or several.
     """
+    if name in JOB_STEPS:
+        try:
+            return job_named(name)
+        except DeclarationError as error:
+            raise LookupError(str(error)) from error
     found = [runs.workflow for runs in run_entity().__subclasses__() if getattr(runs.workflow, "name", None) == name]
     if not found:
         raise LookupError(f"This program has no workflow named {name!r}. Import the module that declares it.")

@@ -106,7 +106,7 @@ class Run:
         """Return a reference to an entity or to another run. Each call through it is a step of this run.
 
         Args:
-            cls: An entity class, or a function marked with `@workflow`.
+            cls: An entity class, a function marked with `@workflow`, or a `@step` to run as a background job.
             id: The id of the entity or run.
 
         Raises:

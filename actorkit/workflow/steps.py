@@ -3,29 +3,38 @@
 from __future__ import annotations
 
 import inspect
+import threading
 from collections.abc import Awaitable, Callable, Coroutine
+from datetime import timedelta
 from functools import partial, update_wrapper
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast, overload, runtime_checkable
+from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, cast, overload, runtime_checkable
 
-from actorkit._util.introspection import signature_of
+from actorkit._util.introspection import signature_of, visible_names
 from actorkit.errors import DeclarationError
+from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.signatures import Signature
+from actorkit.workflow.background_jobs import JobOptions, JobWithOptions, declare_job, delay_in_seconds, register
 from actorkit.workflow.captures import Captures, callers
 from actorkit.workflow.closures import guarded
+from actorkit.workflow.declaration import Workflow, check_keep
 from actorkit.workflow.dependencies import injected_parameters
 from actorkit.workflow.execution import FunctionExecution, current_execution
 from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.hooks import call_with_hooks, hooks
 from actorkit.workflow.parts import checked_channel, encode_part
 from actorkit.workflow.queueing import check_turn
+from actorkit.workflow.reference import RunReference
 from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.threads import in_thread
 from actorkit.workflow.work import FunctionCall, Pooled, Slot, check_limits
 
-__all__ = ["StepFunction", "publish", "step", "step_cancelled", "step_key", "visible_names"]
+__all__ = ["StepFunction", "publish", "step", "step_cancelled", "step_key"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_DECLARING_JOB: Final = threading.RLock()
+"""The threads that share a ``Client`` may use a job for the first time at once."""
 
 
 @runtime_checkable
@@ -39,7 +48,10 @@ class Pool(Protocol):
 
 
 class StepFunction(Generic[P, R]):
-    """A function marked with ``@step``. In a workflow a call is a step; anywhere else it is a plain call."""
+    """A function marked with ``@step``. In a workflow a call is a step; anywhere else it is a plain call.
+
+    Pass it to `get` to run it as a background job: `await system.get(transcode, "v-17").start(source)`.
+    """
 
     def __init__(
         self,
@@ -49,6 +61,7 @@ class StepFunction(Generic[P, R]):
         attempts: int | None,
         timeout_s: float | None,
         on: Pool | None = None,
+        keep: timedelta | None = None,
     ) -> None:
         is_async = inspect.iscoroutinefunction(function)
         if not is_async and not _is_plain(function):
@@ -56,6 +69,7 @@ class StepFunction(Generic[P, R]):
                 f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)."
             )
         check_limits(name or function.__name__, attempts, timeout_s)
+        check_keep(function, keep)
         if on is not None:
             _check_pool(function.__qualname__, on)
         elif timeout_s is not None and not is_async:
@@ -67,7 +81,10 @@ class StepFunction(Generic[P, R]):
         self.name = name or function.__name__
         self.attempts = attempts
         self.timeout_s = timeout_s
-        self._declared = function
+        self.keep = keep
+        self.declared: Callable[..., Any] = function
+        """The decorated function, also while a test has replaced `function`. Internal."""
+        self._job: Workflow[P, R] | None = None
         self._is_local = current_execution() is not None
         self._slot: Slot = "task" if is_async else "thread"
         self._needs = injected_parameters(function)
@@ -77,11 +94,48 @@ class StepFunction(Generic[P, R]):
         self.on = on
         if on is not None:
             on.__add_step__(self)
+        if not self._is_local:
+            register(self)
+
+    @property
+    def job(self) -> Workflow[P, R]:
+        """The workflow of this step's background jobs, for `system.runs`, `Cron` and `Debounce`.
+
+        Its name is `job.` followed by the step's name.
+
+        Raises:
+            DeclarationError: Another step has the same name, or the step is declared inside a workflow.
+        """
+        if self._job is None:
+            if self._is_local:
+                raise DeclarationError(
+                    f"{self.signature.where} is declared in a workflow, so it cannot be a job. Move it to a module."
+                )
+            with _DECLARING_JOB:
+                self._job = self._job or declare_job(self)
+        return self._job
+
+    def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
+        """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
+        return (self._job or self.job).reference(target, id)
+
+    def delayed(self, delay: timedelta) -> JobWithOptions[P, R]:
+        """Return a job that waits before its step: `system.get(remind.delayed(timedelta(hours=1)), id).start(user)`.
+
+        Args:
+            delay: The time from the job's start, up to ten years. A negative delay counts as none.
+
+        Raises:
+            TypeError: `delay` is not a `timedelta`.
+            ValueError: `delay` is too long.
+        """
+        return self.options().delayed(delay)
 
     def options(self, *, key: str = "", priority: int = 0) -> StepWithOptions[P, R]:
         """Return this step with a key and a priority for its pool: `await transcode.options(key=customer)(source)`.
 
-        They are not part of a workflow's history, and have no effect on a step without `on=`.
+        They are not part of a workflow's history, and have no effect on a step without `on=`. For a background job,
+        pass the result to `get`.
 
         Args:
             key: The tenant, user or resource, in up to 256 characters. Keys take turns.
@@ -115,7 +169,7 @@ class StepFunction(Generic[P, R]):
         kept = bound if signature.arguments_are_values else signature.encode(bound)
         begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept)
         # A function that workflow code has declared can also use its variables.
-        captures = Captures(execution.memory, self._declared, callers()) if self._is_local else None
+        captures = Captures(execution.memory, self.declared, callers()) if self._is_local else None
         if captures is not None and captures.variables:
             begin = partial(guarded, execution, begin, captures.variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
@@ -143,7 +197,9 @@ class StepFunction(Generic[P, R]):
         function: Callable[..., Any] = self.function
         if self._needs or self._slot == "thread":
             function = partial(self._invoke, current_attempt.get())
-        begun: Coroutine[Any, Any, R] = self.signature.taking_bound(function)(*bound)
+        if self.signature.keyword_only:
+            function = self.signature.taking_bound(function)
+        begun: Coroutine[Any, Any, R] = function(*bound)
         return begun
 
     async def _invoke(self, attempt: Attempt | None, /, *args: Any, **kwargs: Any) -> R:
@@ -153,7 +209,7 @@ class StepFunction(Generic[P, R]):
         """
         function: Callable[..., Any] = self.function
         if self._needs:
-            needs = self._needs if function is self._declared else injected_parameters(function)
+            needs = self._needs if function is self.declared else injected_parameters(function)
             given = signature_of(function).bind_partial(*args, **kwargs).arguments
             limit = None if attempt is None else attempt.limit
             for name, each in needs.items():
@@ -178,6 +234,16 @@ class StepWithOptions(Generic[P, R]):
         self._step = step
         self._key = key
         self._priority = priority
+        self.__name__ = step.declared.__name__
+
+    def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
+        """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
+        return JobWithOptions(self._step.job, JobOptions(self._key, self._priority)).reference(target, id)
+
+    def delayed(self, delay: timedelta) -> JobWithOptions[P, R]:
+        """Return a job with this key and priority that waits for `delay`, as `StepFunction.delayed` does."""
+        options = JobOptions(self._key, self._priority, delay_in_seconds(self._step.name, delay))
+        return JobWithOptions(self._step.job, options)
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         execution = current_execution()
@@ -225,7 +291,12 @@ def step(function: Callable[P, Coroutine[Any, Any, R]], /) -> StepFunction[P, R]
 def step(function: Callable[P, R], /) -> StepFunction[P, R]: ...
 @overload
 def step(
-    *, name: str = "", attempts: int | None = None, timeout_s: float | None = None, on: Pool | None = None
+    *,
+    name: str = "",
+    attempts: int | None = None,
+    timeout_s: float | None = None,
+    on: Pool | None = None,
+    keep: timedelta | None = None,
 ) -> StepDecorator: ...
 def step(
     function: Any = None,
@@ -235,6 +306,7 @@ def step(
     attempts: int | None = None,
     timeout_s: float | None = None,
     on: Pool | None = None,
+    keep: timedelta | None = None,
 ) -> Any:
     """Declare a function as a workflow step. Its result is recorded, and it runs **at least once**.
 
@@ -252,6 +324,8 @@ def step(
     It cannot be interrupted: a cancellation waits until it returns, and it cannot have `timeout_s`. It can poll
     `step_cancelled()`. A parameter with the default `inject(...)` receives a dependency, and is not stored.
 
+    A module-level step also runs by itself, as a background job: `await system.get(charge_card, id).start(card, 30)`.
+
     Args:
         function: The function, when the decorator is used without parentheses. Its parameters and its result need
             serializable type annotations.
@@ -263,11 +337,12 @@ def step(
             catches the cancellation and returns.
         on: The pool of `Workers` on which the step runs, instead of on a node. There a plain `def` can be stopped, and
             can have `timeout_s`. Adding or removing it does not affect the history of open runs.
+        keep: How long the step's finished background jobs are kept, as for `@workflow`. The default is for ever.
 
     Raises:
         DeclarationError: The function is a generator, its signature cannot be serialized, or a limit is not positive.
     """
-    make: Any = partial(cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s, on=on)
+    make: Any = partial(cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s, on=on, keep=keep)
     return make if function is None else make(function)
 
 
@@ -327,13 +402,3 @@ def publish(part: object, *, channel: str = "") -> None:
         add_part(encoded, channel)
     elif (execution := current_execution()) is not None:
         execution.publish(encode_part(part), checked_channel(channel))
-
-
-def visible_names(function: Callable[..., Any]) -> dict[str, Any]:
-    """Return the local names that are visible where ``function`` is defined, to resolve its string annotations."""
-    frame = inspect.currentframe()
-    while frame is not None:
-        if frame.f_globals.get("__name__") == function.__module__ and frame.f_code.co_name != "<module>":
-            return dict(frame.f_locals)
-        frame = frame.f_back
-    return {}

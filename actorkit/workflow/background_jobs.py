@@ -1,0 +1,186 @@
+"""Background jobs: for each step, a workflow whose function only awaits that step.
+
+Declaring a workflow is slow, and most steps are never jobs. So a step only registers its name here. Its workflow is
+declared when the program uses it, or when a node looks it up by name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import timedelta
+from functools import partial
+from inspect import Parameter
+from typing import Any, Final, Generic, NamedTuple, ParamSpec, Protocol, TypeVar
+
+import msgspec
+
+from actorkit._util.introspection import signature_of
+from actorkit.errors import DeclarationError
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import CallTarget
+from actorkit.serialization.signatures import Signature
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.execution import FunctionExecution, current_execution
+from actorkit.workflow.queueing import check_turn
+from actorkit.workflow.reference import RunReference
+from actorkit.workflow.run_context import Run
+
+__all__ = ["JOB_STEPS", "JobOptions", "JobWithOptions", "declare_job", "delay_in_seconds", "job_named", "register"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_PREFIX: Final = "job."
+_DELAY_MAX_S: Final = timedelta(days=3653).total_seconds()
+
+
+class JobOptions(NamedTuple):
+    """The keyword-only parameters that a job's workflow has after those of its step. The names are stored."""
+
+    job_key: str = ""
+    job_priority: int = 0
+    job_delay_s: float = 0.0
+
+
+_DEFAULTS: Final = JobOptions()
+_COUNT: Final = len(_DEFAULTS)
+
+
+class JobStep(Protocol):
+    """The part of ``StepFunction`` that jobs need."""
+
+    name: str
+    keep: timedelta | None
+    signature: Signature
+    declared: Callable[..., Any]
+
+    @property
+    def job(self) -> Workflow[..., Any]: ...
+
+    def request(
+        self, execution: FunctionExecution, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, priority: int
+    ) -> Awaitable[Any]: ...
+
+
+JOB_STEPS: Final[dict[str, dict[tuple[str, str], JobStep]]] = {}
+"""This program's module-level steps, by the name of their job and then by their file and qualified name."""
+
+
+def register(step: JobStep) -> None:
+    """Let nodes find the job of a module-level step. If a file is imported twice, the later import wins."""
+    function = step.declared
+    if "<locals>" not in function.__qualname__:
+        code = getattr(inspect.unwrap(function), "__code__", None)
+        source = function.__module__ if code is None else code.co_filename, function.__qualname__
+        JOB_STEPS.setdefault(_PREFIX + step.name, {})[source] = step
+
+
+def job_named(name: str) -> Workflow[..., Any]:
+    """Return the workflow for a key of ``JOB_STEPS``. Raises ``DeclarationError`` if the step cannot be a job."""
+    return next(iter(JOB_STEPS[name].values())).job
+
+
+def declare_job(step: JobStep) -> Workflow[..., Any]:
+    """Declare the workflow of a step's jobs."""
+    name = _PREFIX + step.name
+    namesakes = JOB_STEPS.get(name, {}).values()
+    if len(namesakes) > 1 or (namesakes and "<locals>" in step.declared.__qualname__):
+        places = sorted({f"{each.declared.__module__}.{each.declared.__qualname__}" for each in (step, *namesakes)})
+        raise DeclarationError(
+            f"The steps {' and '.join(places)} are named {step.name!r}. Nodes find a job by the name of its step, so "
+            "give each its own with @step(name=...)."
+        )
+    if taken := sorted(step.signature.hints.keys() & JobOptions._fields):
+        raise DeclarationError(
+            f"{step.signature.where} cannot be a job, because jobs reserve the parameter {taken[0]!r}. Rename it."
+        )
+    return _Job(step, name)
+
+
+def delay_in_seconds(step: str, delay: object) -> float:
+    """Check the argument of ``delayed``. A negative delay, which a time in the past gives, is no delay."""
+    if not isinstance(delay, timedelta):
+        raise TypeError(f"The delay of job {step!r} must be a timedelta, not {type(delay).__name__}.")
+    if delay.total_seconds() > _DELAY_MAX_S:
+        raise ValueError(f"The delay of job {step!r} must be at most ten years, not {delay}.")
+    return max(delay.total_seconds(), 0.0)
+
+
+class JobWithOptions(Generic[P, R]):
+    """A job with a key, a priority or a delay. Pass it to `get`."""
+
+    def __init__(self, workflow: Workflow[P, R], options: JobOptions) -> None:
+        self._workflow: Workflow[..., R] = workflow
+        self._options = options
+
+    def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
+        """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
+        workflow = self._workflow
+        beginning: Callable[..., Any] = partial(workflow.beginning, **self._options._asdict())
+        return RunReference(target, PersistenceId.checked(workflow.name, id), beginning, workflow.signature.reply)
+
+
+class _Job(Workflow[..., Any]):
+    def __init__(self, step: JobStep, name: str) -> None:
+        self._step = step
+        super().__init__(_workflow_function(step), name=name, keep=step.keep)
+
+    def _signature(self) -> Signature:
+        return _JobSignature(self.function, self._step.signature)
+
+
+class _JobSignature(Signature):
+    """The signature of a step, followed by ``JobOptions``."""
+
+    def __init__(self, function: Callable[..., Any], step: Signature) -> None:
+        super().__init__(function.__module__, function, {})
+        self._step = step
+        # The digest omits the options, so that a repeated start with other options finds the same job.
+        self._by_name = [each for each in self._by_name if each[0] not in JobOptions._fields]
+
+    def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
+        bound = super().bind(args, kwargs)
+        if kwargs:
+            # The options may come from the SQL inbox, which dead-letters a row on ``TypeError``.
+            key, priority, delay_s = bound[-_COUNT:]
+            try:
+                check_turn(f"job {self.name!r}", key, priority)
+            except ValueError as error:
+                raise TypeError(str(error)) from None
+            if not 0 <= delay_s <= _DELAY_MAX_S:
+                raise TypeError(f"The delay of job {self.name!r} must be from 0 to ten years, not {delay_s} s.")
+        return bound
+
+    def encode(self, bound: tuple[Any, ...]) -> bytes:
+        arguments, options = self._step.encode(bound[:-_COUNT]), bound[-_COUNT:]
+        if options == _DEFAULTS:
+            return arguments
+        # The options go first, because ``earlier_beginnings`` expects a newly added parameter at the end.
+        given = {name: value for name, value in zip(JobOptions._fields, options, strict=True) if value}
+        return msgspec.msgpack.encode(given | msgspec.msgpack.decode(arguments, type=dict[str, msgspec.Raw]))
+
+
+def _workflow_function(step: JobStep) -> Callable[..., Any]:
+    """Return a workflow function that awaits ``step``, and has its stored parameters and the options."""
+
+    async def job(_: Run, /, *args: Any, job_key: str, job_priority: int, job_delay_s: float, **kwargs: Any) -> Any:
+        if job_delay_s:
+            await asyncio.sleep(job_delay_s)
+        execution = current_execution()
+        assert execution is not None
+        return await step.request(execution, args, kwargs, job_key, job_priority)
+
+    declared, hints, options = step.declared, step.signature.hints, _DEFAULTS._asdict()
+    parameters = [
+        Parameter("__run__", Parameter.POSITIONAL_ONLY),
+        *(each for name, each in signature_of(declared).parameters.items() if name in hints),
+        *(Parameter(name, Parameter.KEYWORD_ONLY, default=default) for name, default in options.items()),
+    ]
+    vars(job).update(__signature__=inspect.Signature(parameters), __wrapped__=declared)
+    job.__annotations__ = hints | {name: type(default) for name, default in options.items()}
+    # The name is part of a start's digest, so it is the stored name, which survives a renaming of the function.
+    job.__name__, job.__qualname__ = step.name, f"{declared.__qualname__}.job"
+    job.__module__, job.__doc__ = declared.__module__, declared.__doc__
+    return job
