@@ -36,6 +36,7 @@ COMMANDS: Final = {
     "shards": ("nodes:shards", "Show which nodes own the shards."),
     "top": ("nodes:top", "Show the live activity of each node."),
     "trace": ("trace:trace", "Show the causes and effects of a request or event."),
+    "worker": ("worker:worker", "Run the steps of worker pools."),
 }
 """Each subcommand's place in this package, and the first line of its docstring, for ``actorkit --help``."""
 

@@ -40,8 +40,8 @@ class Worker:
     and step hooks in one of the modules.
 
     A step that is stopped or times out is cancelled first. Its process is killed and replaced if the step does not end
-    within `kill_after_s`, or leaves a program or a thread behind. Programs die with the process, unless they have left
-    its process group, as with `start_new_session=True`.
+    within `kill_after_s`, or if a program or a thread that a step or a dependency has started is still there. Programs
+    die with the process, unless they have left its process group, as with `start_new_session=True` or `timeout(1)`.
 
     Without `modules`, steps run in this process, with the system's dependency overrides and with `faked`. That suits
     tests and works on virtual time, but cannot stop a step by force.
@@ -109,13 +109,15 @@ class Worker:
         if not hasattr(self._system, "runner"):
             raise ConfigurationError("A Worker needs a running ActorSystem. Start the system first.")
         slots = {pool: self._slots(pool, count) for pool, count in self._pools.items()}
+        links = self._system.runner.services.workers
+        links.served.update(slots)  # Steps that begin during the imports wait for these slots.
         try:
             with detached():
                 # No pool takes a step before all have loaded. The services then find their slots open.
                 for each in slots.values():
                     await each.open()
                 for pool, count in self._pools.items():
-                    service = PoolService(self._system.runner.services.workers, pool, slots[pool], count)
+                    service = PoolService(links, pool, slots[pool], count)
                     await service.start()
                     self._services.append(service)
                     del slots[pool]

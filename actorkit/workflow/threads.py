@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from actorkit._util.bare_loop import BareLoop
+from actorkit._util.forks import this_process
 from actorkit.logs import get_logger
 from actorkit.workflow.django_connections import call_with_django
 from actorkit.workflow.scope import publisher
@@ -44,7 +45,7 @@ class StepThreads:
             return _call(function)  # Virtual time has no threads.
         context = copy_context()
         if (publish := publisher.get(None)) is not None:
-            context.run(publisher.set, partial(_on_loop, loop, publish))
+            context.run(publisher.set, partial(_on_loop, loop, this_process(), publish))
         self._pool = self._pool or ThreadPoolExecutor(self._count, thread_name_prefix="actorkit-step")
         submitted = self._pool.submit(context.run, _call, function)
         call = asyncio.wrap_future(submitted)
@@ -100,8 +101,10 @@ def _call(function: Callable[[], T]) -> T:
         raise RuntimeError("the function raised StopIteration") from error
 
 
-def _on_loop(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *args: object) -> None:
+def _on_loop(loop: asyncio.AbstractEventLoop, process: object, function: Callable[..., object], *args: object) -> None:
     """Call ``function`` on the event loop and wait for it, so that a fast thread cannot flood the loop."""
+    if process is not this_process():
+        return  # A fork of the step has no event loop, and would wait for ever.
     done: Future[object] = Future()
 
     def call() -> None:

@@ -1,0 +1,95 @@
+"""``actorkit worker``: runs the steps of pools in slot processes."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from typing import Any
+
+import click
+import structlog
+
+from actorkit import logs
+from actorkit._util.terminal import printable
+from actorkit.cli.node import module_name
+from actorkit.cli.opened import journal_option
+from actorkit.cli.serving import (
+    Lifetime,
+    env_option,
+    member_options,
+    pool_options,
+    pop_pool_options,
+    pop_tls,
+    slots_by_pool,
+)
+from actorkit.node import ActorSystem
+from actorkit.process import run
+from actorkit.workers import Worker
+
+__all__ = ["worker"]
+
+_log = structlog.get_logger("actorkit.workers")
+
+
+class _WorkerSystem(ActorSystem):
+    """Is ready only while it serves, so that a deploy with a broken import replaces no working release."""
+
+    why_idle: str | None = "its slots are loading their steps"
+
+    @property
+    def ready(self) -> str | None:
+        return super().ready or self.why_idle
+
+
+@click.command()
+@click.argument("modules", nargs=-1, required=True, metavar="MODULE...")
+@journal_option
+@env_option(
+    "--serve",
+    multiple=True,
+    required=True,
+    metavar="POOL[=N]",
+    help="A pool to serve, with N slots. A slot runs one step at a time. Repeat the option for several pools.",
+)
+@pool_options
+@member_options
+def worker(modules: tuple[str, ...], serve: tuple[str, ...], slots: int, **options: Any) -> None:
+    """Run the steps of worker pools.
+
+    Each slot is a process that imports every MODULE, such as shop.jobs, from the current directory or the Python path.
+    Its variable ACTORKIT_SLOT holds its index within the pool, from 0.
+
+    On SIGTERM or Ctrl-C the worker takes no more steps, waits up to --grace-s for the running ones, and exits with
+    status 0. A second signal stops the steps at once. Under systemd, set KillMode=mixed, so that the programs that
+    steps have started get no SIGTERM.
+    """
+    if options["journal"].startswith("memory:"):
+        raise click.UsageError(
+            "No node can share a journal in memory. Use their --journal, or `actorkit node --serve`."
+        )
+    logs.configure(json=not os.isatty(2), level=options["log_level"])
+    pools, settings, tls = slots_by_pool(serve, slots), pop_pool_options(options), pop_tls(options)
+    system = _WorkerSystem(client=True, console="off", tls=tls, **options)
+    if os.getcwd() not in sys.path:
+        sys.path.insert(0, os.getcwd())
+    run(_serve(system, Worker(system, pools, modules=[module_name(each) for each in modules], **settings), pools))
+
+
+async def _serve(system: _WorkerSystem, worker: Worker, pools: dict[str, int]) -> None:
+    lifetime = Lifetime(system, worker)
+    try:
+        if not await lifetime.started():
+            return
+        system.why_idle = None
+        _log.info("worker.started", name=system.node.name, pools=pools)
+        with suppress(OSError):  # a closed pipe is no reason to stop
+            served = ", ".join(f"{pool}={count}" for pool, count in pools.items())
+            click.echo(printable(f"{system.node.name} serves {served}"))
+        await lifetime.stopping.wait()
+        system.why_idle = "it is stopping"
+        _log.info("worker.stopping", name=system.node.name)
+        await lifetime.stop_worker()
+    finally:
+        await system.stop()
+    _log.info("worker.stopped", name=system.node.name)
