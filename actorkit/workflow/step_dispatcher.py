@@ -459,7 +459,7 @@ class StepDispatcher:
             why = (
                 f"{KEEPS_INTERRUPTING}: {step.key} was running at each of several crashes or stalls "
                 f"(WorkflowSettings.interruptions_max is {most}). It may run out of memory, end the process, block the "
-                "event loop or hold the GIL. Fix it, for example by using a subprocess, and then retry the run."
+                "event loop or hold the GIL. Fix it, for example with @step(on=Workers(...)), and then retry the run."
             )
             self._hold(job, why, job.error)
             self._services.loop.call_soon(self.changed)

@@ -276,6 +276,7 @@ async def test_a_retry_keeps_its_turn_and_its_count_while_the_run_is_passivated(
     assert seen.starts == ["a0", "a1", "a0", "a2", "a0", "a3", "a4"]
 
 
+@pytest.mark.verifies("P25")
 async def test_a_compensation_follows_the_stop_of_the_attempt(actor_system):
     system = await actor_system()
     async with Worker(system, {NAME: 2}):
