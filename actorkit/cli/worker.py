@@ -68,8 +68,8 @@ def worker(modules: tuple[str, ...], serve: tuple[str, ...], slots: int, **optio
         raise click.UsageError(
             "No node can share a journal in memory. Use their --journal, or `actorkit node --serve`."
         )
-    logs.configure(json=not os.isatty(2), level=options["log_level"])
     pools, settings, tls = slots_by_pool(serve, slots), pop_pool_options(options), pop_tls(options)
+    logs.configure(json=not os.isatty(2), level=settings["log_level"])
     system = _WorkerSystem(client=True, console="off", tls=tls, **options)
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())

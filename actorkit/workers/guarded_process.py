@@ -28,8 +28,8 @@ _PROGRAM: Final = "import sys; sys.path[:] = sys.argv[2:]; from actorkit.workers
 _DYING_MAX_S: Final = 30.0
 """The wait for a killed slot, which may be stuck in a driver."""
 _GROUP_DYING_MAX_S: Final = 3.0
-"""The wait for its killed programs. They stay in the group for ever if process 1 does not reap them."""
-_POLL_S: Final = 0.005
+"""The wait for its killed programs."""
+_POLL_S: Final = 0.01
 _DRAIN_READS_MAX: Final = 64
 
 
@@ -157,12 +157,12 @@ class GuardedProcess:
         self._await_group(self._loop.time() + _GROUP_DYING_MAX_S)
 
     def _await_group(self, deadline_s: float) -> None:
-        self.reap()
         if _kill_group(self.pid) | (self._guard.poll() is None):
             if self._loop.time() < deadline_s:
                 self._loop.call_later(_POLL_S, self._await_group, deadline_s)
                 return
             _log.warning("worker.processes_left", group=self.pid)
+        self.reap()
         with self._resources:
             self.drain()
             self._loop.remove_reader(self._link.fileno())
@@ -181,12 +181,26 @@ def _receive(source: socket.socket) -> bytes | None:
 
 
 def _kill_group(group: int | None) -> bool:
-    """Return True if the group still has members. macOS raises ``PermissionError`` if all of them are zombies."""
+    """Return True if the group has live members. macOS raises ``PermissionError`` if all of them are zombies."""
     if group is not None:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(group, signal.SIGKILL)
-            return True
+            return not _has_only_zombies(group)
     return False
+
+
+def _has_only_zombies(group: int) -> bool:
+    """Linux counts zombies as members of a group, and process 1 of a container may reap them late or never."""
+    if not Path("/proc/self/stat").exists():
+        return False
+    for pid in filter(str.isdecimal, os.listdir("/proc")):
+        with suppress(OSError, IndexError):
+            if os.getpgid(int(pid)) == group:
+                fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+                state, threads = fields[0], int(fields[17])
+                if state != b"Z" or threads > 1:
+                    return False
+    return True
 
 
 def _cause(status: int) -> str:

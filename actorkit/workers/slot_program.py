@@ -26,6 +26,7 @@ from actorkit.workers.leftovers import WatchedExecutor, has_new_threads, has_pro
 from actorkit.workers.local_attempt import LocalAttempt, step_names
 from actorkit.workers.progress_cells import ProgressCells
 from actorkit.workers.slot_imports import import_steps
+from actorkit.workers.slot_threads import SlotThreads
 from actorkit.workflow.dependencies import Dependencies, Dependency
 from actorkit.workflow.pools import AttemptEnd
 from actorkit.workflow.threads import StepThreads
@@ -148,7 +149,7 @@ class _Slot:
         self.clock: Clock = SystemClock()
         self.settings = setup.workflows
         threads = self.settings.threads_max + setup.slots.slots_per_process
-        self.threads = StepThreads(threads)
+        self.threads = StepThreads(threads, SlotThreads(threads))
         self.executor = WatchedExecutor(threads)
         self.dependencies = Dependencies(overrides, self.threads, self.settings.open_timeout_s)
         self.begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]] = lambda _, call: call.begin()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Executor, Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
@@ -29,9 +29,9 @@ _CHECK_LOOP_S: Final = 0.5
 class StepThreads:
     """A bounded thread pool for steps. It starts no thread before the first call."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, pool: Executor | None = None) -> None:
         self._count = count
-        self._pool: ThreadPoolExecutor | None = None
+        self._pool = pool
         self._calls: dict[asyncio.Future[Any], None] = {}
 
     async def run(self, function: Callable[[], T]) -> T:

@@ -1,0 +1,62 @@
+"""The threads in which a slot process runs ``def`` steps and dependencies.
+
+``ThreadPoolExecutor`` does not suit: on Python 3.11, a ``multiprocessing`` process that one of its threads has forked
+always exits with status 1.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from functools import partial
+from queue import SimpleQueue
+from typing import Any, ParamSpec, TypeAlias, TypeVar
+
+__all__ = ["SlotThreads"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+_Call: TypeAlias = tuple[Future[Any], Callable[[], object]]
+
+
+class SlotThreads(Executor):
+    """Adds a thread only when all are busy, so that a dependency and its steps usually run in the same one."""
+
+    def __init__(self, threads_max: int) -> None:
+        self._threads_max = threads_max
+        self._threads = 0
+        self._unfinished: set[Future[Any]] = set()
+        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        if len(self._unfinished) >= self._threads and self._threads < self._threads_max:
+            threading.Thread(target=self._work, name=f"actorkit-step_{self._threads}").start()
+            self._threads += 1
+        future: Future[T] = Future()
+        self._unfinished.add(future)
+        self._calls.put((future, partial(fn, *args, **kwargs)))
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Let the threads end after the submitted calls, without waiting."""
+        for _ in range(self._threads):
+            self._calls.put(None)
+
+    def _work(self) -> None:
+        while (call := self._calls.get()) is not None:
+            self._run(*call)
+            del call
+
+    def _run(self, future: Future[Any], function: Callable[[], object]) -> None:
+        try:
+            try:
+                if not future.set_running_or_notify_cancel():
+                    return
+                result = function()
+            finally:
+                self._unfinished.discard(future)
+        except BaseException as error:  # noqa: BLE001 - it is raised in the caller
+            future.set_exception(error)
+        else:
+            future.set_result(result)
