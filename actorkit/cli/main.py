@@ -37,6 +37,7 @@ COMMANDS: Final = {
     "top": ("nodes:top", "Show the live activity of each node."),
     "trace": ("trace:trace", "Show the causes and effects of a request or event."),
     "worker": ("worker:worker", "Run the steps of worker pools."),
+    "workers": ("workers:workers", "List worker pools and their queues."),
 }
 """Each subcommand's place in this package, and the first line of its docstring, for ``actorkit --help``."""
 

@@ -20,7 +20,7 @@ from actorkit.logs import get_logger
 from actorkit.workers.state import PoolState, StepTicket, WorkerOffer
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.pools import POOL_TYPE, UNREACHABLE_LEASES, Place, slot_wanted
+from actorkit.workflow.pools import POOL_TYPE, UNREACHABLE_LEASES, Place, slot_wanted, why_unserved
 from actorkit.workflow.worker_links import PoolFigures, WorkerLinks
 
 __all__ = ["SYNC_S", "Heard", "PoolMonitor", "monitor_of"]
@@ -171,13 +171,7 @@ class PoolMonitor:
     def show(self, figures: PoolFigures, unserved: Iterable[str]) -> None:
         """Publish the pool's metrics, and the steps that wait although no worker has them."""
         pool, now_s = self._pool, self._links.loop.time()
-        remedy = f"Start one with `actorkit worker MODULE --serve {pool}`."
-        problems = {
-            slot_wanted(pool, step): f"No worker of pool {pool} has the step {step}. {remedy}"
-            if figures.slots
-            else f"Pool {pool} has no workers. {remedy}"
-            for step in unserved
-        }
+        problems = {slot_wanted(pool, step): why_unserved(pool, step, figures.slots) for step in unserved}
         self._links.figures[pool] = figures
         self._links.share_problems(pool, problems)
         if problems and figures.oldest_wait_s >= _FRESH_S and now_s - self._logged_s >= _LOG_EVERY_S:

@@ -24,6 +24,7 @@ __all__ = [
     "StepCall",
     "leave_messages",
     "slot_wanted",
+    "why_unserved",
 ]
 
 POOL_TYPE: Final = "actorkit.pool"
@@ -146,6 +147,12 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag="step-report"):
 def slot_wanted(pool: str, step: str) -> str:
     """Return the entry of ``RunStatus.waiting_for`` for a queued step."""
     return f"a slot of pool {pool} for {step}"
+
+
+def why_unserved(pool: str, step: str, slots: int) -> str:
+    """Return the reason and the remedy for a queued step that none of the pool's ``slots`` can run."""
+    cause = f"No worker of pool {pool} has the step {step}." if slots else f"Pool {pool} has no workers."
+    return f"{cause} Start one with `actorkit worker MODULE --serve {pool}`."
 
 
 class _Pool(Protocol):

@@ -58,6 +58,7 @@ PUBLIC_MODULES = (
     "actorkit.testing.journal_spec",
     "actorkit.testing.simulation",
     "actorkit.wire",
+    "actorkit.workers",
 )
 """The names in ``__all__`` of these modules are public. The API reference is generated from this list."""
 
