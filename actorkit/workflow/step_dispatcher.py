@@ -631,8 +631,11 @@ class StepDispatcher:
             job.task = self._services.begin_task(self._attempt_on_pool(job, self.pooled[job]))
 
     async def _attempt_on_pool(self, job: Job, pooled: PooledStep) -> None:
-        end = await pooled.attempt()
-        job.task = None
+        try:
+            end = await pooled.attempt()
+        finally:
+            # A cancelled task refers to this frame. The cycle would keep each passivated run until a full collection.
+            job.task = None
         if self._is_halted:
             # The worker keeps the attempt's end for the run's next coordinator.
             return

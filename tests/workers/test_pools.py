@@ -1,6 +1,8 @@
 """Plain use of pools, on virtual time and with slots in the test's process."""
 
 import asyncio
+import gc
+import weakref
 from collections import Counter
 from contextlib import suppress
 from datetime import date
@@ -407,6 +409,19 @@ async def test_checkpoints_keep_a_backlog_and_let_the_history_go(actor_system):
     assert seen.starts == [f"f{n}" for n in range(1_200)]
     assert (await state_of(system)).unloaded_at > 1_200
     assert await tickets(system) == (0, 0)
+
+
+async def test_a_passivated_run_is_freed_without_the_garbage_collector(actor_system):
+    system = await actor_system()
+    async with Worker(system, {NAME: 1}, grace_s=0):
+        await queue(system, "a", "b", seconds=100)
+        steps = weakref.ref(system.runner.live_run("pl_one/b")._steps)
+        gc.disable()
+        try:
+            await asyncio.sleep(10)
+            assert steps() is None
+        finally:
+            gc.enable()
 
 
 def test_bad_declarations_and_options_are_errors():
