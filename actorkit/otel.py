@@ -110,6 +110,8 @@ class _Tracer:
 
     def command(self, decision: Decision) -> _CommandSpan | None:
         call, settles = decision.call, decision.settles
+        if call.handler.is_housekeeping:
+            return None
         trace = call.trace
         if settles is None and (call.fence is None or call.command_id.startswith(ID_PREFIX)):
             # Most calls end here, so this path is kept short. A transaction's handlers never start a trace.

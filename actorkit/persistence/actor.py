@@ -71,6 +71,8 @@ class PersistentActor(Generic[S, E]):
     __size_is_limited__: ClassVar[bool] = True
     __in_transactions__: ClassVar[bool] = True
     """False for built-in entities, whose handlers have effects that an aborted transaction could not undo."""
+    __housekeeping__: ClassVar[tuple[str, ...]] = ()
+    """For built-in entities: handlers that actorkit keeps calling by itself. They get no spans, and are not counted."""
     __keep__: ClassVar[timedelta | None] = None
     """How long after a checkpoint or deletion retention keeps the earlier records. ``None`` means for ever."""
     __keeps_deletion__: ClassVar[bool] = False

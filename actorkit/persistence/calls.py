@@ -58,6 +58,8 @@ class Handler(msgspec.Struct, frozen=True, gc=False, eq=False):
     """True if its calls may be passed to ``atomically``."""
     recall: Callable[[CommandOutcome], Any] | None = None
     """Returns the reply to a repeated call from its stored outcome, if the reply is not the one that is stored."""
+    is_housekeeping: bool = False
+    """True if it is listed in ``PersistentActor.__housekeeping__``."""
 
 
 class CallTarget(Protocol):

@@ -86,7 +86,14 @@ class EntityType:
                 # The name is part of a call's digest, which idempotency keys and workflow steps are compared by.
                 signature.name = member.stored_name
                 invoke = signature.taking_copies(member.function)
-                handler = Handler(member.kind, signature, member.stored_name, invoke, cls.__in_transactions__)
+                handler = Handler(
+                    member.kind,
+                    signature,
+                    member.stored_name,
+                    invoke,
+                    cls.__in_transactions__,
+                    is_housekeeping=method in cls.__housekeeping__,
+                )
                 self.handlers[method] = handler
                 if (other := self.by_stored_name.setdefault(handler.name, handler)) is not handler:
                     raise DeclarationError(

@@ -228,7 +228,9 @@ class Entity:
     def _accept(self, decision: Decision, caller: Call[Any], is_last: bool) -> None:
         """Give a successful handler's reply to the output gate, with an append if there is anything to store."""
         call, events, services = decision.call, decision.events, self.services
-        if call.handler.kind.writes:
+        if call.handler.is_housekeeping:
+            pass
+        elif call.handler.kind.writes:
             services.counters.commands += 1
         else:
             services.counters.queries += 1

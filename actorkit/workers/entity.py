@@ -67,6 +67,7 @@ class PoolEntity(
 
     __keep__ = timedelta(hours=1)
     __in_transactions__ = False
+    __housekeeping__ = ("enter", "find", "lose", "leave", "sync", "retire", "wake", "tick")
     __size_is_limited__ = False  # A checkpoint stores all tickets in one command.
 
     _index: Backlog | None = None

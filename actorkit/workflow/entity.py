@@ -122,6 +122,7 @@ class RunEntity(
     workflow: ClassVar[Any] = None
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
     __in_transactions__ = False
+    __housekeeping__ = ("placed", "ticket_dropped")
     removals: int | None = 0
     """The number of earlier runs with this id that retention has removed, or ``None`` if the journal keeps no count.
 
