@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import faulthandler
-import io
 import itertools
 import os
 import resource
@@ -42,8 +41,8 @@ def main() -> None:
     _survive_signals()
     if sys.stderr:
         faulthandler.enable()
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)
+    if sys.__stdout__:
+        sys.__stdout__.reconfigure(line_buffering=True)
     descriptor, memory = map(int, sys.argv[1].split(","))
     link = _Link(descriptor)
     while not isinstance(setup := link.incoming.pop(), messages.Setup):

@@ -31,7 +31,9 @@ class StepServices(Protocol):
     settings: WorkflowSettings
     dependencies: Dependencies
     threads: StepThreads
-    begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
+
+    @property
+    def begin_function(self) -> Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]: ...
 
 
 async def invoke(
