@@ -1,9 +1,13 @@
 """Released versions of actorkit and their data, unpacked for tests."""
 
+import atexit
 import gzip
 import io
+import shutil
 import subprocess
 import tarfile
+import tempfile
+from functools import cache
 from pathlib import Path
 
 PROJECT = Path(__file__).parents[2]
@@ -31,7 +35,19 @@ def unpack_release(release, directory):
     commit = COMMITS.get(release, release)
     with tarfile.open(fileobj=io.BytesIO(_git(commit, "archive", commit))) as files:
         files.extractall(directory, filter="data")
+    # Compiling a release takes seconds. All copies have the commit's timestamps, so they can share their bytecode.
+    for package in {file.parent for file in (directory / "actorkit").rglob("*.py")}:
+        shared = _bytecode_directory(commit) / package.relative_to(directory)
+        shared.mkdir(parents=True, exist_ok=True)
+        (package / "__pycache__").symlink_to(shared)
     return directory
+
+
+@cache
+def _bytecode_directory(commit):
+    directory = tempfile.mkdtemp(prefix=f"actorkit-bytecode-{commit}-")
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    return Path(directory)
 
 
 def unpack_data(release, directory):
