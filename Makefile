@@ -13,6 +13,8 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 # The dependency versions to install. An empty file installs the newest.
 LOCK ?= requirements.lock
+# The path of uv, which installs the test environments faster than pip. Optional.
+UV ?=
 # The supported versions, oldest first. pyproject.toml has a classifier for each.
 PYTHONS := 3.11 3.12 3.13 3.14 3.15
 OLDEST := $(firstword $(PYTHONS))
@@ -218,7 +220,8 @@ $(VENV)/.ready-to-run: pyproject.toml $(LOCK) | $(BIN)/python
 	@touch $@
 
 $(VENV)/.ready-to-develop: pyproject.toml $(LOCK) | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
+	$(if $(UV),$(UV) pip install --quiet --compile-bytecode --python $(BIN)/python --constraint $(LOCK) -e '.[dev]' ||) \
+		$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
 	$(BIN)/python -m tests.support.programs
 	@touch $(VENV)/.ready-to-run $@
 
