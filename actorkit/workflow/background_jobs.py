@@ -123,6 +123,8 @@ class JobWithOptions(Generic[P, R]):
 
 
 class _Job(Workflow[..., Any]):
+    has_versions = False
+
     def __init__(self, step: JobStep, name: str) -> None:
         self._step = step
         super().__init__(_workflow_function(step), name=name, keep=step.keep)

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 from actorkit._util.introspection import visible_names
 from actorkit.errors import DeclarationError
@@ -50,6 +50,9 @@ class Workflow(Generic[P, R]):
         version: The version of the code.
         keep: How long finished runs are kept, or `None` for ever.
     """
+
+    has_versions: ClassVar[bool] = True
+    """False for a background job, whose parameters change without a new version. Internal."""
 
     def __init__(
         self,

@@ -111,7 +111,8 @@ def prepare(
     execution.function = workflow.function
     try:
         run = Run(execution, pid.id, began.version, began.seed)
-        return execution, workflow.body(run, began.arguments, began.sent_digest)
+        digest = began.sent_digest if workflow.has_versions else began.digest
+        return execution, workflow.body(run, began.arguments, digest)
     except TypeError as error:
         raise NonDeterminismError(
             f"The run cannot continue, because its arguments do not fit the code: {error}"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from copy import copy
 from datetime import timedelta
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, cast, overload, runtime_checkable
@@ -177,9 +178,18 @@ class StepFunction(Generic[P, R]):
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
         if captures is not None:
             begun.request = captures.request()
-        if signature.has_records:
-            begun.earlier_digests = partial(signature.earlier_digests, bound)
+        if signature.has_records or signature.name != self.name:
+            begun.earlier_digests = partial(self._earlier_digests, bound)
         return begun.future
+
+    def _earlier_digests(self, bound: tuple[Any, ...]) -> Iterator[bytes]:
+        yield from self.signature.earlier_digests(bound)
+        if self.signature.name != self.name:
+            # A digest includes the function's name, which was the step's name until the function was renamed.
+            former = copy(self.signature)
+            former.name = self.name
+            yield former.digest(bound)
+            yield from former.earlier_digests(bound)
 
     def work(self, arguments: bytes, digest: bytes, timeout_s: float | None) -> FunctionCall:
         """Return one attempt with the arguments that a node has sent. Internal.
