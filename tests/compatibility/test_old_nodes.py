@@ -175,7 +175,7 @@ async def is_refused_at_start(released, url):
 
 @pytest.mark.parametrize(
     ("feature", "locked_out"),
-    [("deletion", {"0.1.1"}), ("packing", {"0.1.1", "0.2.0"}), ("transactions", {"0.1.1", "0.2.0"})],
+    [("deletion", {"0.1.1"}), *((each, {"0.1.1", "0.2.0"}) for each in ("packing", "transactions", "workers"))],
 )
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
 async def test_a_feature_locks_out_exactly_the_releases_that_lack_it(url, feature, locked_out, quick_polls):

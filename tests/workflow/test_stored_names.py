@@ -27,7 +27,7 @@ def test_events_and_handlers_keep_their_stored_names():
     }
     assert set(RUNS.by_stored_name) == {
         *("start", "replace", "signal", "cancel", "terminate", "rewind", "go_on", "watch", "observe", "grant"),
-        *("revoke", "expirable", "expire", "status", "ending", "situation", "advance"),
+        *("revoke", "expirable", "expire", "status", "ending", "situation", "advance", "placed", "ticket_dropped"),
     }
 
 
