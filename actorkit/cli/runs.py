@@ -1,4 +1,4 @@
-"""``actorkit runs``: lists the runs of workflows, and retries, cancels, terminates or rewinds them."""
+"""``actorkit runs``: lists and shows the runs of workflows, and retries, cancels, terminates or rewinds them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
 from actorkit.queries import run_actions
 from actorkit.queries.run_actions import Action
+from actorkit.queries.run_activity import SLOT_WANTED, stored_activity
+from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import RunFilter, matching_runs
+from actorkit.workers import PoolStatus, list_pools
 from actorkit.workflow.listing import PHASES, ListedRun
 from actorkit.workflow.state import Phase
 
@@ -38,6 +41,7 @@ class _Filter(NamedTuple):
 
     journal: str
     runs: RunFilter
+    as_json: bool
 
 
 @click.group("runs", invoke_without_command=True)
@@ -69,8 +73,8 @@ def runs(
 
     Without options it counts all runs by workflow and phase.
 
-    The subcommands act on the runs that you name, such as transfer/t-17, or on all that match the options. They need a
-    running node.
+    The subcommands act on the runs that you name, such as transfer/t-17, or on all that match the options. All but
+    `show` need a running node.
     """
     if older is not None and not 0 <= older <= _OLDER_MAX_H:
         raise click.BadParameter(f"Give a number of hours from 0 to {_OLDER_MAX_H:,}.", param_hint="--older")
@@ -81,9 +85,38 @@ def runs(
     phases += ((Phase.HELD,) if held else ()) + ((Phase.REFUSED, Phase.STUCK) if failed else ())
     before = None if older is None else datetime.now(UTC) - timedelta(hours=older)
     wanted = RunFilter(workflow=workflow, phases=phases, step=step, started_before=before)
-    context.obj = _Filter(journal, wanted)
+    context.obj = _Filter(journal, wanted, as_json)
     if context.invoked_subcommand is None:
         with_journal(journal, partial(_list, wanted, as_json) if wanted.is_set else partial(_count, as_json))
+
+
+@runs.command("show")
+@click.argument("name", metavar="RUN")
+@as_json
+@click.pass_obj
+def show_run(wanted: _Filter, name: str, as_json: bool) -> None:
+    """Show the progress of a RUN's steps, and why it waits.
+
+    This reads the journal. A step's progress is stored about every 5 seconds, and less often in a very long step.
+    """
+    if wanted.runs.is_set:
+        raise click.UsageError("`show` takes one run, such as transfer/t-17, and no options that select runs.")
+    run = str(_pid_of(name))
+
+    async def show(store: Store) -> None:
+        if (timeline := await read_run(store, run)) is None:
+            raise click.ClickException(f"There is no run {run}. It was never started, or retention has removed it.")
+        now = await stored_activity(timeline, partial(_pools, store))
+        if as_json or wanted.as_json:
+            click.echo(json.dumps({"run": run, **msgspec.to_builtins(now)}))
+            return
+        facts = {"run": run, "phase": now.phase, "step": now.step, "waits for": ", ".join(now.waiting_for)}
+        progress = {f"progress of {step}": json.dumps(each, ensure_ascii=False) for step, each in now.progress.items()}
+        for label, text in {**facts, "reason": now.why, **progress}.items():
+            if text:
+                click.echo(printable(f"{label}: {text}"))
+
+    with_journal(wanted.journal, show)
 
 
 @runs.command("retry")
@@ -155,13 +188,22 @@ async def _list(wanted: RunFilter, as_json: bool, store: Store) -> None:
         click.echo("]")
         return
     table = table_of("run", "phase", "step", "attempts", "started", "reason")
+    waits_for_pool = False
     async for run in _matching(wanted, store):
         if table.row_count == _SHOWN_MAX:
             table.caption = f"More than {_SHOWN_MAX:,} runs match. Narrow the selection, or use --json to get all."
             break
         begun = f"{run.started_at:%Y-%m-%d %H:%M:%S}Z"
         table.add_row(f"{run.workflow}/{run.id}", run.phase, run.step, str(run.tries or ""), begun, run.why)
+        waits_for_pool |= SLOT_WANTED in run.why
     print_table(table)
+    if waits_for_pool:
+        for why in dict.fromkeys(each.why for pool in await _pools(store) for each in pool.unserved):
+            click.echo(printable(why))
+
+
+async def _pools(store: Store) -> list[PoolStatus]:
+    return [pool async for pool in list_pools(store, limit=0)]
 
 
 async def _matching(wanted: RunFilter, store: Store) -> AsyncIterator[ListedRun]:

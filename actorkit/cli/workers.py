@@ -63,7 +63,7 @@ def _print_summary(found: list[PoolStatus]) -> None:
 
 
 def _print_details(pool: PoolStatus) -> None:
-    click.echo(f"Total: {pool.total}. Each key: {pool.each_key}.")
+    click.echo(f"Total limit: {pool.total}. Limit for each key: {pool.each_key}.")
     workers = [
         (each.id, each.address, str(each.slots or "stopping"), str(each.running), ", ".join(each.steps))
         for each in pool.workers

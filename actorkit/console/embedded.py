@@ -43,5 +43,6 @@ def console_of(node: Node, activity: ActivityRecorder, *, read_only: bool) -> Co
         databases=lambda: node.projection_engines,
         samples=(node.node.incarnation, activity.after),
         read_only=read_only,
+        node=node.runner.services.region,
     )
     return Console(host)

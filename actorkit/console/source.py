@@ -16,23 +16,26 @@ from actorkit.journal.protocols import Store
 from actorkit.limits import list_limits
 from actorkit.operations.activity import Sample
 from actorkit.operations.members import members_of
+from actorkit.persistence.calls import CallTarget
 from actorkit.persistence.declaration import EntityType
 from actorkit.queries.cluster import ClusterActivity
 from actorkit.queries.entities import count_entities
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.runs import count_runs
 from actorkit.schedules import list_schedules
+from actorkit.workers import list_pools
 from actorkit.workflow.host import RunHost
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-__all__ = ["CHECKED_MAX", "Client", "Host", "Source", "first_of"]
+__all__ = ["CHECKED_MAX", "POOL_ROWS", "Client", "Host", "Source", "first_of"]
 
 T = TypeVar("T")
 
 CHECKED_MAX: Final = 1_000
-"""The most schedules, and the most limits, that the overview checks. One more is read, to notice a cut."""
+"""The most schedules, limits and pools that the overview checks. One more is read, to notice a cut."""
+POOL_ROWS: Final = 50
 
 
 async def first_of(items: AsyncIterator[T], most: int) -> list[T]:
@@ -72,6 +75,8 @@ class Host:
     samples: tuple[str, Callable[[int], list[Sample]]] | None = None
     """A node's incarnation, and the function that returns its own samples."""
     read_only: bool = False
+    node: CallTarget | None = None
+    """Takes queries to runs, if the process is a node."""
 
 
 class Source:
@@ -89,11 +94,13 @@ class Source:
         self.backlog = Cached(lambda: browser_of(store).backlog(time.time_ns() // 1000))
         self.schedules = Cached(lambda: first_of(list_schedules(store), CHECKED_MAX + 1))
         self.limits = Cached(lambda: first_of(list_limits(store), CHECKED_MAX + 1), reuse_max_s=30.0)
+        self.pools = Cached(lambda: first_of(list_pools(store, limit=POOL_ROWS), CHECKED_MAX + 1), reuse_max_s=30.0)
         self.projections = Cached(LagWatch(store, host.databases).read, reuse_max_s=10.0)
 
     def changed(self) -> None:
         """Drops the results that an action may have outdated."""
-        for cached in (self.activity, self.run_counts, self.backlog, self.schedules, self.limits, self.projections):
+        listings = self.schedules, self.limits, self.pools, self.projections
+        for cached in (self.activity, self.run_counts, self.backlog, *listings):
             cached.clear()
 
     async def _read_activity(self) -> ClusterActivity:

@@ -97,6 +97,8 @@ class RunTimeline(msgspec.Struct):
     """The last event of this history."""
     has_old_steps: bool = False
     """True if some steps were stored without their durations and without marks on compensations."""
+    progress: dict[str, bytes] = {}
+    """The newest stored progress of each step that has no outcome, as MessagePack."""
 
 
 async def read_run(store: Store, run: str, *, until: int | None = None) -> RunTimeline | None:
@@ -129,7 +131,7 @@ async def read_run(store: Store, run: str, *, until: int | None = None) -> RunTi
         after = page[-1].sequence
         await asyncio.sleep(0)
     entries = sorted(builder.entries, key=lambda entry: entry.time)
-    return RunTimeline(state, entries, recovery.sequence, builder.has_old_steps)
+    return RunTimeline(state, entries, recovery.sequence, builder.has_old_steps, builder.progress)
 
 
 async def find_transaction(store: Store, entry: TimelineEntry) -> Recorded | None:
@@ -161,6 +163,7 @@ class _Builder:
         self._types = types
         self.entries: list[TimelineEntry] = []
         self.has_old_steps = False
+        self.progress: dict[str, bytes] = {}
         self._outcomes: list[tuple[TimelineEntry, str]] = []
         """The entries of the outcomes that no rewind has dropped, each with the step that it compensates."""
         self._steps: dict[str, TimelineEntry] = {}
@@ -202,6 +205,7 @@ class _Builder:
         del self._outcomes[event.keep :]
         self._failed.clear()
         self._steps.clear()
+        self.progress.clear()
         for cut in event.cuts:
             outputs = self._outputs.get(cut.channel, [])
             while outputs and outputs[-1][0] >= cut.offset:
@@ -244,6 +248,7 @@ class _Builder:
         self._end_wait(entry.since or entry.time)
         self._outcomes.append((entry, outcome.compensates))
         self._steps[outcome.key] = entry
+        self.progress.pop(outcome.key, None)
         self.entries.append(entry)
 
     def _add_attempts(self, attempts: run_events.Attempts, time: datetime) -> None:
@@ -252,6 +257,8 @@ class _Builder:
         if (step := self._steps.get(attempts.step)) is not None:
             # The attempt was saved together with the outcome that followed it.
             time = min(time, (step.since or step.time) - timedelta.resolution)
+        elif attempts.progress:
+            self.progress[attempts.step] = attempts.progress
         self._end_wait(time)
         if attempts.failed > failed:
             which = f"attempt {attempts.failed}"
@@ -261,6 +268,8 @@ class _Builder:
             self.entries.append(entry)
         elif attempts.interrupted > interrupted:
             note = "The run was resumed while an attempt may have been running."
+            if attempts.turn:  # Only a pool gives turns.
+                note = "The step's worker died or became unreachable."
             self.entries.append(TimelineEntry("attempt", attempts.step, time, "interrupted", "warning", note=note))
 
     def _end_wait(self, time: datetime) -> None:

@@ -69,6 +69,11 @@ async def con_echo(value: int) -> int:
     return value
 
 
+@step(on=actorkit.Workers("con-scanners"))
+async def con_scan() -> None:
+    pass
+
+
 @workflow
 async def con_long(run: Run, steps: int) -> str:
     for number in range(steps):
@@ -92,6 +97,8 @@ async def bank(tmp_path_factory):
         Projections(system, tables, [ConTotals]) as projections,
     ):
         await fill(system, directory / "fix")
+        await system.get(con_scan.options(key=HOSTILE), HOSTILE).start()
+        await reaches(system.get(con_scan, HOSTILE), "waiting")
         await system.get(ConAccount, "unlucky").deposit(13, "thirteen")
         await projections.caught_up(ConTotals)
         yield SimpleNamespace(system=system, journal=journal, tables=tables, fix=str(directory / "fix"))
@@ -359,7 +366,7 @@ async def _member(system):
 async def test_an_empty_in_memory_journal_explains_each_empty_page():
     async with ActorSystem(operations="127.0.0.1:0", shards=2) as system:
         visitor = Visitor(system)
-        for path in ("", "/entities", "/runs", "/projections", "/schedules", "/limits", "/dead-letters"):
+        for path in ("", "/entities", "/runs", "/projections", "/schedules", "/limits", "/workers", "/dead-letters"):
             assert 'class="empty-title"' in (await visitor.get(url(path))).html, path
         assert (await visitor.post("/sign-in", {"name": "ann", "token": ""})).status == 403
         with actorkit.context(user=HOSTILE):

@@ -16,6 +16,7 @@ from actorkit.console.pages import (
     sign_in,
     trace,
     what_if,
+    workers,
 )
 
 __all__ = ["ROUTES"]
@@ -31,6 +32,7 @@ ROUTES: Final = [
     *projections.ROUTES,
     *schedules.ROUTES,
     *limits.ROUTES,
+    *workers.ROUTES,
     *dead_letters.ROUTES,
     *cluster.ROUTES,
     *sign_in.ROUTES,

@@ -20,6 +20,7 @@ from actorkit.operations.activity import SAMPLE_S
 from actorkit.queries.cluster import NodeActivity, Point, percentile
 from actorkit.queries.runs import RunCount
 from actorkit.schedules import ScheduleStatus
+from actorkit.workers import PoolStatus
 from actorkit.workflow.state import Phase
 
 __all__ = ["ROUTES"]
@@ -55,6 +56,7 @@ async def overview(page: Page) -> web.Response:
         *_of_projections(databases),
         *await _checked("schedules", source.schedules, _of_schedules),
         *await _checked("limits", source.limits, _of_limits),
+        *await _checked("pools", source.pools, _of_pools, section="workers"),
     ]
     phases: Counter[str] = Counter()
     for count in counts:
@@ -76,9 +78,11 @@ async def overview(page: Page) -> web.Response:
     )
 
 
-async def _checked(name: str, cached: Cached[list[T]], check: Callable[[list[T]], Iterable[Finding]]) -> list[Finding]:
-    """Schedules and limits are replayed, which may need the archive. What cannot be checked is a finding too."""
-    link = url(f"/{name}")
+async def _checked(
+    name: str, cached: Cached[list[T]], check: Callable[[list[T]], Iterable[Finding]], section: str = ""
+) -> list[Finding]:
+    """Schedules, limits and pools are replayed, which may need the archive. A failed check is a finding too."""
+    link = url(f"/{section or name}")
     try:
         found = await cached.get()
     except (JournalError, EventError) as error:
@@ -86,7 +90,7 @@ async def _checked(name: str, cached: Cached[list[T]], check: Callable[[list[T]]
     findings = list(check(found[:CHECKED_MAX]))
     if len(found) > CHECKED_MAX:
         title = f"Only the first {CHECKED_MAX:,} {name} were checked"
-        findings.append(Finding("info", title, f"`actorkit {name}` lists all of them.", link))
+        findings.append(Finding("info", title, f"`actorkit {section or name}` lists all of them.", link))
     return findings
 
 
@@ -179,6 +183,13 @@ def _of_limits(limits: Sequence[LimitStatus]) -> Iterator[Finding]:
                 f"{counted(each.waiting, 'run')} waiting.",
             )
             yield Finding("warning", title, detail, url("/limit", name=each.name))
+
+
+def _of_pools(pools: Sequence[PoolStatus]) -> Iterator[Finding]:
+    for pool in pools:
+        if waiting := sum(each.waiting for each in pool.unserved):
+            title = f"{counted(waiting, 'step')} of pool {pool.name} cannot start"
+            yield Finding("warning", title, pool.unserved[0].why, url("/pool", name=pool.name))
 
 
 def _of_projections(databases: Sequence[Database]) -> Iterator[Finding]:

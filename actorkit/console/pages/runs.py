@@ -14,6 +14,7 @@ from actorkit.console.page import Page, PageError, Route, json_response, redirec
 from actorkit.console.rendering import url
 from actorkit.journal.protocols import Store
 from actorkit.queries.messages import pending_calls
+from actorkit.queries.run_activity import live_activity, stored_activity
 from actorkit.queries.run_timeline import TimelineEntry, find_transaction, read_run
 from actorkit.queries.runs import RunFilter, newest_runs
 from actorkit.queries.values import decoded, microseconds_of
@@ -105,6 +106,9 @@ async def run(page: Page) -> web.Response:
     shown = entries[offset : offset + _ENTRIES]
     left = min(entry.since or entry.time for entry in shown)
     right = max((entry.since or entry.time) + (entry.took or timedelta()) for entry in shown)
+    activity = await stored_activity(timeline, page.source.pools.get if is_open else None)
+    if is_open and (node := page.source.host.node) is not None:
+        activity = await live_activity(node, pid, activity)
     return page.render(
         "run.html",
         pid=pid,
@@ -112,6 +116,7 @@ async def run(page: Page) -> web.Response:
         until=until,
         last_version=timeline.version,
         state=timeline.state,
+        activity=activity,
         is_open=is_open,
         entries=shown,
         values=_values(shown),

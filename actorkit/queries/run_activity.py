@@ -1,0 +1,73 @@
+"""What an open run is doing: the progress of its steps, and why a queued step cannot start."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from actorkit.errors import CallError, EventError, JournalError
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import CallTarget
+from actorkit.queries.run_timeline import RunTimeline
+from actorkit.queries.values import decoded
+from actorkit.workers import PoolStatus
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.pools import slot_wanted
+from actorkit.workflow.state import Phase
+
+__all__ = ["SLOT_WANTED", "RunActivity", "live_activity", "stored_activity"]
+
+SLOT_WANTED: Final = slot_wanted("\0", "").partition("\0")[0]
+"""The words with which the wait for any pool begins."""
+_LIVE_MAX_S: Final = 2.0
+
+
+class RunActivity(msgspec.Struct, frozen=True):
+    phase: str
+    step: str
+    attempt: int
+    waiting_for: tuple[str, ...]
+    why: str
+    progress: dict[str, Any]
+    """The progress of each open step that has reported any."""
+    pools: list[str]
+    """The pools in whose queues the run waits."""
+
+
+async def stored_activity(
+    timeline: RunTimeline, pools: Callable[[], Awaitable[Iterable[PoolStatus]]] | None
+) -> RunActivity:
+    """Return a run's activity as last stored. ``pools`` explains a wait for a pool, and is called only then."""
+    state, why = timeline.state, timeline.state.why
+    names = sorted({pool for pool, _ in state.tickets}) if state.phase == Phase.WAITING else []
+    if names and pools is not None and not why:
+        try:
+            problems = {slot_wanted(pool.name, each.step): each.why for pool in await pools() for each in pool.unserved}
+            why = " ".join(dict.fromkeys(problems[each] for each in state.waiting_for if each in problems))
+        except (JournalError, EventError) as error:
+            why = f"The pools cannot be read: {error}"
+    progress = {} if state.is_over else {step: decoded(value) for step, value in timeline.progress.items()}
+    return RunActivity(state.phase, state.step, state.attempt, state.waiting_for, why, progress, names)
+
+
+async def live_activity(node: CallTarget, run: PersistenceId, stored: RunActivity) -> RunActivity:
+    """Ask a running run for its activity. Return ``stored`` if its node does not answer in time."""
+    if stored.phase != Phase.RUNNING:
+        return stored
+    with suppress(CallError, TimeoutError):
+        async with asyncio.timeout(_LIVE_MAX_S):
+            now = await run_call(node, run, RunEntity.status)
+        if now.phase == Phase.RUNNING:
+            # The status has one step's progress, and does not say which of several calls of that step it is.
+            is_single = now.progress is not None and len(stored.progress) <= 1
+            progress = {now.step: now.progress} if is_single else stored.progress
+            return replace(
+                stored, step=now.step, attempt=now.attempt, waiting_for=now.waiting_for, why=now.why, progress=progress
+            )
+    return stored
