@@ -29,6 +29,7 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.workflow.host import RunHost
 from actorkit.workflow.retention import Retention
+from actorkit.workflow.worker_links import PoolFigures
 
 __all__ = ["Measured", "NodeMetrics"]
 
@@ -81,6 +82,14 @@ _REMOTING: Final = {
     "sent_bytes": ("bytes_sent", "Bytes sent to other nodes."),
     "received_bytes": ("bytes_received", "Bytes received from other nodes."),
     "failed_receivers": ("receivers_failed", "Unexpected exceptions in the handlers of messages from other nodes."),
+}
+_POOLS: Final = {
+    "workers": ("workers", "Workers of the pool, including those that are stopping."),
+    "slots": ("slots", "Slots of the pool's workers that are not stopping."),
+    "running": ("running", "Steps that are on a worker, until their result is stored."),
+    "backlog": ("waiting", "Steps that wait in the pool's queue."),
+    "unserved": ("unserved", "Waiting steps that none of the pool's workers can run."),
+    "oldest_wait_seconds": ("oldest_wait_s", "Longest wait in the pool's queue so far, in seconds; 0 if it is empty."),
 }
 _DOCUMENTS: Final = {
     "documents": ("documents", "Shards whose current read model document is on this node."),
@@ -153,6 +162,7 @@ class NodeMetrics(Collector):
         yield from _of_the_journal(node.writer)
         yield from _of_standbys(node.standby.state)
         yield from _of_deliveries(node.relay, node.runner)
+        yield from _of_pools(node.runner.services.workers.figures.copy())  # A scrape may run in another thread.
         yield from _of_latencies(node)
         yield from _of_remoting(node.clustering.remoting)
         yield from _of_members(node.clustering.cluster)
@@ -241,6 +251,11 @@ def _of_deliveries(relay: Relay, runner: RunHost) -> Iterator[Metric]:
     yield _gauge("runs_under_way", "Workflow runs in memory on this node.", runner.under_way)
 
 
+def _of_pools(figures: Mapping[str, PoolFigures]) -> Iterator[Metric]:
+    for name, (attribute, help) in _POOLS.items():
+        yield _gauge(f"pool_{name}", help, {pool: getattr(each, attribute) for pool, each in figures.items()}, "pool")
+
+
 def _histogram(name: str, help: str, histogram: Histogram) -> Metric:
     bounds = [*map(str, histogram.bounds), "+Inf"]
     buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
@@ -276,7 +291,10 @@ def _of_remoting(remoting: Remoting) -> Iterator[Metric]:
 def _of_members(cluster: Cluster) -> Iterator[Metric]:
     members = Counter(member.status for member in cluster.members if not member.client)
     by_status = {status.name.lower(): members[status] for status in Status}
-    unreachable = sum(not member.reachable for member in cluster.members)
+    # Clients, such as workers, do not connect to each other.
+    unreachable = sum(
+        not member.reachable for member in cluster.members if not (member.client and cluster.myself.client)
+    )
     valid = "1 while this node's membership lease is valid, so that it may answer from memory; otherwise 0."
     changes = {change.value: cluster.changes[change] for change in MemberChange}
     yield _gauge("cluster_members", "Cluster members known to this node, by status.", by_status, "status")

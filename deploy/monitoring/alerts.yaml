@@ -195,6 +195,25 @@ groups:
           summary: "Retention fails on {{ $labels.instance }}, so the journal keeps growing."
           description: The log events retention.interrupted, retention.failed and retention.postponed have the cause.
 
+  # One node reports each pool. max() keeps an alert going when the pool moves to another node.
+  - name: actorkit-pools
+    rules:
+      - alert: ActorkitStepsUnserved
+        expr: max by (job, pool) (actorkit_pool_unserved) > 0
+        # Longer than a worker takes to start, if the pool scales from zero.
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} steps wait in pool {{ $labels.pool }}, and no worker can run them."
+          description: Run `actorkit workers`, and start a worker that has these steps.
+      - alert: ActorkitPoolBacklogOld
+        expr: max by (job, pool) (actorkit_pool_oldest_wait_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A step has waited {{ $value | humanizeDuration }} for a slot of pool {{ $labels.pool }}."
+          description: Run `actorkit workers`. Add workers if all slots are busy. Otherwise check the pool's rules.
+
   - name: actorkit-projections
     rules:
       - alert: ActorkitProjectionStopped

@@ -12,11 +12,13 @@ from prometheus_client.core import Metric
 
 from actorkit import ActorSystem
 from actorkit.operations import NodeMetrics
+from actorkit.workflow.worker_links import PoolFigures
 from docs._ext.library import modules, prose, table
 
 
 async def _of_a_node() -> list[Metric]:
     async with ActorSystem("memory://") as system:
+        system.runner.services.workers.figures["any"] = PoolFigures(0, 0, 0, 0, 0, 0.0)  # for the label
         return list(NodeMetrics(system).collect())
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import re
 
-from tests.alerts import test_on_real_time, test_on_virtual_time
+from tests.alerts import test_on_real_time, test_on_virtual_time, test_pools
 from tests.alerts.prometheus import DEPLOY, RULES, promtool, rules
 
 PROJECT = DEPLOY.parent
 
 
 def test_every_alert_has_a_scenario():
-    tests = [*vars(test_on_real_time).items(), *vars(test_on_virtual_time).items()]
+    tests = [*vars(test_on_real_time).items(), *vars(test_on_virtual_time).items(), *vars(test_pools).items()]
     covered = {alert for name, test in tests if name.startswith("test_") for alert in getattr(test, "alerts", ())}
     assert {rule["alert"] for rule in rules()} == {f"Actorkit{alert}" for alert in covered}
 

@@ -15,6 +15,7 @@ from actorkit.cli.main import main
 from actorkit.operations import NodeMetrics
 from actorkit.projection import Projections
 from actorkit.projection.verifying import verify_table
+from actorkit.workflow.worker_links import PoolFigures
 from tests.otel.app import OtelTill, OtelTotals, otel_settle
 from tests.support.waiting import until
 
@@ -32,7 +33,9 @@ def queries():
     """Each expression, with the text that shows its labels."""
     dashboard = json.loads((MONITORING / "grafana-dashboard.json").read_text())
     targets = [target for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    scaling = yaml.safe_load((MONITORING.parent / "workers" / "autoscaling.yaml").read_text())["spec"]
     return [
+        *((each["metadata"]["query"].replace('job="actorkit", ', ""), "") for each in scaling["triggers"]),
         *((rule["expr"], rule["annotations"]["summary"]) for rule in rules()),
         *((target["expr"], target["legendFormat"]) for target in targets),
         *((each["query"], "") for each in dashboard["templating"]["list"] if each["type"] == "query"),
@@ -55,6 +58,7 @@ async def samples(tmp_path):
         await system.get(otel_settle, "o").result()
         await tables.caught_up(OtelTotals)
         await verify_table(system.store, tables.engine, OtelTotals, lambda *_: None)
+        system.runner.services.workers.figures["images"] = PoolFigures(0, 0, 0, 0, 0, 0.0)
         metrics = [*NodeMetrics(system).collect(), *REGISTRY.collect()]
     return [sample for metric in metrics for sample in metric.samples]
 

@@ -1,0 +1,21 @@
+# docker build -t thumbnails -f deploy/workers/Dockerfile .
+#
+# Nodes and workers import the same module. Only workers need Pillow, so the nodes could have a smaller image.
+FROM python:3.12-slim
+
+WORKDIR /src
+COPY pyproject.toml README.md LICENSE _actorkit_main.py pytest_actorkit.py ./
+COPY actorkit actorkit
+# Part of the package, for `actorkit demo`.
+COPY examples/capacity_service examples/capacity_service
+RUN pip install --no-cache-dir '.[postgres]' pillow && useradd --uid 10001 node
+
+USER 10001
+WORKDIR /app
+COPY examples/thumbnails examples/thumbnails
+COPY deploy/workers/start_jobs.py start_jobs.py
+# Health checks need no token. Metrics and the console do.
+ENV ACTORKIT_OPERATIONS=0.0.0.0:9180
+ENV ACTORKIT_OPERATIONS_ACCESS=token
+EXPOSE 9180
+ENTRYPOINT ["actorkit"]
