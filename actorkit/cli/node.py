@@ -156,7 +156,7 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
     }
     if not types and not JOB_TYPES:
         raise click.ClickException(
-            f"No entity class, workflow or step is defined in {', '.join(modules)}. Name the modules that define them: "
+            f"No step, entity class or workflow is defined in {', '.join(modules)}. Name the modules that define them: "
             "importing a package does not import the modules in it."
         )
     if ambiguous := sorted(name for name, declared in types.items() if declared is None):

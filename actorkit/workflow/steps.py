@@ -113,7 +113,7 @@ class StepFunction(Generic[P, R]):
                     f"{self.signature.where} is declared in a workflow, so it cannot be a job. Move it to a module."
                 )
             with _DECLARING_JOB:
-                self._job = self._job or declare_job(self)
+                self._job = self._job or cast("Workflow[P, R]", declare_job(self))
         return self._job
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:

@@ -260,8 +260,8 @@ def test_other_processes_replay_a_job():
 
 @pytest.mark.slow
 async def test_sql_starts_a_job_that_the_program_has_never_used(postgres):
-    url = postgres.new_schema()
-    schema = url.rpartition("schema=")[2]
+    schema = postgres.new_schema()
+    url = f"{postgres.url}&schema={schema}"
     rows = [
         ("good", '{"name": "a", "job_key": "ann", "job_priority": 1}'),
         ("priority", '{"name": "b", "job_priority": 1000001}'),
