@@ -9,7 +9,7 @@ one function in `checks`. A failure prints its sequence; SYSTEM_PATIENCE_S=2 mak
 | `application`, `releases` | a shop that uses every feature, and the parts of it that change in three releases |
 | `outside` | the clock and the services around the shop, which no restore takes back |
 | `model` | what the shop must do, in plain Python |
-| `deployment`, `databases` | the real nodes, projections, command line and databases |
+| `deployment`, `databases` | the real nodes, workers, projections, command line and databases |
 | `operations` | what customers and operators do, each to the deployment and to the model |
 | `checks` | what must hold after every operation |
 | `machine` | runs operations and checks, as a fixed sequence or as a Hypothesis state machine |

@@ -16,10 +16,12 @@ from actorkit import (
     Sealed,
     State,
     Vault,
+    Workers,
     applies,
     command,
     dependency,
     inject,
+    progress,
     publish,
     published,
     query,
@@ -34,7 +36,8 @@ SHIPPING_H = 30
 RETURNS_H = 20
 SPONSOR = "cyd"
 """The shopper who pays the discount on every order."""
-KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5}
+ENGRAVING = "job.shop_engrave"
+KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5, ENGRAVING: 5}
 
 
 class Deposited(Event):
@@ -144,12 +147,23 @@ async def keys() -> Vault:
     raise NotImplementedError("The deployment overrides this with its Vault.")
 
 
-@step
-async def charge(order: str, outside: Any = inject(services)) -> None:
-    outside.act(f"charge {order}", step_key())
+workshop = Workers("shop-workshop", each_key=Rule(at_once=1))
 
 
-@step
+@step(on=workshop, keep=timedelta(hours=KEEP_H[ENGRAVING]))
+async def shop_engrave(gift: str, outside: Any = inject(services)) -> str:
+    """Runs as a job, and lasts for as long as the engraver is off."""
+    outside.engraving.append(gift)
+    try:
+        progress(gift)
+        await outside.engraver_is_on.wait()
+    finally:
+        outside.engraving.remove(gift)
+    outside.act(f"engrave {gift}", step_key())
+    return gift.upper()
+
+
+@step(on=workshop)
 async def refund(order: str, outside: Any = inject(services)) -> None:
     outside.act(f"refund {order}", step_key())
 
@@ -164,13 +178,13 @@ async def print_out(what: str, outside: Any = inject(services)) -> None:
     outside.act(f"print {what}", step_key())
 
 
-@step
+@step(on=workshop)
 async def inspect_goods(order: str, outside: Any = inject(services)) -> bool:
     publish("inspected")
     return order not in outside.garbled
 
 
-@step
+@step(on=workshop)
 async def ship(
     order: str, address: Sealed[str] | None, outside: Any = inject(services), vault: Vault = inject(keys)
 ) -> bool:

@@ -22,6 +22,7 @@ from actorkit.queries.replaying import Replayer
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import RunFilter, count_runs, matching_runs
 from actorkit.schedules import list_schedules
+from actorkit.workers import read_pool
 from tests.system import application as app
 from tests.system.databases import cli
 from tests.system.deployment import SHARDS, Deployment
@@ -49,6 +50,17 @@ async def nodes_are_ready(model: Model, real: Deployment) -> None:
 
 
 @eventually
+async def each_worker_serves_the_pool(model: Model, real: Deployment) -> None:
+    if real.has_workers:
+        pool = await read_pool(real.node.system.store, app.workshop.name)
+        assert pool is not None
+        await real.outwait_workers(pool)
+        assert sorted(each.id.partition("#")[0] for each in pool.workers) == sorted(
+            node.system.node.name for node in real.nodes
+        )
+
+
+@eventually
 async def runs_are_where_they_should_be(model: Model, real: Deployment) -> None:
     listed = {f"{run.workflow}/{run.id}": run async for run in matching_runs(real.node.system.store, RunFilter())}
     phases = {name: _phase_shown(model, name, run.phase) for name, run in listed.items()}
@@ -58,9 +70,9 @@ async def runs_are_where_they_should_be(model: Model, real: Deployment) -> None:
 
 
 def _phase_shown(model: Model, name: str, phase: str) -> str:
-    """A parent counts as running until it is passivated."""
+    """A parent or a queued job counts as running until it is passivated."""
     run = model.journal.runs.get(name)
-    return "waiting" if phase == "running" and run is not None and run.stage == "child" else phase
+    return "waiting" if phase == "running" and run is not None and run.stage in ("child", "engraver") else phase
 
 
 @eventually
@@ -69,6 +81,17 @@ async def permits_go_in_order(model: Model, real: Deployment) -> None:
     holders, waiters = ([], []) if status is None else (status.holders, status.waiters)
     queue = [f"buy/{order}" for order in model.journal.queue]
     assert ([each.run for each in holders], [each.run for each in waiters]) == (queue[:1], queue[1:])
+
+
+@eventually
+async def the_pool_has_the_open_jobs_and_runs_one(model: Model, real: Deployment) -> None:
+    if real.has_workers and (pool := await read_pool(real.node.system.store, app.workshop.name)):
+        jobs, running = model.runs(app.ENGRAVING, "engraver"), list(real.outside.engraving)
+        assert sorted(each.run for each in pool.running_steps + pool.queue) == sorted(job.name for job in jobs)
+        assert [each.run for each in pool.running_steps] == [f"{app.ENGRAVING}/{gift}" for gift in running]
+        assert len(running) == min(len(jobs), 1)
+        for gift in running:
+            assert (await real.node.run(app.ENGRAVING, gift).status()).progress == gift
 
 
 @eventually

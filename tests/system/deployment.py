@@ -1,4 +1,4 @@
-"""The real system: nodes with their projections, a journal, its archive and a vault. It knows nothing of the model."""
+"""The real system: nodes with projections and workers, a journal, its archive and a vault. It knows no model."""
 
 from __future__ import annotations
 
@@ -16,13 +16,14 @@ from typing import Any
 
 import pytest
 
-from actorkit import ActorSystem, Schedule, SystemSettings, Vault
+from actorkit import ActorSystem, Schedule, SystemSettings, Vault, Worker
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
 from actorkit.sharding.settings import ShardingSettings
+from actorkit.workers import PoolStatus
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.postgres import PostgresServer
 from tests.system import application as app
@@ -60,6 +61,7 @@ class Node:
     release: Any
     receipts: Any
     projections: Projections | None = None
+    worker: Worker | None = None
 
     def shopper(self, id: str) -> Any:
         return self.system.get(app.Shopper, id)
@@ -74,6 +76,8 @@ class Node:
 
     async def stop(self) -> None:
         await self.close_projections()
+        if self.worker is not None:
+            await self.worker.stop()
         await self.system.stop()
 
 
@@ -88,6 +92,7 @@ class Deployment:
         self.nodes: list[Node] = []
         self.release = 1
         self.has_projections = True
+        self.has_workers = False
         self._server = server
         self._numbers = count()
         self._turn = 0
@@ -159,8 +164,28 @@ class Deployment:
             self.clock.lease_skipped_s += _LEASE_S / 3
             system.clustering.cluster.look()
         await served
+        if self.has_workers:
+            await self.start_workers()
         if self.has_projections:
             await self._open_projections(node)
+
+    async def start_workers(self) -> None:
+        """From now on each node has a worker. Sequences without pooled steps do not pay for them."""
+        self.has_workers = True
+        for node in self.nodes:
+            if node.worker is None:
+                node.worker = Worker(node.system, {app.workshop.name: 2}, grace_s=0)
+                await node.worker.start()
+
+    async def outwait_workers(self, pool: PoolStatus) -> None:
+        """Removes the workers that only a backup lists, or that could not retire in time.
+
+        The pool would do so after two leases. It measures them on the event loop's clock, which cannot skip.
+        """
+        links = [node.system.runner.services.workers for node in self.nodes]
+        for worker in pool.workers:
+            if not any(worker.id in each.workers for each in links):
+                await links[0].call(pool.name, "retire", worker.id)
 
     async def stop_oldest_node(self) -> None:
         await self.nodes.pop(0).stop()

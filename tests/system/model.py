@@ -9,7 +9,7 @@ from datetime import timedelta
 from itertools import count
 from typing import NamedTuple
 
-from tests.system.application import BONUS_AFTER_H, KEEP_H, RETURNS_H, SHIPPING_H, SPONSOR
+from tests.system.application import BONUS_AFTER_H, ENGRAVING, KEEP_H, RETURNS_H, SHIPPING_H, SPONSOR
 from tests.system.outside import START
 
 KEY_WINDOW_H = 26
@@ -63,7 +63,7 @@ class Run:
     incarnation: int
     """How often retention has removed a run with this id."""
     stage: str
-    """What the run waits for (`permit`, `approval`, `child`, `timer`), or its phase."""
+    """What the run waits for (`permit`, `approval`, `child`, `timer`, `engraver`), or its phase."""
     request: str = ""
     shopper: str = ""
     subject: str = ""
@@ -138,6 +138,7 @@ class Model:
         self.effects: set[tuple[str, int]] = set()
         """Each action outside, with the incarnation of the run that asked for it."""
         self.garbled: set[str] = set()
+        self.engraver_is_on = False
         self.subjects: list[str] = []
         self.erased: set[str] = set()
         self.receipts_sent: set[int] = set()
@@ -309,6 +310,14 @@ class Model:
         if shopper:
             self._emit(shopper, "Deposited", cents=2, note=f"voucher {id}", request=self.request, through_run=run)
 
+    def engrave(self, gift: str) -> None:
+        """The id of a job deduplicates until retention removes the job."""
+        if f"{ENGRAVING}/{gift}" not in self.journal.runs:
+            self._start(ENGRAVING, gift, "engraver")
+
+    def stop_engraving(self, gift: str) -> None:
+        self._end(self.journal.runs[f"{ENGRAVING}/{gift}"], "refused")
+
     def _advance_order(self, run: Run) -> None:
         if run.stage == "permit" and self.journal.queue[0] == run.id:
             run.stage = "approval"
@@ -355,6 +364,9 @@ class Model:
             if child.due_h <= self.now_h:
                 self._act(child, f"ship {child.id}")
                 self._end(child, "done", self.address(child.subject) is not None)
+        for job in self.runs(ENGRAVING, "engraver") if self.engraver_is_on else ():
+            self._act(job, f"engrave {job.id}")
+            self._end(job, "done", job.id.upper())
         stages = None
         while stages != (stages := [run.stage for run in self.runs("buy")]):
             for run in self.runs("buy"):

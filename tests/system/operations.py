@@ -22,6 +22,7 @@ SHOPPERS = ["ann", "bob", "cyd"]
 ORDERS = ["order-1", "order-2", "order-3", "order-4"]
 OPEN = "permit", "approval", "held", "child", "timer"
 FLYERS = ["flyer-1", "flyer-2"]
+GIFTS = ["gift-1", "gift-2", "gift-3"]
 
 
 def orders_at(*stages: str) -> Callable[[Model], list[str]]:
@@ -138,6 +139,7 @@ async def use_basket(model: Model, real: Deployment, basket: str) -> None:
 async def buy(model: Model, real: Deployment, order: str, shopper: str) -> None:
     _, address = await real.node.shopper(shopper).account()
     await real.node.run("buy", order).start(shopper, address)
+    await real.start_workers()
     model.buy(order, shopper)
 
 
@@ -165,6 +167,26 @@ async def cancel(model: Model, real: Deployment, order: str) -> None:
 async def print_flyer(model: Model, real: Deployment, flyer: str, shopper: str) -> None:
     await real.node.run("flyer", flyer)(shopper)
     model.print_flyer(flyer, shopper)
+
+
+@operation(gift=GIFTS, weight=3)
+async def engrave(model: Model, real: Deployment, gift: str) -> None:
+    """All these jobs have one key. So one runs and the others queue, while the steps of orders pass them."""
+    await real.node.system.get(app.shop_engrave.options(key="engraver"), gift).start(gift)
+    await real.start_workers()
+    model.engrave(gift)
+
+
+@operation(gift=lambda model: [job.id for job in model.runs(app.ENGRAVING, "engraver")], how=["cancel", "terminate"])
+async def stop_engraving(model: Model, real: Deployment, gift: str, how: str) -> None:
+    await getattr(real.node.run(app.ENGRAVING, gift), how)()
+    model.stop_engraving(gift)
+
+
+@operation(when=lambda model: model.runs(app.ENGRAVING))
+async def toggle_engraver(model: Model, real: Deployment) -> None:
+    model.engraver_is_on, switch = not model.engraver_is_on, real.outside.engraver_is_on
+    (switch.set if model.engraver_is_on else switch.clear)()
 
 
 @operation()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
@@ -41,6 +42,9 @@ class Outside:
         """The step keys under which each action was requested. Each key is one effect."""
         self.garbled: set[str] = set()
         """The orders whose inspection gives a bad report."""
+        self.engraver_is_on = asyncio.Event()
+        self.engraving: list[str] = []
+        """The gifts whose step is running now."""
         self.receipts: list[tuple[str, str]] = []
         """The shopper and note of each webhook call since the last check."""
         self.failures: list[Exception] = []

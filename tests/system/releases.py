@@ -1,14 +1,17 @@
 """The parts of the shop that change. `deployment` loads this file once for each release, with `RELEASE` set.
 
 Release 2 adds a step to `buy` and a column to `Balances`. Release 3 drops the workflow `flyer`.
+Only release 2 runs `charge` on the pool.
 """
 
 import asyncio
 from datetime import timedelta
+from typing import Any
 
-from actorkit import Rejected, Run, Sealed, workflow
+from actorkit import Rejected, Run, Sealed, inject, step, step_key, workflow
 from actorkit.projection import Table, key, on
 from tests.system.application import (
+    ENGRAVING,
     KEEP_H,
     RETURNS_H,
     SPONSOR,
@@ -17,17 +20,24 @@ from tests.system.application import (
     Registered,
     Shopper,
     Withdrawn,
-    charge,
     counter,
     daily_summary,
     dispatch,
     inspect_goods,
     print_out,
     refund,
+    services,
+    shop_engrave,
     thank,
+    workshop,
 )
 
 RELEASE: int = globals().get("RELEASE", 1)
+
+
+@step(on=workshop if RELEASE == 2 else None)
+async def charge(order: str, outside: Any = inject(services)) -> None:
+    outside.act(f"charge {order}", step_key())
 
 
 @workflow(version=min(RELEASE, 2), keep=timedelta(hours=KEEP_H["buy"]))
@@ -55,7 +65,7 @@ async def buy(run: Run, shopper: str, address: Sealed[str] | None) -> str:
     return "delivered" if has_address else "collected"
 
 
-WORKFLOWS = {"buy": buy, "dispatch": dispatch, "daily_summary": daily_summary}
+WORKFLOWS = {"buy": buy, "dispatch": dispatch, "daily_summary": daily_summary, ENGRAVING: shop_engrave.job}
 
 if RELEASE < 3:
 

@@ -54,7 +54,12 @@ ON_SQLITE: dict[str, list[Step]] = {
     ],
     "a workflow can be dropped after its runs have expired": [
         op.print_flyer("flyer-1", ""), op.release("at once"), op.pass_time(7), op.retention(),
-        op.buy("order-1", "ann"), op.release("after diff"),
+        op.buy("order-1", "ann"), op.engrave("gift-1"), op.release("after diff"),
+    ],
+    "running and queued jobs outlast all kinds of maintenance": [
+        *map(op.engrave, op.GIFTS), op.back_up(), op.stop_engraving("gift-1", "cancel"), op.release("at once"),
+        op.restore(), op.pass_time(31), op.archive(), op.copy_journal(), op.toggle_engraver(), op.engrave("gift-1"),
+        op.pass_time(7), op.retention(), op.engrave("gift-1"),
     ],
 }
 
@@ -68,9 +73,10 @@ ON_POSTGRESQL: dict[str, list[Step]] = {
         op.pay("ann", "bob", 1, "message", "unkeyed"), op.check_out("basket-1", "bob"),
         op.toggle_schedule(), op.buy("order-1", "ann"), op.buy("order-2", "bob"), op.buy("order-3", "ann"),
         op.approve("order-1", "garbled"), op.back_up(), op.rewind("order-1"), op.approve("order-2", "yes"),
-        op.cancel("order-3"), op.toggle_second_node(), op.retry_deposit(), op.erase("person-0"),
-        op.restart_while_busy(), op.archive(), op.release("at once"), op.restart(31), op.retention(),
-        op.archive_outage("empty", "rebuild"), op.restore(), op.terminate("order-1"), op.rebuild("receipts"),
+        op.engrave("gift-1"), op.cancel("order-3"), op.toggle_second_node(), op.retry_deposit(),
+        op.erase("person-0"), op.restart_while_busy(), op.archive(), op.release("at once"), op.restart(31),
+        op.retention(), op.archive_outage("empty", "rebuild"), op.restore(), op.terminate("order-1"),
+        op.rebuild("receipts"),
     ],
 }
 # fmt: on
