@@ -60,6 +60,8 @@ _FACT: Final = "actorkit.fact."
 
 The facts travel as labels because every release can read those, whereas older releases would not know a new field.
 """
+_LEASE: Final = "lease_s"
+"""The fact in which a node publishes its lease, if that is longer than the default."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[Member, dict[int, int]]).decode
@@ -146,6 +148,10 @@ class Membership:
         self._shards: dict[int, int] = {}
         self.facts: dict[str, str] = {}
         """Named strings that higher layers publish to the other nodes in this node's heartbeats."""
+        if not client and settings.lease_s > ClusterSettings().lease_s:
+            self.facts[_LEASE] = str(settings.lease_s)
+        self._lease_s = settings.lease_s
+        """The stall after which this member removes another. A client may lack the nodes' settings, and uses theirs."""
         self._is_outdated = False
         """True if a change has been reported since the last heartbeat was built, so that another is due at once."""
         self._published_status = Status.JOINING
@@ -251,7 +257,7 @@ class Membership:
         self._sent_s = now_s
         self._wake_s = now_s + _RETRY_S
         self._is_outdated = False
-        stalled_before_s = now_s - self._outage_s - self._settings.lease_s
+        stalled_before_s = now_s - self._outage_s - self._lease_s
         gone = [
             (name, other.beats) for name, other in self._others.items() if other.stalled_since_s <= stalled_before_s
         ]
@@ -287,6 +293,9 @@ class Membership:
                     member, other.facts = _split(member)
                     other.member = msgspec.structs.replace(member, number=each.number)
         self._others = others
+        if self.myself.client:
+            leases_s = [float(other.facts.get(_LEASE, 0)) for other in others.values()]
+            self._lease_s = max([self._settings.lease_s, *leases_s])
         before = self.myself
         self._update_reachability()
         self._finish_joining()
@@ -295,7 +304,7 @@ class Membership:
         waits = is_joining or self.myself.unreached or self._broken
         self._wake_s = self._sent_s + (_RETRY_S if waits else self._settings.announce_s)
         for other in others.values():
-            self._wake_s = min(self._wake_s, other.stalled_since_s + self._settings.lease_s)
+            self._wake_s = min(self._wake_s, other.stalled_since_s + self._lease_s)
         if self.myself != before or self._is_outdated:
             self._wake_s = now_s
 
