@@ -1,7 +1,7 @@
 """Measures actorkit and its peers into bench/compare/results.json, and writes docs/benchmarks.md from that file.
 
 ``peers.py`` lists the peers, ``programs/`` has their programs, ``measuring.py`` runs one, and ``page.py`` renders.
-``transfers.py`` measures the ways to move money between accounts.
+``transfers.py`` measures the ways to move money between accounts, and ``jobs.py`` the job queues.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from typing import Any
 
 from bench.compare import machine
 from bench.compare.environments import BUILD, ROOT, NotInstalled, conda_forge
+from bench.compare.job_systems import SYSTEMS
+from bench.compare.jobs import measure_jobs
 from bench.compare.measuring import measure
 from bench.compare.page import write_page
 from bench.compare.peers import BY_NAME, PEERS, baseline_of, interpreter
@@ -28,11 +30,16 @@ RESULTS = Path(__file__).with_name("results.json")
 REPORT = "report"
 REPORT_MAX_S = 1_800
 TRANSFERS = "transfers"
-PARTS = [*BY_NAME, TRANSFERS, REPORT]
+JOBS = "jobs"
+PARTS = [*BY_NAME, TRANSFERS, JOBS, REPORT]
 GROUPS = {peer.group: [each.name for each in PEERS if each.group == peer.group] for peer in PEERS}
 
 
 def _install(part: str) -> None:
+    if part == JOBS:
+        for system in SYSTEMS:
+            interpreter(system.environment)
+        return
     if part in (REPORT, TRANSFERS):
         interpreter("actorkit")
         return
@@ -68,6 +75,8 @@ def _measure_part(part: str, data: Path, *, quick: bool) -> dict[str, Any]:
             described = machine.describe(directory)
             if part == REPORT:
                 return {"machine": described, **_measure_report(directory, quick=quick)}
+            if part == JOBS:
+                return {"machine": described, **measure_jobs(directory, quick=quick)}
             if part == TRANSFERS:
                 return {"machine": described, **measure_transfers(directory, quick=quick)}
             return {"machine": described, **measure(BY_NAME[part], directory, quick=quick)}

@@ -29,6 +29,12 @@ def transfer_ratios(case: Result, way: str) -> list[float]:
     return [ours["per_second"] / theirs["per_second"] for ours, theirs in pairs]
 
 
+def job_ratios(result: Result, ours: str, peer: str) -> list[float]:
+    """The jobs a second of one of actorkit's setups divided by a peer's, for each interleaved round."""
+    pairs = zip(result["systems"][ours]["rounds"], result["systems"][peer]["rounds"], strict=True)
+    return [own["per_second"] / theirs["per_second"] for own, theirs in pairs]
+
+
 def median_resumed_s(result: Result) -> float | None:
     """``None`` if the service did not resume after one of the kills."""
     times_s = [outage["resumed_s"] for outage in result["outages"]]

@@ -17,6 +17,7 @@ REQUIREMENTS = {
     "casty": ["casty==0.30.2", UVLOOP],
     "ray": ["ray==2.61.0", *actorkit_requirements()],
     "dbos": ["dbos==3.9.0", UVLOOP],
+    "procrastinate": ["procrastinate==3.10.0", "psycopg[binary]", UVLOOP],
     "temporal": ["temporalio==1.38.0", UVLOOP],
 }
 """By environment. ``requirements.lock`` pins what has no version here."""

@@ -48,6 +48,20 @@ def kill_with_descendants(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
+def family_cpu_s(pid: int) -> float:
+    """The CPU time of a process and its descendants so far, including those that have exited."""
+    parent, total_s = psutil.Process(pid), 0.0
+    for member in (parent, *parent.children(recursive=True)):
+        with suppress(psutil.NoSuchProcess):
+            total_s += sum(member.cpu_times()[:4])
+    return total_s
+
+
+def program_environment(directory: Path) -> dict[str, str]:
+    """Has no variables of this shell, which could point a peer at a real server or change its settings."""
+    return {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
+
+
 class Postgres:
     """A new PostgreSQL server, which syncs every commit. Each program gets a database of its own."""
 
@@ -72,12 +86,7 @@ class Postgres:
 
     def cpu_s(self) -> float:
         """The CPU time of all the server's processes so far, including those that have exited."""
-        server = psutil.Process(int((self._server.data / "postmaster.pid").read_text().split()[0]))
-        total_s = sum(server.cpu_times()[:4])
-        for child in server.children():
-            with suppress(psutil.NoSuchProcess):
-                total_s += sum(child.cpu_times()[:2])
-        return total_s
+        return family_cpu_s(int((self._server.data / "postmaster.pid").read_text().split()[0]))
 
     def settings(self) -> dict[str, str]:
         psql = [self._server.programs / "psql", "-XAt", self._server.url]
@@ -129,9 +138,12 @@ class RunningProgram:
     def __exit__(self, *error: object) -> None:
         self._stop()
 
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
     def _start(self) -> None:
-        # The programs get no variables of this shell, which could point a peer at a real server or change its settings.
-        environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "TMPDIR": str(self._directory)}
+        environment = program_environment(self._directory)
         pipe = subprocess.PIPE
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
