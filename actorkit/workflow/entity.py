@@ -128,6 +128,8 @@ class RunEntity(
 
     It is only valid until the run has begun.
     """
+    _has_lost_ticket = False
+    """True if a pool has dropped a ticket since the run last began to wait for one."""
 
     def __needs_preload__(self, state: RunState) -> bool:
         """Return True if the run has not begun, and retention may have removed an earlier run with the same id."""
@@ -325,7 +327,7 @@ class RunEntity(
     @command
     def ticket_dropped(self, id: int) -> None:
         """Wake the step whose ticket a pool has dropped, if there is one. It then enters the pool again."""
-        self._notify_step(id, None, wakes=True)
+        self._has_lost_ticket |= self._notify_step(id, None, wakes=True)
         self._delete_if_removed()
 
     @query
@@ -412,6 +414,9 @@ class RunEntity(
             phase = state.phase
         elif is_waiting and any(map(self._is_awaited, state.signals)):
             phase = Phase.RUNNING
+        elif progress.tickets and self._has_lost_ticket:
+            # This save may have crossed ``ticket_dropped``, which no pool repeats. An active run outlasts a crash.
+            phase, self._has_lost_ticket = Phase.RUNNING, False
         if progress.wake_us:
             self.remind("go on", self.resume(), at=from_unix_us(progress.wake_us))
         for child in progress.children:

@@ -255,7 +255,8 @@ class PooledStep:
                 return
             if links.is_connected(place.address) and not self._must_attach:
                 failures, unreached_s, self.why = 0, 0.0, ""
-                if not await self._wait(ASK_AGAIN_S):
+                # The worker may have answered while the step was asking the pool.
+                if not self._is_unknown and not await self._wait(ASK_AGAIN_S):
                     self._must_attach = True
                     return
             else:
