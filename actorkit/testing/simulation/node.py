@@ -62,6 +62,8 @@ class _System(ActorSystem):
 class Node:
     """A simulated machine, with its clocks and its current process."""
 
+    _is_client = False
+
     def __init__(
         self, name: str, settings: NodeSettings, seed: int, store: SimulatedStore, network: Network, trace: WorldTrace
     ) -> None:
@@ -114,6 +116,7 @@ class Node:
                     dependencies=settings.dependencies,
                     schedules=settings.schedules,
                     listen=self.address,
+                    client=self._is_client,
                     **deprecated,
                     transport=SimulatedTransport(self._loop, self._network, self.address),
                     settings=settings.system,
