@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
-from typing import Final, Literal
+from typing import Literal
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits.permit import Permit
