@@ -32,8 +32,10 @@ from actorkit.errors import (
     Overloaded,
     Rejected,
     RunCancelled,
+    RunEnded,
     RunTerminated,
     StepFailed,
+    Unanswered,
     Unavailable,
 )
 from actorkit.node import ActorSystem
@@ -50,6 +52,7 @@ from actorkit.readmodel.view import View
 from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import atomically
+from actorkit.workflow.asking import Received, Request
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
 from actorkit.workflow.hooks import StepAttempt, StepHook, step_hook
@@ -132,10 +135,13 @@ __all__ = [
     "Part",
     "Past",
     "PersistentActor",
+    "Received",
     "Rejected",
+    "Request",
     "Rule",
     "Run",
     "RunCancelled",
+    "RunEnded",
     "RunReference",
     "RunTerminated",
     "Schedule",
@@ -145,6 +151,7 @@ __all__ = [
     "StepFailed",
     "StepHook",
     "SystemSettings",
+    "Unanswered",
     "Unavailable",
     "Vault",
     "View",

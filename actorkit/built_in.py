@@ -31,6 +31,12 @@ def _limit() -> type[Any]:
     return LimitEntity
 
 
+def _pauses() -> type[Any]:
+    from actorkit.workflow.pause_list import PauseList
+
+    return PauseList
+
+
 def _pool() -> type[Any]:
     from actorkit.workers.entity import PoolEntity
 
@@ -93,6 +99,7 @@ BUILT_IN_TYPES: Final[Mapping[str, EntityType]] = _LazyTypes(
     {
         "actorkit.debounce": _debouncer,
         "actorkit.limit": _limit,
+        "actorkit.pauses": _pauses,
         "actorkit.pool": _pool,
         "actorkit.schedule": _schedule,
         "actorkit.schedules": _catalog,

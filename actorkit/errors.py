@@ -90,6 +90,7 @@ __all__ = [
     "RecoveryFailed",
     "Rejected",
     "RunCancelled",
+    "RunEnded",
     "RunTerminated",
     "SealedValueInvalid",
     "SimulationError",
@@ -97,6 +98,7 @@ __all__ = [
     "SimulationStuck",
     "StepFailed",
     "SubjectErased",
+    "Unanswered",
     "Unavailable",
     "UndecodableEvent",
     "UndecodableMessage",
@@ -227,6 +229,14 @@ class RunCancelled(Rejected, code="actorkit.run-cancelled"):
 
 class RunTerminated(RunCancelled, code="actorkit.run-terminated"):
     """The workflow run was ended with `terminate`. Its compensations have not run."""
+
+
+class RunEnded(Rejected, code="actorkit.run-ended"):
+    """The workflow run ended before it received the request. The request had no effect."""
+
+
+class Unanswered(Rejected, code="actorkit.request-unanswered"):
+    """The workflow run received the request, but will not answer it. The request's steps may have taken effect."""
 
 
 class StepFailed(Rejected, code="actorkit.step-failed"):

@@ -46,7 +46,7 @@ from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import ATOMICALLY_METHOD
-from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.declaration import Workflow, name_of
 from actorkit.workflow.dependencies import Override, overrides_by_dependency
 from actorkit.workflow.listing import RunListing
 
@@ -530,6 +530,35 @@ class ActorSystem:
         if not isinstance(workflow, Workflow):
             raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow, or a step's .job.")
         return RunListing(self.store, workflow.name, phase=phase, step=step, started_before=started_before)
+
+    async def pause(
+        self, workflow: Workflow[..., Any], reason: str = "", *, idempotency_key: str | None = None
+    ) -> None:
+        """Pause all runs of a workflow, including those that start later. To pause one, use `RunReference.pause`.
+
+        The call returns once no node starts an attempt for this workflow. Attempts in flight finish and are stored.
+
+        Args:
+            workflow: A function marked with `@workflow`, or the `job` of a step.
+            reason: Shown in the status of the runs.
+            idempotency_key: Makes a repeated call take effect once.
+
+        Raises:
+            ConfigurationError: A node of release 0.2.0 or earlier is running.
+            CallError: The pause could not be confirmed. It is safe to repeat the call.
+        """
+        self._check_here()
+        await self.runner.pauses.change(name_of(workflow), reason or "", idempotency_key)
+
+    async def resume(self, workflow: Workflow[..., Any], *, idempotency_key: str | None = None) -> None:
+        """End the pause of a workflow. Runs that were paused one by one, and held runs, need `RunReference.resume`.
+
+        Args:
+            workflow: A function marked with `@workflow`, or the `job` of a step.
+            idempotency_key: Makes a repeated call take effect once.
+        """
+        self._check_here()
+        await self.runner.pauses.change(name_of(workflow), None, idempotency_key)
 
     async def state_at(
         self,

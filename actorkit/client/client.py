@@ -27,6 +27,7 @@ from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import Of, atomically
+from actorkit.workflow.answers import Receipt
 from actorkit.workflow.execution import Follower
 from actorkit.workflow.parts import Part
 
@@ -325,6 +326,9 @@ class _Target(Follower):
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
         return await self.system.runner.ends.follow(pid, has_ended=has_ended)
+
+    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
+        return await self.system.runner.ends.answer(pid, receipt)
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
         return await self.system.runner.ends.rewind(pid, step, force=force)

@@ -91,6 +91,8 @@ class Cluster:
         self._randomness = randomness
         self._fatal = fatal
         self._owns = owns
+        self.on_heartbeat: list[Callable[[], None]] = []
+        """Called whenever ``facts_of_owners`` may have changed. Internal."""
         self._client = client
         self._labels = dict(labels or {})
         self._settings = settings
@@ -293,6 +295,8 @@ class Cluster:
             self._store_failure = ""
             membership.answered(self._clock.lease_s(), present)
             self._log_shared_addresses()
+            for notify in self.on_heartbeat:
+                notify()
             if self._generation != self._store.generation:
                 self._generation = self._store.generation
                 membership.exclusion_reason = (

@@ -91,10 +91,10 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum size of a payload, metadata, outcome, call or rejection. A larger one makes an append ``Refused``."""
 
 
-Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention", "transactions", "workers"]
+Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention", "steering", "transactions", "workers"]
 """A journal feature that an earlier release would misread.
 
-Release 0.1.1 misreads all of them, and 0.2.0 only ``packing``, ``transactions`` and ``workers``.
+Release 0.1.1 misreads all of them, and 0.2.0 only ``packing``, ``steering``, ``transactions`` and ``workers``.
 """
 
 
@@ -283,6 +283,8 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """True if this append is the one that the stream's promise describes. It deletes that promise, if there is one.
     The append needs no other content.
     """
+    run_attributes: dict[str, str] | None = None
+    """All attributes of the stream's run, or ``None`` to leave them unchanged. It is only set together with ``run``."""
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

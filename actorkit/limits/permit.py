@@ -145,6 +145,7 @@ class Permit:
             if self._close():
                 self._execution.loop.clean_up(self._leave_later())
             raise
+        self._execution.permits.add(self)
         self._context = copy_context()
         self._context.run(scopes.set, self._outer)
 
@@ -214,6 +215,7 @@ class Permit:
     def _forget(self) -> None:
         """Drops the references that lead back to this permit, so that no garbage collection is needed."""
         self._tickets.open.pop(self, None)
+        self._execution.permits.discard(self)
         self._entering = self._renewal = None
 
     def _open_steps(self) -> list[Step[Any]]:

@@ -35,6 +35,8 @@ from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
 from actorkit.transactions.api import ATOMICALLY_METHOD
+from actorkit.workflow.answer_watcher import stored_answer
+from actorkit.workflow.answers import Receipt
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.dependencies import Override
 from actorkit.workflow.entity import RunEntity
@@ -54,7 +56,10 @@ _LINES_KEPT = 60
 class SimulatedClient(Follower):
     """A simulated remote client that records its calls. Get one from `SimulatedCluster.client`."""
 
-    def __init__(self, client: Client, recorder: Recorder, now_us: Callable[[], int]) -> None:
+    def __init__(
+        self, client: Client, recorder: Recorder, now_us: Callable[[], int], world: World | None = None
+    ) -> None:
+        self._world = world
         self.name = client.name
         self._client = client
         self._recorder = recorder
@@ -83,6 +88,13 @@ class SimulatedClient(Follower):
             if ending is not None:
                 return ending
             await asyncio.sleep(_POLL_S)
+
+    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
+        """Polls a run until it has answered a request. For actorkit's own use."""
+        assert self._world is not None
+        while (answer := await stored_answer(self, self._world.store.disk.store, pid, receipt)) is None:
+            await asyncio.sleep(_POLL_S)
+        return answer
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """Sends and records a `call`. For actorkit's own use."""
@@ -131,7 +143,7 @@ class SimulatedCluster:
 
     def client(self, name: str) -> SimulatedClient:
         """Returns another client with this `name` and its own connections."""
-        return SimulatedClient(self.world.client(name), self.recorder, self._now_us)
+        return SimulatedClient(self.world.client(name), self.recorder, self._now_us, self.world)
 
     async def surely(self, call: Callable[[], Awaitable[R]], *, within_s: float = _SURELY_WITHIN_S) -> R:
         """Retries a call until it has a definite outcome.

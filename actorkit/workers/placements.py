@@ -144,7 +144,7 @@ class Placements:
             if message.call is not None:
                 self._ready[attempt] = message.call
         attempt.add_reader(sender, message.parts)
-        if message.call is None:
+        if message.call is None or (message.is_paused and attempt in self._ready):
             self._stop(attempt)
         self._start_ready()
         for channel in message.rejected if attempt in self.running else ():

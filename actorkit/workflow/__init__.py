@@ -7,7 +7,7 @@ outcomes of its steps to the entity. After a crash, the next owner replays the f
 The public API. These modules do not import ``entity``, which is slow to import:
 
 - ``declaration`` (``@workflow``), ``run_context`` (``Run``), ``steps`` (``@step``), ``reference`` (``RunReference``),
-  ``names``, ``dependencies``, ``hooks`` and ``settings``.
+  ``names``, ``asking`` (``Request``), ``dependencies``, ``hooks`` and ``settings``.
 
 Executing one workflow function, without I/O:
 
@@ -21,6 +21,8 @@ Executing one workflow function, without I/O:
 Storing a run:
 
 - ``entity`` has ``RunEntity``. Its ``events`` add up to its ``state``, and its handlers exchange ``messages``.
+- ``progress_events``, ``answers``, ``attributes`` and ``status`` hold parts of its logic, and ``steering`` locks out
+  old nodes.
 - ``calls`` makes typed calls to it. ``posted`` converts the commands that arrive through the inbox.
 - ``beginnings``, ``identity``, ``causes`` and ``versions`` determine a new run's arguments, keys, trace and version.
 - ``environment`` links the entity to its node. ``observing`` notifies schedules and limits.
@@ -40,6 +42,7 @@ Executing the runs of a node:
 Reading and operating runs:
 
 - ``end_watcher`` waits for a run's result. ``part_streamer`` serves its streamed output (``parts``, ``stored_parts``).
+- ``answer_watcher`` waits for the answer to a request. ``pause_list`` and ``pauses`` pause whole workflows.
 - ``listing`` and ``stored_state`` read the journal without activating a run.
 - ``rewinding`` plans a rewind, and ``rewound`` continues after one. ``retention`` and ``trimming`` remove old records.
 """

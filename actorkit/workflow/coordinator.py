@@ -28,17 +28,18 @@ from typing import Any, Final, NamedTuple, Unpack, cast
 import msgspec
 import structlog
 
-from actorkit.errors import CallError, EventError, JournalError
+from actorkit.errors import CallError, EventError, JournalError, Rejected
 from actorkit.ids import PersistenceId, Trace
-from actorkit.serialization.encoding import check_size
+from actorkit.serialization.encoding import UNDECODABLE, check_size
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.answers import request_id
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.defects import escaping_defect
 from actorkit.workflow.deterministic_loop import NEVER_US
 from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.events import Attempts, Began, PendingSignal
+from actorkit.workflow.events import Answered, Attempts, Began, PendingSignal
 from actorkit.workflow.execution import (
     Ending,
     Failed,
@@ -60,6 +61,7 @@ from actorkit.workflow.rewound import AfterRewind
 from actorkit.workflow.services import RunServices
 from actorkit.workflow.signals import Signals, waiting_for
 from actorkit.workflow.state import Phase
+from actorkit.workflow.status import paused_text
 from actorkit.workflow.step_dispatcher import StepDispatcher
 from actorkit.workflow.texts import located_error_text, storable
 from actorkit.workflow.work import Step, Wait
@@ -160,6 +162,9 @@ class RunCoordinator:
         """The event loop's time when the newest outcome was delivered, or when this coordinator was created."""
         self._last_saved: str = Phase.RUNNING
         """The phase of the newest save."""
+        self._has_own_pause = False
+        self._was_asked = False
+        self._steps.is_paused = pid.type in services.pauses.paused
         self._closed = False
 
     # ---------------------------------------------------------------------------------------------------- begin and end
@@ -168,7 +173,13 @@ class RunCoordinator:
         """Start the workflow function from the event ``began``. Without that event, replay it from the journal."""
         entity = self._services.region.memory.here.get(self._pid)
         # A signal may have been accepted while the beginning was being stored.
-        if began is None or entity is None or entity.state is None or entity.state.signals:
+        if (
+            began is None
+            or entity is None
+            or entity.state is None
+            or entity.state.signals
+            or entity.state.pause is not None
+        ):
             self._signals_after = signals_after
             self._services.begin_task(self._recover())
         else:
@@ -202,7 +213,7 @@ class RunCoordinator:
         if (execution := self._execution) is not None:
             parked = _Parked(execution, self._saver, self._replayed, attempts) if parks else None
             if parked is None or not self._services.parking.park(
-                self._stream, parked, execution.outcome_count, parked.close
+                self._stream, parked, execution.outcome_count, parked.close, is_urgent=self._was_asked
             ):
                 self._replayed.is_replaying = True
                 execution.close()
@@ -229,9 +240,12 @@ class RunCoordinator:
         """Restore the workflow function from the cache of waiting runs, or else by replay, and continue the run."""
         try:
             summary = await self._read_summary()
-            if self._closed or self._unpark(summary):
+            self._has_own_pause = summary.has_own_pause
+            self.apply_pauses()
+            stays_paused = summary.is_stored_as_paused and self._steps.is_paused
+            if self._closed or (not stays_paused and self._unpark(summary)):
                 return
-            if summary.is_over:
+            if summary.is_over or stays_paused:
                 self._leave(continues=False)
                 return
             self._resume(summary)
@@ -346,7 +360,7 @@ class RunCoordinator:
         return execution
 
     def _attach(self, execution: FunctionExecution) -> None:
-        self._execution = execution
+        self._execution, execution.on_answer = execution, self._saver.add_answer
         execution.on_publish, self.channels.outcome_count = (
             self.channels.add_from_function,
             lambda: execution.outcome_count,
@@ -365,10 +379,31 @@ class RunCoordinator:
             # The entity has lost signals that this coordinator has seen.
             self._services.loop.call_soon(self.start_over)
             return
+        if id := request_id(signal):
+            self._saver.requests.add(id)
         # Without its time, the signal goes before all timers: a timer that has not fired yet has ended no wait.
         self._signals.add(msgspec.structs.replace(signal, at_us=0) if self.is_live else signal)
         # The entity is in the middle of a command, so the workflow function must not run yet.
         self._services.loop.call_soon(self._proceed)
+
+    def set_pause(self, is_paused: bool) -> None:
+        """Take the news that the run's entity has stored a ``pause`` or a ``resume``."""
+        self._is_woken, self._has_own_pause = True, is_paused
+        if self.is_live:
+            self.apply_pauses()
+            if not is_paused:
+                self._services.loop.call_soon(self._steps.renew)
+        elif self._last_saved == Phase.RUNNING:
+            # The replay may have read the history without the news.
+            self.start_over()
+
+    def apply_pauses(self) -> None:
+        """Stop or continue the run's steps, if its own pause or that of its workflow has changed."""
+        is_paused = self._has_own_pause or self._pid.type in self._services.pauses.paused
+        if is_paused != self._steps.is_paused:
+            self._steps.set_paused(is_paused)
+            self._is_woken |= not is_paused
+            self._services.loop.call_soon(self._proceed)
 
     def placed(self, id: int, place: Place | None) -> bool:
         """Pass a pool's news to the step with this ticket. Return False if the run certainly has no such step."""
@@ -397,8 +432,9 @@ class RunCoordinator:
             self._read_summary().add_done_callback(self._compare_history)
 
     def _compare_history(self, asked: asyncio.Future[HistorySummary]) -> None:
-        has_failed = asked.cancelled() or asked.exception() is not None
-        if self.is_live and (has_failed or asked.result().is_over or asked.result().began_at != self._saver.began_at):
+        stored = None if asked.cancelled() or asked.exception() is not None else asked.result()
+        own = False, self._saver.began_at, self._has_own_pause
+        if self.is_live and (stored is None or (stored.is_over, stored.began_at, stored.has_own_pause) != own):
             self.start_over()
 
     def poll(self) -> None:
@@ -466,7 +502,9 @@ class RunCoordinator:
         self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
-        elif steps.is_busy:
+        elif steps.is_paused and not steps.has_attempts:
+            self._pause(execution)
+        elif steps.is_busy or steps.is_paused:
             self._stay_in_memory(execution, is_awaited=steps.has_blocked)
         else:
             self._wait_or_passivate(execution)
@@ -484,6 +522,8 @@ class RunCoordinator:
             if execution.ending is not None:
                 return
             delivery = None
+            if steps.is_paused and not steps.outcomes and not steps.has_attempts:
+                return
             if signals.pending or not steps.outcomes:
                 delivery = signals.next_outcome(
                     execution,
@@ -497,12 +537,27 @@ class RunCoordinator:
                     return
                 outcome = steps.outcomes.popleft()
                 delivery = outcome if after_rewind is None else after_rewind.restored(outcome), None
+            elif self._saver.requests and self._turns_away(execution, *delivery):
+                continue
             self._active_s = self._services.loop.time()
             self._saver.add(*delivery)
             try:
                 execution.deliver(delivery[0])
             except NonDeterminismError as error:
                 execution.ending = Failed(error)
+
+    def _turns_away(self, execution: FunctionExecution, outcome: StepOutcome, signal: PendingSignal | None) -> bool:
+        """Reject a request that does not match its class on this node. Delivering it would hold the run."""
+        if signal is None or (id := request_id(signal)) not in self._saver.requests:
+            return False
+        self._was_asked = True
+        try:
+            execution.open[outcome.name, outcome.number].reply.decode(signal.value)
+        except UNDECODABLE as error:
+            why = f"The {signal.name} does not match its class in the code of run {self._stream}: {error}"
+            self._saver.turn_away(signal, Answered(id, b"", encode_checked_rejection(Rejected(storable(why)))))
+            return True
+        return False
 
     def _is_catching_up(self, execution: FunctionExecution) -> bool:
         """Return True if, after a fail-over, the run may still be reissuing commands that the previous owner had sent.
@@ -539,7 +594,8 @@ class RunCoordinator:
         # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
         lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
         timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
-        if timer_us is None and not execution.waits and not count:
+        why_held = "" if queued else self._steps.why_exhausted
+        if timer_us is None and not execution.waits and not count and not why_held:
             self._hold(
                 "The workflow function waits for something that can never happen. It may await only steps, signals and "
                 "timers."
@@ -559,7 +615,22 @@ class RunCoordinator:
                 wake_us = min(wake_us, now_us + min(pause_us, _POLL_MIN_US))
             tickets = tuple(filter(None, (step.ticket for step in queued))) if queued else ()
             awaited = tuple(dict.fromkeys(children.values()))
-            self._save(Phase.WAITING, wake_us=0 if wake_us >= NEVER_US else wake_us, children=awaited, tickets=tickets)
+            phase, wake_us = Phase.HELD if why_held else Phase.WAITING, 0 if wake_us >= NEVER_US else wake_us
+            if why_held:
+                _log.error("workflow.held", run=self._stream, why=why_held)
+            self._save(phase, wake_us=wake_us, children=awaited, tickets=tickets)
+
+    def _pause(self, execution: FunctionExecution) -> None:
+        """Store the run as paused, now that no attempt is in flight."""
+        reason, timer_us = self._services.pauses.paused.get(self._pid.type), execution.loop.next_timer_us
+        why = "" if reason is None else paused_text(f"workflow {self._pid.type}", reason)
+        self._steps.halt(records_all=True)
+        self._save(
+            Phase.PAUSED,
+            msgspec.structs.replace(self.activity(), why=why),
+            wake_us=0 if timer_us is None or timer_us >= NEVER_US else timer_us,
+            leaves_limits=bool(execution.on_rewind) and not execution.permits,
+        )
 
     def _set_timer(self, at_us: int | None) -> None:
         if self._timer is not None:

@@ -24,7 +24,7 @@ from actorkit.workflow.run_context import Run
 if TYPE_CHECKING:
     from actorkit.workflow.entity import RunEntity
 
-__all__ = ["Workflow", "check_keep", "workflow"]
+__all__ = ["Workflow", "check_keep", "name_of", "workflow"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -113,6 +113,13 @@ class Workflow(Generic[P, R]):
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
+
+
+def name_of(workflow: object) -> str:
+    """Return the name of a workflow that a user has passed. Raises ``TypeError`` for anything else."""
+    if not isinstance(workflow, Workflow):
+        raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow, or a step's .job.")
+    return workflow.name
 
 
 @overload

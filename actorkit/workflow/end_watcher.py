@@ -22,6 +22,8 @@ from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
+from actorkit.workflow.answer_watcher import AnswerWatcher
+from actorkit.workflow.answers import Receipt
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.execution import Follower
@@ -89,6 +91,7 @@ class EndWatcher(Follower):
         self._region = region
         self._remoting = remoting
         self.listen = streamer.listen
+        self.answers = AnswerWatcher(region, remoting)
         self.pages = streamer.pages
         self._journal = streamer.journal
         self._loop = asyncio.get_running_loop()
@@ -106,6 +109,9 @@ class EndWatcher(Follower):
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         return self._region.begin(call)
+
+    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
+        return await self.answers.answer(pid, receipt)
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
         """Rewind a held run to the point before ``step``, and return the dropped steps. See ``RunReference.rewind``."""

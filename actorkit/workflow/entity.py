@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, ParamSpec, Self
 import msgspec
 
 from actorkit._util.unix_time import from_unix_us
-from actorkit.errors import Rejected, RunCancelled, RunTerminated
+from actorkit.errors import Overloaded, Rejected, RunCancelled, RunEnded, RunTerminated
 from actorkit.ids import PersistenceId
 from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import RunNote
@@ -33,18 +33,23 @@ from actorkit.persistence.decision import current_decision
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.entity import entity_of
 from actorkit.persistence.housekeeping import delete_if_possible
+from actorkit.workflow.answers import Receipt, closing_answers, request_id, with_id
+from actorkit.workflow.attributes import PARENT
 from actorkit.workflow.beginnings import Beginning, earlier_beginnings, has_digest
 from actorkit.workflow.causes import encode_cause
-from actorkit.workflow.environment import LiveRun, RunEnvironment, RunRow
+from actorkit.workflow.environment import LiveRun, RunAttributes, RunEnvironment, RunRow
 from actorkit.workflow.events import (
-    PIECE_BYTES,
+    Answered,
     Began,
     Committed,
     Ended,
     NotCompensated,
     PartsPublished,
+    Paused,
+    PauseRequested,
     PendingSignal,
     Progressed,
+    Resumed,
     Rewound,
     RunHeld,
     SignalConsumed,
@@ -52,12 +57,10 @@ from actorkit.workflow.events import (
     Superseded,
     Waits,
 )
-from actorkit.workflow.failures import KEEPS_DYING, KEEPS_INTERRUPTING
+from actorkit.workflow.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING
 from actorkit.workflow.identity import first_seed, key_scope, next_seed
 from actorkit.workflow.messages import (
     TOO_LONG,
-    Activity,
-    CancelledBefore,
     Expiry,
     HistorySummary,
     RunProgress,
@@ -69,9 +72,11 @@ from actorkit.workflow.observing import run_continues, run_ended
 from actorkit.workflow.outcomes import GIVEN_MAX_BYTES, REWOUND, StepOutcome, encode_outcomes, rejection_as_stored
 from actorkit.workflow.parts import Cut
 from actorkit.workflow.pools import Place, leave_messages
+from actorkit.workflow.progress_events import check_signals, has_cancel, store_progress
 from actorkit.workflow.replay_rules import RULES
 from actorkit.workflow.state import Phase, RunState
-from actorkit.workflow.step_progress import shown_progress
+from actorkit.workflow.status import paused_text, status_of
+from actorkit.workflow.steering import require_steering
 from actorkit.workflow.texts import storable
 
 if TYPE_CHECKING:
@@ -88,9 +93,8 @@ _WATCHERS_MAX: Final = 1_000
 
 The same limit applies separately to the schedules and limits that observe the run.
 """
-_NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING)
+_NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING, EXHAUSTED)
 _LISTED_MAX: Final = 1_000
-_RECORDS_PER_EVENT: Final = 100
 _STEP_MAX_CHARS: Final = 256
 _CHECKPOINTS_PER_KEEP: Final = 16
 """The most checkpoints that a restarting run writes per ``keep`` period.
@@ -112,6 +116,10 @@ class RunEntity(
         | Waits
         | PartsPublished
         | RunHeld
+        | PauseRequested
+        | Paused
+        | Resumed
+        | Answered
         | NotCompensated
         | Ended,
     ],
@@ -162,6 +170,65 @@ class RunEntity(
         return state.is_over
 
     @command
+    def start_with(
+        self, beginning: Beginning, attributes: dict[str, str], signal: tuple[str, bytes, bytes] | None
+    ) -> bool:
+        """Do ``start`` and then ``signal``, if one is given. Only a new run takes the ``attributes``.
+
+        An old node would ignore further parameters of ``start``, but it fails on an unknown command.
+        """
+        if not self.state.phase:
+            self._begin(beginning, attributes=attributes)
+        has_ended: bool = RunEntity.start.function(self, beginning)
+        if signal is not None:
+            RunEntity.signal.function(self, *signal)
+        return has_ended
+
+    @command
+    def request(self, beginning: Beginning | None, attributes: dict[str, str], name: str, value: bytes) -> Receipt:
+        """Store a request, after starting the run if ``beginning`` is given. See ``answers``."""
+        if beginning is not None:
+            RunEntity.start_with.function(self, beginning, attributes, None)
+        state, for_next = self.state, self.state.next is not None
+        self._check_exists()
+        if state.is_over:
+            raise RunEnded(f"Run {self._entity.pid} has finished (phase: {state.phase}), so the request had no effect.")
+        if len(state.requests) >= _SIGNALS_MAX or self._why_full(value):
+            raise Overloaded(f"the queue of requests and signals of run {self._entity.pid}", limit=_SIGNALS_MAX)
+        id = self.context.new_id()
+        self._add_signal(name, with_id(id, value), for_next=for_next, notifies=require_steering(self))
+        if not for_next:
+            self._wake()
+        return Receipt(id, self.version)
+
+    @command
+    def pause(self, reason: str) -> None:
+        """Start no further attempt until ``unpause``. A held run stays held, and is paused once it could continue."""
+        state = self.state
+        self._check_under_way()
+        self._check_not_ending(Phase.DONE, Phase.REFUSED)
+        if state.pause is not None:
+            return
+        require_steering(self)
+        self.emit(PauseRequested(storable(reason)))
+        # Only the coordinator can leave the queue of a pool or a limit. A permit's signal has brackets in its name.
+        is_queued = state.tickets or any("(" in name for name, _ in state.waits)
+        is_resting = state.phase == Phase.PAUSED or (state.phase == Phase.WAITING and not is_queued)
+        if is_resting and self._coordinator() is None:
+            self._store_pause("", state.step)
+        elif state.phase != Phase.HELD or self._coordinator() is not None:
+            self._wake()
+
+    @command
+    def unpause(self) -> None:
+        """End the run's own pause, and retry the run if it is held."""
+        self._check_under_way()
+        require_steering(self)
+        RunEntity.resume.function(self)
+        self.emit(Resumed())
+        self._wake()
+
+    @command
     def replace(self, beginning: Beginning) -> None:
         """Restart the run. A run in progress is cancelled first, or finishes first if it called ``run.commit()``."""
         state = self.state
@@ -169,8 +236,12 @@ class RunEntity(
             self._begin(beginning)
             return
         repeated, cause = state.next is not None, encode_cause(current_decision().caused())
+        if repeated:
+            dropped = {id: False for id in map(request_id, state.next_signals) if id}
+            for answer in closing_answers(self._entity.stream, dropped, (), "was replaced"):
+                self.emit(answer)
         self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, repeated, cause))
-        if not state.committed and not _has_cancel(state.signals):
+        if not state.committed and not has_cancel(state.signals):
             self._add_signal()
         self._wake()
 
@@ -189,17 +260,8 @@ class RunEntity(
                 f"Run {self._entity.pid} waits for {name} about something else. Check its status(), and send the "
                 "signal with the current value of about=."
             )
-        pending = state.next_signals if for_next else state.signals
-        if len(pending) >= _SIGNALS_MAX:
-            raise Rejected(
-                f"Run {self._entity.pid} already has {_SIGNALS_MAX} pending signals. Send this one again later."
-            )
-        pending_bytes = sum(len(each.name) + len(each.value) + _SIGNAL_EXTRA_BYTES for each in pending)
-        if pending and pending_bytes + len(value) > GIVEN_MAX_BYTES:
-            raise Rejected(
-                f"The pending signals of run {self._entity.pid} would exceed {GIVEN_MAX_BYTES} bytes. Send this one "
-                "again later."
-            )
+        if why := self._why_full(value):
+            raise Rejected(f"{why} Send this one again later.")
         self._add_signal(name, value, about, for_next=for_next)
         if not for_next:
             self._wake()
@@ -212,7 +274,7 @@ class RunEntity(
         for_next = state.next is not None
         if state.committed and not for_next:
             raise Rejected(f"Run {self._entity.pid} has committed, so it cannot be cancelled any more.")
-        if not _has_cancel(state.next_signals if for_next else state.signals):
+        if not has_cancel(state.next_signals if for_next else state.signals):
             self._check_not_ending(Phase.DONE)
             self._add_signal(for_next=for_next)
         self._wake()
@@ -228,6 +290,7 @@ class RunEntity(
         why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
         self._wake_watchers()
         self._return_tickets(self.state.tickets + (() if live is None else live.tickets()))
+        self._close_requests((), "was terminated")
         self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True))
         step = "" if live is None else live.activity().step[:_STEP_MAX_CHARS]
         current_decision().attach(RunRow(RunNote(self.state.phase, False, step, 0, storable(self.state.why))))
@@ -258,15 +321,10 @@ class RunEntity(
                 f"The history of run {self._entity.pid} has changed meanwhile. Check its status, and rewind again."
             )
         cuts = tuple(msgspec.structs.replace(cut, at=self.version) for cut in cuts)
-        # Limits identify a history by its seed, so a new seed voids all tickets, even those still being requested.
-        seed = 0
-        if returns_permits:
-            self._void_tickets()
-            seed = self._random_seed()
+        seed = self._leave_limits() if returns_permits else 0
         self.emit(Rewound(keep, signals, cuts=cuts, seed=seed))
         if returns_permits:
-            outcome = StepOutcome(REWOUND, 0, b"", current_decision().time_us, msgspec.msgpack.encode(seed))
-            self.emit(Progressed(1, encode_outcomes([outcome]), RULES))
+            self._add_seed(seed)
         self._wake()
 
     @command(name="go_on")
@@ -301,7 +359,7 @@ class RunEntity(
             return
         if probe:
             self.send(run_continues(observer, self._entity.stream, probe))
-        if cancel and not self.state.committed and not _has_cancel(self.state.signals):
+        if cancel and not self.state.committed and not has_cancel(self.state.signals):
             self._add_signal()
             self._wake()
 
@@ -354,18 +412,12 @@ class RunEntity(
 
     @query
     def status(self) -> RunStatus:
-        state = self.state
-        live = None if state.is_over else self._live()
-        if live is not None and state.phase == Phase.RUNNING:
-            now = live.activity()
-        else:
-            now = Activity(state.step, state.attempt, state.error, state.why, state.waiting_for)
-        why = now.why or (self._environment.pool_problem(now.waiting_for) if now.waiting_for else "")
-        if state.phase == Phase.HELD and _has_cancel(state.signals):
-            why += "; the run was cancelled, which takes effect once it is no longer held"
-        waits = {name: about.hex() for name, about in state.waits}
-        progress = shown_progress(now.progress) if now.progress else None
-        return RunStatus(state.phase, why, waits, now.step, now.attempt, now.error, now.waiting_for, progress)
+        return status_of(self.state, self._live(), self._environment.pool_problem)
+
+    @query
+    def is_asked(self, id: str) -> bool:
+        """Return True if the request with this id is open."""
+        return id in self.state.requests
 
     @query
     def ending(self) -> tuple[bytes, bytes] | None:
@@ -392,27 +444,34 @@ class RunEntity(
         if (progress.began_at, progress.after) != (state.began_at, state.chain) or state.is_over:
             raise StaleExecution("Another node is executing this run.")
         if progress.consumed or state.signals:
-            self._check_signals(progress)
-        self._store_progress(progress)
+            check_signals(state, progress)
+        store_progress(state, progress, self.emit)
+        if progress.attributes is not None:
+            current_decision().attach(RunAttributes(state.attributes))
         if returned := progress.returned + (state.tickets if progress.phase == Phase.DONE else ()):
             # Sent with this commit, so a worker keeps a result until it is stored.
             self._return_tickets(returned)
         step = now.step[:_STEP_MAX_CHARS]
         is_waiting = progress.phase == Phase.WAITING
-        if progress.waits != state.waits or is_waiting or (state.phase, progress.phase) == (Phase.HELD, Phase.RUNNING):
+        if progress.phase == Phase.PAUSED:
+            return self._end_pausing(progress)
+        continues = progress.phase == Phase.RUNNING and state.phase in (Phase.HELD, Phase.PAUSED)
+        if progress.waits != state.waits or is_waiting or continues:
             self.emit(Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us, progress.tickets))
         if progress.again is not None and state.next is None:
+            self._close_requests(state.signals, "restarted")
             # Keep the first digest, because a repeated ``start`` has the run's first arguments.
             self._begin(progress.again, first_digest=state.digest)
             return True
         if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
             self.emit(RunHeld(now.why, step, now.attempt, now.error))
         phase = progress.phase
+        takes_signals = is_waiting or (phase == Phase.HELD and now.why.startswith(EXHAUSTED))
         if progress.result or progress.rejection or progress.again is not None:
             if self._end(progress):
                 return True
             phase = state.phase
-        elif is_waiting and any(map(self._is_awaited, state.signals)):
+        elif (is_waiting and state.pause is not None) or (takes_signals and any(map(self._is_awaited, state.signals))):
             phase = Phase.RUNNING
         elif progress.tickets and self._has_lost_ticket:
             # This save may have crossed ``ticket_dropped``, which no pool repeats. An active run outlasts a crash.
@@ -427,55 +486,66 @@ class RunEntity(
         current_decision().attach(RunRow(RunNote(phase, is_active, step, now.failures, storable(why))))
         return phase != progress.phase and phase == Phase.RUNNING
 
+    def _end_pausing(self, progress: RunProgress) -> bool:
+        """Store that no attempt is in flight. Return True instead if the run was resumed meanwhile.
+
+        The activity has a reason only if the run's workflow is paused.
+        """
+        now, step = progress.activity, progress.activity.step[:_STEP_MAX_CHARS]
+        is_paused = self.state.pause is not None or bool(now.why)
+        seed = self._leave_limits() if is_paused and progress.leaves_limits else 0
+        if seed:
+            self._add_seed(seed)
+        self.emit(Waits(progress.waits, False, now.waiting_for, step, progress.wake_us))
+        if is_paused:
+            self._store_pause(now.why, step, seed)
+        else:
+            self._wake()
+        return not is_paused
+
+    def _store_pause(self, of_workflow: str, step: str, seed: int = 0) -> None:
+        own = self.state.pause
+        why = storable(of_workflow if own is None else paused_text("the run", own))
+        require_steering(self)
+        self.emit(Paused(why, step, seed))
+        # The runs of a paused workflow stay active, so that nodes find them when the pause ends.
+        current_decision().attach(RunRow(RunNote(Phase.PAUSED, own is None, step, 0, why)))
+
+    def _leave_limits(self) -> int:
+        """Give back all permits, and return a new seed. That voids all tickets, even those still being requested."""
+        self._void_tickets()
+        return self._random_seed()
+
+    def _add_seed(self, seed: int) -> None:
+        outcome = StepOutcome(REWOUND, 0, b"", current_decision().time_us, msgspec.msgpack.encode(seed))
+        self.emit(Progressed(1, encode_outcomes([outcome]), RULES))
+
+    def _close_requests(self, kept: Iterable[PendingSignal], cause: str) -> None:
+        if requests := self.state.requests:
+            for answer in closing_answers(self._entity.stream, requests, kept, cause):
+                self.emit(answer)
+
+    def _why_full(self, value: bytes) -> str:
+        """Return why the run cannot take another signal with this value, or ""."""
+        pending = self.state.signals if self.state.next is None else self.state.next_signals
+        if len(pending) >= _SIGNALS_MAX:
+            return f"Run {self._entity.pid} already has {_SIGNALS_MAX} pending signals."
+        pending_bytes = sum(len(each.name) + len(each.value) + _SIGNAL_EXTRA_BYTES for each in pending)
+        if pending and pending_bytes + len(value) > GIVEN_MAX_BYTES:
+            return f"The pending signals of run {self._entity.pid} would exceed {GIVEN_MAX_BYTES} bytes."
+        return ""
+
     def _has_ended_by(self, ended_us: int) -> bool:
         return self.state.phase in (Phase.DONE, Phase.REFUSED) and self.state.began_us <= ended_us
-
-    def _check_signals(self, progress: RunProgress) -> None:
-        """Check that the progress to be stored agrees with the run's pending signals.
-
-        Raises ``StaleExecution`` if the workflow function has consumed a signal that was never stored. Raises
-        ``CancelledBefore`` if the function would commit, return or restart although a cancellation is pending.
-        """
-        state = self.state
-        pending = {signal.number: signal for signal in state.signals}
-        for number, checksum in zip(progress.consumed, progress.checksums, strict=False):
-            # A grant that is not pending may have been revoked.
-            signal = pending.pop(number, None)
-            if number > state.signalled or (signal is not None and signal.checksum != checksum):
-                raise StaleExecution("The run has received a signal that was not stored.")
-        keeps_steps = progress.committed_after is not None or progress.result or progress.again is not None
-        if keeps_steps and not state.committed and _has_cancel(pending.values()):
-            raise CancelledBefore
-
-    def _store_progress(self, progress: RunProgress) -> None:
-        state = self.state
-        if progress.committed_after is not None and not state.committed:
-            self.emit(Committed(progress.committed_after))
-        # One outcome with its name may be larger than an event, so the bytes are split.
-        for start in range(0, len(progress.outcomes), PIECE_BYTES):
-            end = start + PIECE_BYTES
-            self.emit(
-                Progressed(progress.count if end >= len(progress.outcomes) else 0, progress.outcomes[start:end], RULES)
-            )
-        for start in range(0, max(len(progress.attempts), len(progress.compensations)), _RECORDS_PER_EVENT):
-            piece = slice(start, start + _RECORDS_PER_EVENT)
-            self.emit(Progressed(0, b"", RULES, progress.attempts[piece], progress.compensations[piece]))
-        for number in progress.consumed:
-            self.emit(SignalConsumed(number))
-        for each in progress.channels:
-            for n, parts in enumerate(_in_pieces(each.parts)):
-                from_function, marks = (0, ()) if n else (each.from_function, each.marks)
-                if each.channel:
-                    first, _ = state.channels.get(each.channel, (0, 0))
-                    self.emit(PartsPublished(first, (), 0, each.channel, parts, from_function, marks))
-                else:
-                    self.emit(PartsPublished(state.published, parts, from_function, marks=marks))
 
     def _end(self, progress: RunProgress) -> bool:
         """Emit the event that ends the run. Return True if a pending ``replace`` has restarted the run."""
         for step, why in progress.not_compensated:
             self.emit(NotCompensated(step, why))
-        replacement = self.state.next
+        state = self.state
+        if state.requests:
+            self._close_requests(state.next_signals, "ended")
+        replacement = state.next
         if replacement is None:
             self._wake_watchers()
             self.emit(Ended(progress.result, progress.rejection))
@@ -505,7 +575,14 @@ class RunEntity(
             name == signal.name and about in (b"", signal.about) for name, about in self.state.waits
         )
 
-    def _begin(self, beginning: Beginning, cause: bytes | None = None, *, first_digest: bytes = b"") -> None:
+    def _begin(
+        self,
+        beginning: Beginning,
+        cause: bytes | None = None,
+        *,
+        first_digest: bytes = b"",
+        attributes: dict[str, str] | None = None,
+    ) -> None:
         decision, entity, state = current_decision(), entity_of(self), self.state
         cause = encode_cause(decision.caused()) if cause is None else cause
         services, is_first = entity.services, not state.phase
@@ -521,7 +598,13 @@ class RunEntity(
             seed = self._random_seed()
         else:
             seed = first_seed(journal_id(services.store), entity.stream, removals)
-        parent = self._prepare_retention()
+        # Only the step of a run has both a key and a fence.
+        parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
+        if attributes or parent or state.began_attributes or state.set_attributes:
+            attributes = state.attributes | (attributes or {}) | ({PARENT: parent} if parent else {})
+            decision.attach(RunAttributes(attributes))
+        if not self._prepare_retention():
+            parent = ""
         uses_retention = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
         salted = uses_retention if removals is None else removals > 0
         at, now_us = self.version + 1, decision.time_us
@@ -529,7 +612,7 @@ class RunEntity(
         if scope and self._environment.has_old_owners():
             scope = ""
         start = version, arguments, first_digest or digest, seed, at, now_us
-        self.emit(Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope))
+        self.emit(Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes))
         self._wake()
 
     def _void_tickets(self) -> None:
@@ -559,27 +642,28 @@ class RunEntity(
     def _random_seed(self) -> int:
         return int(self.context.new_id()[:16], 16) >> 1
 
-    def _add_signal(self, name: str = "", value: bytes = b"", about: bytes = b"", *, for_next: bool = False) -> None:
+    def _add_signal(
+        self, name: str = "", value: bytes = b"", about: bytes = b"", *, for_next: bool = False, notifies: bool = True
+    ) -> None:
         """Store a signal and pass it to the run's coordinator. A signal without a name is a cancellation."""
         self.emit(Signalled(name, value, about, current_decision().time_us, for_next))
-        if not for_next and (coordinator := self._coordinator()) is not None:
+        if notifies and not for_next and (coordinator := self._coordinator()) is not None:
             coordinator.receive_signal(self.state.signals[-1])
 
-    def _prepare_retention(self) -> str:
-        """Enable retention for a history that is beginning. Return the parent run as ``workflow/id``, or ``""``.
+    def _prepare_retention(self) -> bool:
+        """Enable retention for a history that is beginning. Return False if retention does not apply to the run.
 
         This may write a checkpoint. Retention can then remove the histories that precede the checkpoint.
         """
         decision, keep, features = current_decision(), self.__keep__, self._features
         if keep is None or not features.may_try("retention"):
-            return ""
+            return False
         # Release 0.1.1 cannot read a checkpoint and ignores a salt, so it must be locked out first.
         decision.attach(Attachment(feature="retention"))
         period_us = keep // timedelta(microseconds=_CHECKPOINTS_PER_KEEP)
         if self.state.phase and self.state.began_us // period_us != decision.time_us // period_us:
             self.__checkpoint__()
-        trace = decision.call.trace
-        return trace.causation if decision.call.key is not None and decision.call.fence is not None else ""
+        return True
 
     def _delete_if_removed(self) -> None:
         """Delete the entity if its run does not exist. Retention can then remove the record of the current command."""
@@ -591,7 +675,10 @@ class RunEntity(
         return entity_of(self).services.features
 
     def _wake(self) -> None:
-        current_decision().attach(RunRow(RunNote(Phase.RUNNING, active=True)))
+        state, note = self._entity.state, RunNote(Phase.RUNNING, active=True)
+        if state.phase == Phase.PAUSED:
+            note = RunNote(Phase.PAUSED, state.pause is None, state.step, 0, state.why)
+        current_decision().attach(RunRow(note))
 
     def _wake_watchers(self) -> None:
         for parent in self.state.watchers:
@@ -656,30 +743,12 @@ RUN_CODEC: Final = entity_type_of(RunEntity).codec
 """The codec for the events of every run."""
 
 
-def _earlier_arguments(name: str, bound: tuple[Beginning, ...]) -> Iterator[tuple[Beginning]]:
+def _earlier_arguments(name: str, bound: tuple[Any, ...]) -> Iterator[tuple[Any, ...]]:
     """Yield the arguments that another release of the workflow may have sent for the same ``start`` or ``replace``."""
     for runs in RunEntity.__subclasses__():
-        if getattr(runs.workflow, "name", None) == name:
-            yield from ((each,) for each in earlier_beginnings(runs.workflow.signature, bound[0]))
+        if getattr(runs.workflow, "name", None) == name and bound[0] is not None:
+            yield from ((each, *bound[1:]) for each in earlier_beginnings(runs.workflow.signature, bound[0]))
 
 
-HANDLERS[RunEntity.start.stored_name].signature.earlier_arguments = _earlier_arguments
-HANDLERS[RunEntity.replace.stored_name].signature.earlier_arguments = _earlier_arguments
-
-
-def _has_cancel(signals: Iterable[PendingSignal]) -> bool:
-    return not all(signal.name for signal in signals)
-
-
-def _in_pieces(parts: tuple[bytes, ...]) -> Iterator[tuple[bytes, ...]]:
-    """Split parts into groups that each fit into one event."""
-    piece: list[bytes] = []
-    size = 0
-    for part in parts:
-        if piece and size + len(part) > PIECE_BYTES:
-            yield tuple(piece)
-            piece, size = [], 0
-        piece.append(part)
-        size += len(part) + 2  # with the part's header
-    if piece:
-        yield tuple(piece)
+for _name in ("start", "start_with", "request", "replace"):
+    HANDLERS[_name].signature.earlier_arguments = _earlier_arguments

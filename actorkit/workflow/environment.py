@@ -16,7 +16,7 @@ from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.messages import Activity
 from actorkit.workflow.pools import Place
 
-__all__ = ["LiveRun", "RunEnvironment", "RunRow"]
+__all__ = ["LiveRun", "RunAttributes", "RunEnvironment", "RunRow"]
 
 _NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
 _KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement RemovedIds."
@@ -30,6 +30,15 @@ class RunRow(Attachment, frozen=True):
 
     def add_to(self, append: Append) -> Append:
         return replace(append, run=self.note)
+
+
+class RunAttributes(Attachment, frozen=True):
+    """All attributes of the run, for the index by which runs are found. It needs a ``RunRow`` in the same command."""
+
+    attributes: dict[str, str]
+
+    def add_to(self, append: Append) -> Append:
+        return replace(append, run_attributes=self.attributes)
 
 
 class LiveRun(Protocol):
@@ -74,6 +83,8 @@ class RunEnvironment:
     """Returns True if a node of 0.2.0 or earlier may take over a run."""
     pool_problem: Callable[[tuple[str, ...]], str]
     """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""
+    read_pauses: Callable[[], None]
+    """Makes the node read the list of paused workflows."""
     _has_warned: bool = False
 
     async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:

@@ -1,8 +1,8 @@
 """The events in which a run is stored. The module ``state`` applies them.
 
 Nodes of the previous release must be able to read a run that this release has written. They ignore unknown fields but
-reject unknown events, so new facts are ``added`` fields of existing events. Only ``Rewound`` is an event of its own: a
-node that ignored it would replay the dropped steps.
+reject unknown events, so new facts are ``added`` fields of existing events. The exceptions are facts that an old node
+must not ignore: a rewind, a pause and an answer. The last two lock old nodes out (see ``steering``).
 
 An event or a field that has ``name=`` is stored under that name, which is also the one that the CLI shows.
 """
@@ -19,14 +19,18 @@ from actorkit.workflow.parts import Cut, Mark
 
 __all__ = [
     "PIECE_BYTES",
+    "Answered",
     "Attempts",
     "Began",
     "Committed",
     "Ended",
     "NotCompensated",
     "PartsPublished",
+    "PauseRequested",
+    "Paused",
     "PendingSignal",
     "Progressed",
+    "Resumed",
     "Rewound",
     "RunHeld",
     "SignalConsumed",
@@ -69,6 +73,8 @@ class Attempts(msgspec.Struct, frozen=True):
     """The number of tickets that the step has returned to its pool. This and the next fields are as in ``Job``."""
     turn: int = added(default=0)
     is_alone: bool = added(default=False)
+    is_exhausted: bool = added(default=False)
+    """True if the step holds its run after its last attempt. ``Resumed`` then resets the counts."""
 
 
 class Began(Event):
@@ -103,6 +109,8 @@ class Began(Event):
 
     If it is empty, ``at`` and ``seed`` serve that purpose. See ``identity``.
     """
+    attributes: dict[str, str] | None = added(default=None)
+    """The attributes with which the history begins. ``None`` keeps those that the run has."""
 
 
 class Progressed(Event, name="Told"):
@@ -118,6 +126,8 @@ class Progressed(Event, name="Told"):
     """Pairs of a step's key and the name of its pending compensation. An empty name removes the compensation."""
     extends: bool = added(default=False)
     """True if an operator has allowed the history to grow by another ``outcomes_max`` outcomes."""
+    attributes: dict[str, str | None] | None = added(default=None)
+    """All that the function has passed to ``run.set_attributes`` in this history, if that has changed."""
 
 
 class Rewound(Event):
@@ -221,6 +231,35 @@ class RunHeld(Event, name="Held"):
     step: str = added(default="")
     attempt: int = added(default=0)
     error: str = added(default="")
+
+
+class PauseRequested(Event):
+    """``pause`` was called: the run starts no further attempt."""
+
+    reason: str
+
+
+class Paused(Event):
+    """The run or its workflow is paused, and no attempt is in flight any more."""
+
+    why: str
+    step: str
+    seed: int = 0
+    """The history's new seed if the run has left the queues of its limits, as in ``Rewound``."""
+
+
+class Resumed(Event):
+    """``resume`` was called: the run's own pause ends, and a step that holds the run gets its attempts again."""
+
+
+class Answered(Event):
+    """A request is closed. Either ``reply`` or ``rejection`` is empty."""
+
+    id: str
+    reply: bytes
+    rejection: bytes
+    after: int = 0
+    """The number of outcomes that led to the answer, or 0 if the workflow function did not give it."""
 
 
 class NotCompensated(Event, name="NotUndone"):

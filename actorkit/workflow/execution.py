@@ -32,10 +32,12 @@ from actorkit.errors import Rejected, RunCancelled
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call, Handler
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
+from actorkit.workflow.answers import Receipt
 from actorkit.workflow.calls import run_entity, run_handler
 from actorkit.workflow.children import Child
 from actorkit.workflow.compensations import Compensation, Compensations
 from actorkit.workflow.deterministic_loop import DeterministicLoop, function_loop
+from actorkit.workflow.events import Answered
 from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import StepOutcome, decode_rejection
@@ -44,7 +46,7 @@ from actorkit.workflow.replay_rules import RULES
 from actorkit.workflow.requests import Matcher
 from actorkit.workflow.step_names import transaction_name
 from actorkit.workflow.texts import located_error_text
-from actorkit.workflow.work import ChildWait, FunctionCall, PartForwarding, Step, Wait, Work
+from actorkit.workflow.work import AnswerWait, ChildWait, FunctionCall, PartForwarding, Step, Wait, Work
 
 __all__ = [
     "Ending",
@@ -74,6 +76,10 @@ class Follower(ABC):
 
         ``has_ended`` is a hint: it may be False although the run has ended.
         """
+
+    @abstractmethod
+    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
+        """Wait until the run has answered a request, and return the encoded reply and rejection."""
 
     async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
         """Start the run if ``start`` is given, and return its result or raise its rejection."""
@@ -181,6 +187,11 @@ class FunctionExecution(Follower):
         """The newest error that would hold the run if nothing caught it."""
         self.on_publish: Callable[[bytes, str], None] = _nothing
         """Called with each part that the function publishes, and its channel."""
+        self.on_answer: Callable[[Answered, bool], None] = _nothing
+        """Called with each answer to a request, and with False if the answer is void in case the run is held."""
+        self.began_attributes: dict[str, str] | None = None
+        self.attributes: dict[str, str | None] | None = None
+        """All that the function has passed to ``run.set_attributes``. Each change makes a new dict."""
         self.is_closed = False
         self.function: Callable[..., Any] | None = None
         """The workflow function that this execution runs."""
@@ -192,6 +203,8 @@ class FunctionExecution(Follower):
         """The state that cluster-wide limits and LLM agents keep for this execution."""
         self.on_rewind: list[Callable[[], None]] = []
         """Callbacks to run on the workflow's event loop when a rewind has given back all the run's permits."""
+        self.permits: set[object] = set()
+        """The blocks under a limit that the function has entered."""
         self.suspended: set[object] = set()
         """The permits that the run must acquire again after a rewind. Steps in the blocks that they guard must wait."""
         self._asked: list[Step[Any]] = []
@@ -295,12 +308,12 @@ class FunctionExecution(Follower):
     def close(self) -> None:
         """Drop the execution from memory."""
         self.is_closed = True
-        self.on_publish = _nothing
+        self.on_publish = self.on_answer = _nothing
         self.loop.drop()
         self.compensations.drop()
         for collection in (self.open, self.waits, self.started, self.attached, self._asked, self._abandoned):
             collection.clear()
-        self.on_rewind, self.suspended = [], set()
+        self.on_rewind, self.suspended, self.permits = [], set(), set()
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
 
     def _waits_for_more(self) -> bool:
@@ -408,7 +421,7 @@ class FunctionExecution(Follower):
         name = transaction_name(call) if call.handler.kind.is_transaction else f"{call.pid}.{call.handler.name}"
         step = self.begin_step(name, signature.digest(call.args), call, signature.reply)
         call.future = step.future
-        if call.handler in _start_handlers():
+        if call.handler in _start_handlers() and call.args[0] is not None:
             self.started[call.pid] = step
         return step.future
 
@@ -468,6 +481,10 @@ class FunctionExecution(Follower):
             f"{pid} ends", b"", ChildWait(pid, has_ended), _ENDING
         ).future
         return ending
+
+    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
+        step = self.begin_step(f"{pid} answers", b"", AnswerWait(pid, receipt), _ENDING)
+        return cast("tuple[bytes, bytes]", await step.future)
 
     async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
         if self.rules == 1:
@@ -571,9 +588,10 @@ class FunctionExecution(Follower):
 
 
 @cache
-def _start_handlers() -> tuple[Handler, Handler]:
-    """Return the handlers of the commands that start another run."""
-    return run_handler(run_entity().start), run_handler(run_entity().replace)
+def _start_handlers() -> tuple[Handler, ...]:
+    """Return the handlers of the commands that start another run, if their first argument is a ``Beginning``."""
+    runs = run_entity()
+    return run_handler(runs.start), run_handler(runs.replace), run_handler(runs.start_with), run_handler(runs.request)
 
 
 def _nothing(*_: object) -> None:

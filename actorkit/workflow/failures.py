@@ -16,7 +16,7 @@ from actorkit.errors import (
     ValueTooLarge,
 )
 
-__all__ = ["KEEPS_DYING", "KEEPS_INTERRUPTING", "mark_permanent", "permanent_cause"]
+__all__ = ["EXHAUSTED", "KEEPS_DYING", "KEEPS_INTERRUPTING", "mark_permanent", "permanent_cause"]
 
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
 """The prefix of the reason for holding a run, if one of its steps keeps crashing or stalling its node.
@@ -26,6 +26,9 @@ A node that acquires the run's shard does not retry such a run.
 
 KEEPS_DYING: Final = "a step keeps losing its process on a worker"
 """Like ``KEEPS_INTERRUPTING``, for a step on a pool."""
+
+EXHAUSTED: Final = "a step has used all its attempts"
+"""The prefix of the reason for holding a run, if a step has ``hold=True``."""
 
 _PERMANENT: Final = (HoldRun, SubjectErased, SealedValueInvalid, ValueTooLarge, DeclarationError, InvalidId)
 # Only the text of a handler's failure travels between nodes.

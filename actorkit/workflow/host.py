@@ -28,10 +28,12 @@ from actorkit.workflow.dependencies import Dependencies, Dependency
 from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.environment import RunEnvironment
-from actorkit.workflow.events import Began, Ended, Rewound, Superseded
+from actorkit.workflow.events import Answered, Began, Ended, PauseRequested, Resumed, Rewound, Signalled, Superseded
 from actorkit.workflow.grace import Grace
 from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.parts import Channels, Tail
+from actorkit.workflow.pause_list import PAUSE_LIST
+from actorkit.workflow.pauses import Pauses
 from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.services import RunServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
@@ -44,6 +46,7 @@ __all__ = ["RunHost"]
 
 _log = structlog.get_logger("actorkit.workflow")
 
+_PAUSE_LIST: Final = str(PAUSE_LIST)
 _PAGE: Final = 1_000
 _POLL_S: Final = 1.0
 """How often runs save progress that no step depends on. These saves keep listings and the console up to date."""
@@ -81,6 +84,7 @@ class RunHost:
         self._stalls = stall_watch(self.loop)
         threads = StepThreads(settings.threads_max)
         workers = WorkerLinks(region, cluster, remoting, settings)
+        self.pauses = Pauses(region, cluster, self._begin_task, self._pauses_changed)
         self.services = RunServices(
             loop=self.loop,
             region=region,
@@ -99,6 +103,7 @@ class RunHost:
             execute_later=self._execute_later,
             set_idle=self._set_idle,
             left=self._left,
+            pauses=self.pauses,
         )
         self._coordinators: dict[str, RunCoordinator] = {}
         self._idle: set[str] = set()
@@ -114,7 +119,11 @@ class RunHost:
         """True while the periodic ``_poll`` is scheduled, which is as long as any run is in memory."""
         self._closed = False
         versions = Versions(cluster, types)
-        region.provide(RunEnvironment(self.live_run, versions.of_new_run, versions.has_old_owners, workers.problem))
+        region.provide(
+            RunEnvironment(
+                self.live_run, versions.of_new_run, versions.has_old_owners, workers.problem, self.pauses.read
+            )
+        )
         region.provide(workers)
         region.subscribe(
             served=self._served,
@@ -190,7 +199,15 @@ class RunHost:
             if coordinator.shard is shard:
                 # The epoch was raised, and ``_committed`` is never called for appends that were in doubt.
                 coordinator.verify_history()
+        self.pauses.served()
         self._look_for_runs(shard)
+
+    def _pauses_changed(self, wakes: bool) -> None:
+        for coordinator in list(self._coordinators.values()):
+            coordinator.apply_pauses()
+        for shard in self.region.shards if wakes else ():
+            if shard.epoch:
+                self._look_for_runs(shard)
 
     def _look_for_runs(self, shard: Shard) -> None:
         self._unread[shard.number] = None
@@ -202,20 +219,29 @@ class RunHost:
             if coordinator.shard is shard:
                 coordinator.start_over()
         self.services.grace.call_off(shard.number)
+        self.ends.answers.forget()
 
     def _committed(self, append: Append, _: Appended) -> None:
         """React to a commit of a run's entity: start or close the run's coordinator, and notify waiting callers."""
         note, stream = append.run, append.stream
         if note is None:
+            if stream == _PAUSE_LIST:
+                self.pauses.read()
             return
         if self._stalls is not None:
             self._stalls.held(stream, note.why if note.phase == Phase.HELD else "")
         self._waiting.pop(stream, None)
-        if note.phase == Phase.WAITING:
+        if note.phase in (Phase.WAITING, Phase.PAUSED):
             self._note_waiting(stream)
         events = {event.type: event for event in append.events}
         coordinator = self._coordinators.get(stream)
-        if Began.event_name in events and (append.expected or self._is_full):
+        if coordinator is not None and (PauseRequested.event_name in events or Resumed.event_name in events):
+            coordinator.set_pause(PauseRequested.event_name in events)
+            coordinator = self._coordinators.get(stream)
+        for each in append.events if Answered.event_name in events else ():
+            if each.type == Answered.event_name:
+                self.ends.answers.stored(_decoded(each))
+        if Began.event_name in events and (append.expected or self._is_full or Signalled.event_name in events):
             # The run will be replayed from the journal, although none of its steps can have begun.
             self.services.note_alive(stream, self.region.shards[append.shard].tenure)
         if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:
@@ -250,7 +276,7 @@ class RunHost:
 
     def _execute(self, stream: str, began: Began | None = None, signals_after: int = 1 << 62) -> None:
         """Create a coordinator for a run that has none. With ``began``, the run is new and needs no replay."""
-        if self._closed or stream in self._coordinators:
+        if self._closed or stream in self._coordinators or not self.pauses.is_known:
             return
         shard = self.region.shard_of(stream)
         if not shard.direct:

@@ -29,6 +29,7 @@ class Job:
         "has_crashed_alone",
         "interrupted",
         "is_alone",
+        "is_exhausted",
         "is_interrupted",
         "is_recorded",
         "is_replayed",
@@ -79,6 +80,8 @@ class Job:
         """The worker of the last attempt. The next one prefers another."""
         self.is_alone = False
         """True if the step must not share a slot process any more."""
+        self.is_exhausted = False
+        """True while the step holds its run, because it has used all its attempts."""
         self.is_stopped = False
         """True once the step may start no further attempt."""
         self.is_interrupted = False
@@ -99,6 +102,20 @@ class Job:
         """
         return self.failed + (0 if self.limit is None else max(self.interrupted - 1, 0))
 
+    @property
+    def holds(self) -> bool:
+        """True if the step holds its run instead of failing. An abandoned step does not, so a cancellation ends."""
+        return isinstance(self.step.work, FunctionCall) and self.step.work.holds and not self.step.is_abandoned
+
+    @property
+    def failure(self) -> str:
+        """Describes how the step has used all its attempts."""
+        failures = f"has failed {self.failed} times, most recently with {self.error}"
+        if self.interrupted <= 1:
+            return f"{self.step.name} {failures}"
+        crashes = f"{self.step.name} was interrupted {self.interrupted} times, for example by a crash of its process"
+        return f"{crashes}, and {failures}" if self.failed else crashes
+
     def resume(self, record: Attempts | None, *, after_crash: bool, is_pooled: bool = False) -> None:
         """Restore the counts of failed and interrupted attempts for a step that may have begun before.
 
@@ -114,6 +131,7 @@ class Job:
             self.failed, self.error = record.failed, record.error
             self.progress = self.saved_progress = record.progress
             self.tickets, self.turn, self.is_alone = record.tickets, record.turn, record.is_alone
+            self.is_exhausted = record.is_exhausted
             self.interrupted = record.interrupted + self.has_crashed_alone
             self.attempt = self.spent + 1
         self.is_recorded = counts or self.interrupted > 0
@@ -121,7 +139,7 @@ class Job:
     def record(self, *, running: bool) -> Attempts:
         """Return the record of the attempts so far, which the caller saves."""
         self.saved_progress = self.newest_progress
-        rest = self.error, self.saved_progress, self.tickets, self.turn, self.is_alone
+        rest = self.error, self.saved_progress, self.tickets, self.turn, self.is_alone, self.is_exhausted
         if running and self.standing and self.limit is None:
             return Attempts(self.step.key, self.failed, self.interrupted + self.standing, False, *rest)
         return Attempts(self.step.key, self.failed, self.interrupted, running, *rest)

@@ -15,7 +15,7 @@ from actorkit.workflow.state import Phase
 
 __all__ = ["PHASES", "ListedRun", "RunListing", "RunPage"]
 
-PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.DONE, Phase.REFUSED, Phase.STUCK)
+PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.PAUSED, Phase.DONE, Phase.REFUSED, Phase.STUCK)
 _PAGE_MAX: Final = 1_000
 
 

@@ -11,9 +11,9 @@ import msgspec
 
 from actorkit.errors import Rejected
 from actorkit.workflow.beginnings import Beginning
-from actorkit.workflow.events import Attempts, PendingSignal
+from actorkit.workflow.events import Answered, Attempts, PendingSignal
 from actorkit.workflow.parts import ChannelParts, Cut
-from actorkit.workflow.state import RunState
+from actorkit.workflow.state import Phase, RunState
 
 __all__ = [
     "TOO_LONG",
@@ -86,6 +86,11 @@ class RunProgress(msgspec.Struct, frozen=True):
     """The pools' tickets of a run that is being passivated."""
     returned: tuple[tuple[str, int], ...] = ()
     """The tickets of the attempts whose end this save stores."""
+    answers: tuple[Answered, ...] = ()
+    attributes: dict[str, str | None] | None = None
+    """As in ``Progressed``."""
+    leaves_limits: bool = False
+    """True if a run that is being paused holds no permit, and so can give up its places in the queues of limits."""
 
 
 class HistorySummary(msgspec.Struct, frozen=True):
@@ -114,13 +119,19 @@ class HistorySummary(msgspec.Struct, frozen=True):
     """The number of the newest signal that the run has accepted."""
     removals: int = 0
     """The number of earlier runs with this id that retention has removed."""
+    requests: tuple[str, ...] = ()
+    answered_after: int = 0
+    attributes: dict[str, str | None] | None = None
+    """The changes that the function has made to the attributes."""
+    has_own_pause: bool = False
+    is_stored_as_paused: bool = False
 
 
 class RunStatus(msgspec.Struct, frozen=True):
     """The phase of a run, and what the run is doing."""
 
     phase: str
-    """`running`, `waiting`, `held`, `done`, `refused` or `stuck`; empty if it was never started, or was removed."""
+    """`running`, `waiting`, `held`, `paused`, `done`, `refused` or `stuck`; empty if there is no such run."""
     why: str
     """The reason that the run is not progressing or was rejected, in words."""
     waits: dict[str, str]
@@ -135,6 +146,12 @@ class RunStatus(msgspec.Struct, frozen=True):
     """Descriptions of the signals, runs and timer that the run waits for, such as ``signal Approval about 'o-17'``."""
     progress: Any = None
     """The newest value that the current step has passed to `progress`, in its JSON form."""
+    attributes: dict[str, str] = {}
+    """The attributes from `RunReference.with_attributes` and `Run.set_attributes`."""
+    parent: str = ""
+    """The run that started this one, as `workflow/id`."""
+    fork_of: str = ""
+    """The run from which this one was forked, as `workflow/id`."""
 
 
 class Expiry(msgspec.Struct, frozen=True):
@@ -168,4 +185,9 @@ def summary_of(state: RunState, version: int) -> HistorySummary:
         state.cuts,
         state.signalled,
         state.removals or 0,
+        tuple(state.requests),
+        state.answered_after,
+        state.set_attributes,
+        state.pause is not None,
+        state.phase == Phase.PAUSED,
     )

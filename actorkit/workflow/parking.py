@@ -41,12 +41,15 @@ class Parking:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def park(self, stream: str, value: object, outcomes: int, drop: Callable[[], None]) -> bool:
+    def park(
+        self, stream: str, value: object, outcomes: int, drop: Callable[[], None], *, is_urgent: bool = False
+    ) -> bool:
         """Cache ``value``, the execution of a waiting run that has this many ``outcomes``. Eviction calls ``drop``.
 
-        Return False if the value is not cached.
+        An urgent run, such as one that answers requests, is cached even if it is short. Return False if the value
+        is not cached.
         """
-        if not self.outcomes_min <= outcomes <= _OUTCOMES_MAX:
+        if outcomes > _OUTCOMES_MAX or (outcomes < self.outcomes_min and not is_urgent):
             return False
         self._drop(stream)
         loop = asyncio.get_running_loop()

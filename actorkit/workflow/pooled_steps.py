@@ -59,6 +59,7 @@ class RunTickets:
     """The steps that only wait for a slot, and so do not keep the run in memory."""
     by_id: dict[int, PooledStep] = field(default_factory=dict[int, "PooledStep"])
     is_halted: bool = False
+    is_paused: bool = False
 
     @property
     def may_act(self) -> bool:
@@ -80,6 +81,8 @@ class PooledStep:
         self._id = self._register()
         self._is_stored = True
         """False until the history leads to this ticket. The run's next owner would not find an earlier start."""
+        self.may_be_entered = job.is_replayed
+        """True if the run's previous coordinator may have entered the current ticket."""
         self._locked_out = ""
         """Why the journal cannot use pools yet."""
         self.place = _ABSENT
@@ -126,7 +129,7 @@ class PooledStep:
         self._must_ask = True
         try:
             while not self._is_stored:
-                if job.is_stopped:
+                if job.is_stopped or self._run.is_paused:
                     return _STOPPED
                 await self._wait(None)
             while self._end is None:
@@ -137,7 +140,7 @@ class PooledStep:
                     return AttemptEnd("lost", error=f"{place.lost} of its workers died or became unreachable")
                 if place.token:
                     await self._follow(arguments)
-                elif job.is_stopped:
+                elif job.is_stopped or self._run.is_paused:
                     return _STOPPED
                 else:
                     await self._wait_in_queue()
@@ -152,7 +155,7 @@ class PooledStep:
         self.leave(with_outcome=False)
         job.tickets += 1
         job.turn = job.turn if job.failed <= _RETRIES_IN_TURN else 0
-        self._id, self._is_stored = self._register(), False
+        self._id, self._is_stored, self.may_be_entered = self._register(), False, False
         self._run.saver.add_attempts(job.record(running=False), self._stored)
 
     def _stored(self) -> None:
@@ -166,7 +169,7 @@ class PooledStep:
             self._run.saver.return_ticket(ticket, self._job.step.key if with_outcome else "")
 
     def stop(self) -> None:
-        """Act on ``Job.is_stopped``."""
+        """Act on ``Job.is_stopped`` or ``RunTickets.is_paused``."""
         self._must_attach = True
         self.notify(None)
 
@@ -279,7 +282,8 @@ class PooledStep:
         if not job.is_stopped:
             what = self._run.stream, step.name, arguments, step.digest, self._key, job.attempt
             call = StepCall(*what, msgspec.msgpack.encode(step.trace), job.progress, self._timeout_s, job.is_alone)
-        return Attach(place.worker, place.token, place.round, call, self._parts, tuple(self._rejected.values()))
+        rejected = tuple(self._rejected.values())
+        return Attach(place.worker, place.token, place.round, call, self._parts, rejected, self._run.is_paused)
 
     def _detach(self) -> None:
         if self._links.followers.get(self.place.token) is self:

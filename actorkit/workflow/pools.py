@@ -129,6 +129,8 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag="step-attach"):
     parts: int
     """The number of the attempt's parts that the sender already has."""
     rejected: tuple[RejectedChannel, ...]
+    is_paused: bool = False
+    """True if the attempt may finish, but must not start."""
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag="step-report"):

@@ -14,7 +14,7 @@ from actorkit.sharding.region import Region
 from actorkit.workflow.beginnings import Beginning
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.events import Attempts, PendingSignal
+from actorkit.workflow.events import Answered, Attempts, PendingSignal
 from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.messages import Activity, HistorySummary, RunProgress
 from actorkit.workflow.outcomes import StepOutcome, encode_outcomes
@@ -35,7 +35,7 @@ _ADVANCE: Final = RunEntity.advance
 
 
 class ProgressFields(TypedDict, total=False):
-    """The optional fields of ``RunProgress``. The first seven are set only when a run begins to wait, or ends."""
+    """The optional fields of ``RunProgress``. The first eight are set only when a run begins to wait, or ends."""
 
     wake_us: int
     children: tuple[str, ...]
@@ -44,6 +44,9 @@ class ProgressFields(TypedDict, total=False):
     rejection: bytes
     not_compensated: tuple[tuple[str, str], ...]
     again: Beginning
+    leaves_limits: bool
+    answers: tuple[Answered, ...]
+    attributes: dict[str, str | None]
     consumed: tuple[int, ...]
     checksums: tuple[int, ...]
     committed_after: int
@@ -87,6 +90,12 @@ class ProgressSaver:
         self._commit_is_sent = False
         self._waits: tuple[tuple[str, bytes], ...] = ()
         self._waits_changes = -1
+        self._attributes: dict[str, str | None] | None = None
+        self.requests: set[str] = set()
+        """The ids of the open requests. A replay also answers the closed ones."""
+        self._answers: list[Answered] = []
+        self._unless_held: list[Answered] = []
+        """The answers to requests whose block raised an error. They are saved if the run goes on to wait."""
         self.compensated: set[str] = set()
         """The keys of the steps whose compensation is pending, according to the stored history."""
 
@@ -94,7 +103,9 @@ class ProgressSaver:
         """Continue from a stored history. If the run is woken from the cache, ``parked`` is its previous saver."""
         self.began_at, self._chain, self._waits = summary.began_at, summary.chain, summary.waits
         self._sent = self.stored = summary.outcome_count
-        self.rewinds = len(summary.rewinds)
+        self.rewinds, self._attributes = len(summary.rewinds), summary.attributes or None
+        self.requests.update(summary.requests)
+        self.is_wanted = summary.is_stored_as_paused
         self._commit_is_sent = self.commit_is_stored = summary.committed
         self._channels.stored = {"": (summary.published, summary.from_function), **summary.channels}
         if parked is not None:
@@ -120,6 +131,17 @@ class ProgressSaver:
         self._outcomes_bytes += len(outcome.reply) + len(outcome.rejection)
         if signal is not None:
             self._consumed.append(signal)
+
+    def add_answer(self, answer: Answered, is_certain: bool) -> None:
+        if answer.id in self.requests:
+            self.requests.remove(answer.id)
+            (self._answers if is_certain else self._unless_held).append(answer)
+            self.is_wanted |= is_certain
+
+    def turn_away(self, request: PendingSignal, answer: Answered) -> None:
+        """Answer a request that the function does not receive."""
+        self._consumed.append(request)
+        self.add_answer(answer, True)
 
     def add_attempts(self, attempts: Attempts, after_stored: Callable[[], None] | None = None) -> None:
         self._attempts[attempts.step] = attempts
@@ -150,7 +172,7 @@ class ProgressSaver:
             return True
         waits_differ = execution.waits_changes != self._waits_changes and bool(execution.waits or self._waits)
         is_due = is_awaited or self.is_wanted or waits_differ or len(self._outcomes) >= UNSAVED_MAX
-        return is_due and self.in_flight < _IN_FLIGHT_MAX
+        return (is_due or execution.attributes != self._attributes) and self.in_flight < _IN_FLIGHT_MAX
 
     def has_unsaved(self, execution: FunctionExecution) -> bool:
         """Return True if there is anything to save, other than compensations."""
@@ -159,7 +181,8 @@ class ProgressSaver:
                 return True
             self._waits_changes = execution.waits_changes
         is_commit = execution.committed and not self._commit_is_sent
-        return bool(self._outcomes or self.is_wanted or is_commit or self._channels.storable)
+        is_changed = is_commit or execution.attributes != self._attributes
+        return bool(self._outcomes or self.is_wanted or is_changed or self._channels.storable)
 
     def save(
         self,
@@ -178,6 +201,8 @@ class ProgressSaver:
             hint = "Use run.again(...) to start a new history."
             _log.warning("workflow.long_history", run=str(self._pid), outcomes=_MANY_OUTCOMES, hint=hint)
         if execution is not None:
+            if phase == Phase.WAITING:
+                self._answers += self._unless_held
             more.update(self._progress_of(execution, is_end=phase == Phase.DONE))
         if self._consumed:
             more["consumed"] = tuple(signal.number for signal in self._consumed)
@@ -204,6 +229,10 @@ class ProgressSaver:
             progress["committed_after"], self._commit_is_sent = execution.committed_after, True
         if execution.waits_changes != self._waits_changes:
             self._waits, self._waits_changes = tuple(execution.waits), execution.waits_changes
+        if self._answers:
+            progress["answers"], self._answers = tuple(self._answers), []
+        if execution.attributes != self._attributes:
+            progress["attributes"], self._attributes = execution.attributes or {}, execution.attributes
         if self._to_return:
             keys = list(self._to_return) if is_end else ["", *(outcome.key for outcome in self._outcomes)]
             progress["returned"] = tuple(ticket for key in keys for ticket in self._to_return.pop(key, ()))

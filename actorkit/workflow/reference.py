@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, cast, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Protocol, Self, TypeVar, cast, runtime_checkable
 
 from actorkit.call_context import capture
+from actorkit.errors import OutcomeUnknown
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration, Method
-from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
+from actorkit.workflow.answers import Receipt
+from actorkit.workflow.asking import Request, request_type
+from actorkit.workflow.attributes import AttributeValue, checked_attributes, merged
 from actorkit.workflow.beginnings import Beginning
 from actorkit.workflow.calls import run_call, run_entity, run_handler
 from actorkit.workflow.execution import Follower, FunctionExecution
 from actorkit.workflow.messages import RunStatus
-from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
+from actorkit.workflow.outcomes import GIVEN_MAX_BYTES, decode_rejection
 from actorkit.workflow.parts import Part, Position, checked_channel, position_after
 from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.texts import storable
@@ -28,6 +33,8 @@ P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
 T = TypeVar("T")
+
+_ASK_DEADLINE_S: Final = 60.0
 
 
 @runtime_checkable
@@ -74,8 +81,15 @@ class SignalCommand(_RunCommand):
 
     __slots__ = ()
 
-    def __call__(self, signal: object, *, about: object = None) -> Coroutine[Any, Any, None]:
-        return self._method(*self._arguments(signal, about))
+    def __call__(
+        self, signal: object, *, about: object = None, start: Coroutine[Any, Any, bool] | None = None
+    ) -> Coroutine[Any, Any, None]:
+        call = cast("Call[None]", self._method(*self._arguments(signal, about)))
+        if start is None:
+            return call
+        call.close()
+        handler, args = run_handler(run_entity().start_with), (*_start_arguments(call.pid, start), call.args)
+        return Call(call.target, call.pid, handler, args, call.key, call.deadline_s, call.trace)
 
 
 class RunReference(Generic[P, R]):
@@ -89,7 +103,7 @@ class RunReference(Generic[P, R]):
     `send` calls such as `start` and `signal`.
     """
 
-    __slots__ = ("_beginning", "_pid", "_reply", "_target")
+    __slots__ = ("_attributes", "_beginning", "_pid", "_reply", "_target")
 
     def __init__(
         self, target: CallTarget, pid: PersistenceId, beginning: Callable[P, Beginning], reply: Encoding
@@ -98,6 +112,23 @@ class RunReference(Generic[P, R]):
         self._pid = pid
         self._beginning = beginning
         self._reply = reply
+        self._attributes: dict[str, str] = {}
+
+    def with_attributes(self, /, **attributes: AttributeValue) -> RunReference[P, R]:
+        """Return a reference that starts the run with attributes: `order.with_attributes(customer="acme").start(cart)`.
+
+        A run that has already started keeps its own attributes.
+
+        Args:
+            **attributes: As for `Run.set_attributes`.
+
+        Raises:
+            TypeError: A value is not text, an integer or a UUID.
+            ValueError: A limit is exceeded.
+        """
+        reference = RunReference[P, R](self._target, self._pid, self._beginning, self._reply)
+        reference._attributes = merged(self._attributes, checked_attributes(attributes, self._attributes))
+        return reference
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Start the run if it has not started, and wait for its result.
@@ -131,7 +162,75 @@ class RunReference(Generic[P, R]):
             TypeError: The arguments do not match the signature.
             Rejected: The run was started with other arguments.
         """
-        return self._call(run_entity().start, self._beginning(*args, **kwargs))
+        beginning = self._beginning(*args, **kwargs)
+        if self._attributes:
+            return self._call(run_entity().start_with, beginning, self._attributes, None)
+        return self._call(run_entity().start, beginning)
+
+    def ask(
+        self,
+        request: Request[T],
+        *,
+        start: Coroutine[Any, Any, bool] | None = None,
+        idempotency_key: str | None = None,
+        deadline_s: float | None = None,
+    ) -> Coroutine[Any, Any, T]:
+        """Send a request that the run receives with `Run.receive`, and wait for the answer.
+
+        Args:
+            request: An instance of a subclass of `Request`.
+            start: A call of this run's `start`, not awaited. The start and the request are stored together.
+            idempotency_key: A repeated call with this key sends no second request, and gets the first one's answer.
+            deadline_s: The longest wait, by default 60 seconds. In a workflow there is none: use `asyncio.timeout`.
+
+        Returns:
+            The reply.
+
+        Raises:
+            Rejected: The workflow function rejected the request, or the run was never started.
+            RunEnded: The run ended before it received the request, which had no effect.
+            Unanswered: The run received the request, but will not answer. Its steps may have taken effect.
+            OutcomeUnknown: The deadline has passed. The run may still receive and answer the request.
+            TypeError: Called inside an entity.
+        """
+        beginning, attributes = (None, {}) if start is None else _start_arguments(self._pid, start)
+        target, kind = self._target, request_type(type(request))
+        if not isinstance(target, Follower):
+            raise TypeError(f"An entity cannot wait for an answer of {self!r}. Use self.send(run.signal(...)) instead.")
+        if not isinstance(target, FunctionExecution):
+            deadline_s = _ASK_DEADLINE_S if deadline_s is None else deadline_s
+        elif deadline_s is not None:
+            raise TypeError(f"A workflow cannot give deadline_s to a request for {self!r}. Use asyncio.timeout.")
+        value, _ = kind.value.store(request, type(request).__name__)
+        check_size(kind.name, value, GIVEN_MAX_BYTES)
+        send = self._method(run_entity().request).options(idempotency_key=idempotency_key, deadline_s=deadline_s)
+        call = cast("Call[Receipt]", send(beginning, attributes, kind.name, value))
+        return _answer(target, call, kind.reply)
+
+    def pause(self, reason: str = "", *, idempotency_key: str | None = None) -> Coroutine[Any, Any, None]:
+        """Let the run start no further attempt until `resume`. Its phase is `paused` once those in flight have ended.
+
+        Signals, requests, timers and a cancellation then wait for `resume`. Child runs continue.
+
+        Args:
+            reason: Shown in the run's status.
+            idempotency_key: Makes a repeated call take effect once.
+
+        Raises:
+            Rejected: The run has finished, or was never started.
+        """
+        return self._method(run_entity().pause).options(idempotency_key=idempotency_key)(storable(reason))
+
+    def resume(self, *, idempotency_key: str | None = None) -> Coroutine[Any, Any, None]:
+        """Continue a paused or held run. A step with `hold=True` that has used its attempts gets them again.
+
+        Args:
+            idempotency_key: Makes a repeated call take effect once.
+
+        Raises:
+            Rejected: The run has finished, or was never started.
+        """
+        return self._method(run_entity().unpause).options(idempotency_key=idempotency_key)()
 
     @property
     def replace(self) -> RunCommand[P]:
@@ -147,6 +246,8 @@ class RunReference(Generic[P, R]):
         beginning: Callable[..., Beginning] = self._beginning
 
         def arguments(*args: object, **kwargs: object) -> tuple[Beginning]:
+            if self._attributes:
+                raise TypeError(f"replace() keeps the attributes of {self!r}. Change them with run.set_attributes().")
             return (beginning(*args, **kwargs),)
 
         return RunCommand(self._method(run_entity().replace), arguments)
@@ -169,6 +270,8 @@ class RunReference(Generic[P, R]):
         `about` is the subject of the sender's decision. If the run now waits for a decision about a different value,
         the signal is rejected. The call also raises `Rejected` if the run has finished. If it returns, a task that is
         waiting for the signal receives it before the run ends.
+
+        With `start=run.start(...)`, the run is started unless it has been, in the same commit as the signal.
 
         To make a repeated call take effect once, use `signal.options(idempotency_key=...)`.
         """
@@ -287,15 +390,45 @@ class RunReference(Generic[P, R]):
         call.trace = capture.trace()
         return call
 
-    def _method(self, method: HandlerDeclaration[RunEntity, Q, None]) -> Method[Q, None]:
+    def _method(self, method: HandlerDeclaration[RunEntity, Q, T]) -> Method[Q, T]:
         return Method(self._target, self._pid, run_handler(method), None, None)
 
     def __repr__(self) -> str:
         return f"<run {self._pid}>"
 
 
+async def _answer(target: Follower, request: Call[Receipt], encoding: Encoding) -> Any:
+    """Send a request, and return its reply or raise its rejection."""
+    pid, deadline_s = request.pid, request.deadline_s
+    deadline = None if deadline_s is None else asyncio.get_running_loop().time() + deadline_s
+    receipt = await request
+    try:
+        async with asyncio.timeout_at(deadline):
+            reply, rejection = await target.answer(pid, receipt)
+    except TimeoutError:
+        why = f"the request is stored, but the run has not answered within {deadline_s} s. Check its status()"
+        raise OutcomeUnknown(str(pid), why) from None
+    if rejection:
+        raise decode_rejection(rejection)
+    try:
+        return encoding.decode(reply)
+    except UNDECODABLE as error:
+        raise OutcomeUnknown(str(pid), f"its reply does not match this program's type for it: {error}") from error
+
+
+def _start_arguments(pid: PersistenceId, start: Coroutine[Any, Any, bool]) -> tuple[Beginning, dict[str, str]]:
+    """Return the beginning and the attributes of a call of ``start``, which is then never sent by itself."""
+    if isinstance(start, Call) and start.progress == "made":
+        start.close()
+        if start.pid == pid and start.handler.name in ("start", "start_with") and not any(start.args[2:]):
+            return start.args[0], start.args[1] if start.args[1:] else {}
+    raise TypeError(f"start= needs a call that starts run {pid}, as in start=run.start(order). Do not await that call.")
+
+
 def _signal_arguments(signal: object, about: object) -> tuple[str, bytes, bytes]:
     kind = type(signal)
+    if isinstance(signal, Request):
+        raise TypeError(f"{kind.__name__} is a request, not a signal. Send it with ask().")
     value, _ = Encoding(kind, f"{kind.__name__} cannot be a signal").store(signal, kind.__name__)
     check_size(kind.__name__, value, GIVEN_MAX_BYTES)
     return kind.__name__, value, b"" if about is None else digest_of(about)

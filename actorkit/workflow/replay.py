@@ -6,13 +6,15 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.entity import RUN_CODEC
-from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Rewound
+from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Resumed, Rewound
 from actorkit.workflow.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.messages import HistorySummary
 from actorkit.workflow.outcomes import OVERTAKING, StepOutcome, decode_outcomes
@@ -92,6 +94,10 @@ class HistoryReader:
             self.committed_after = event.after
         elif isinstance(event, Rewound):
             self.attempts.clear()
+        elif isinstance(event, Resumed):
+            for step, each in self.attempts.items():
+                if each.is_exhausted:
+                    self.attempts[step] = replace(each, failed=0, interrupted=0, is_exhausted=False)
 
 
 def prepare(
@@ -108,7 +114,7 @@ def prepare(
         )
     trace = trace_of_run(str(pid), began.cause)
     execution = FunctionExecution(str(pid), began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
-    execution.function = workflow.function
+    execution.function, execution.began_attributes = workflow.function, began.attributes
     try:
         run = Run(execution, pid.id, began.version, began.seed)
         digest = began.sent_digest if workflow.has_versions else began.digest

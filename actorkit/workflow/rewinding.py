@@ -8,6 +8,7 @@ from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.sharding.region import Region
+from actorkit.workflow.answers import REQUEST
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.events import PendingSignal
@@ -50,6 +51,11 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
         raise Rejected(
             f"Rewinding would drop entity commands or steps with a compensation ({_listed(acted)}), whose effects "
             "would remain. Rewind to a later step, or use force."
+        )
+    if summary.answered_after > keep and not force:
+        raise Rejected(
+            f"The run has answered a request since {outcomes[keep].key}, and its caller keeps that answer. Rewind to a "
+            "later step, or use force."
         )
     if not force:
         await _check_forwarding(region, dropped)
@@ -106,7 +112,9 @@ def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
     """Return the signal or the cancellation that an outcome has consumed, or ``None``."""
     if outcome.is_cancel:
         return PendingSignal(0, "", b"", b"", outcome.at_us)
-    if outcome.name.startswith(_SIGNAL) and _is_step(outcome):
+    # A step function may have such a name too, but it also has a digest.
+    is_request = outcome.name.startswith(REQUEST) and not outcome.digest
+    if is_request or (outcome.name.startswith(_SIGNAL) and _is_step(outcome)):
         return PendingSignal(0, outcome.name.removeprefix(_SIGNAL), outcome.reply, outcome.digest, outcome.at_us)
     return None
 

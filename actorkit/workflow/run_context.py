@@ -21,6 +21,8 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.values import canonical
 from actorkit.serialization.varying_defaults import earlier_defaults
 from actorkit.transactions.api import ATOMICALLY_METHOD
+from actorkit.workflow.asking import Received, Request
+from actorkit.workflow.attributes import AttributeValue, checked_attributes, merged
 from actorkit.workflow.captures import Captures, callers
 from actorkit.workflow.closures import closure_call, guarded, result_encoding
 from actorkit.workflow.deterministic_loop import function_loop
@@ -33,6 +35,7 @@ __all__ = ["Run", "current_run", "digest_of", "in_workflow"]
 
 A = TypeVar("A")
 P = ParamSpec("P")
+Q = TypeVar("Q", bound=Request[Any])
 S = TypeVar("S")
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -202,12 +205,45 @@ class Run:
         Returns:
             The signal's value.
         """
+        if Request in getattr(signal, "__mro__", ()):
+            raise TypeError(f"{signal.__name__} is a request. Use `async with run.receive({signal.__name__})`.")
         name = f"signal {signal.__name__}"
         wait = Wait(signal.__name__, b"") if about is None else Wait(signal.__name__, digest_of(about), _shown(about))
         reply = Encoding(signal, f"{signal.__name__} cannot be a signal")
         step = self._execution.begin_step(name, wait.about, wait, reply)
         step.earlier_digests = partial(_earlier_digests, about)
         return cast("T", await step.future)
+
+    def receive(self, request: type[Q]) -> Received[Q]:
+        """Wait for a request from `RunReference.ask`: `async with run.receive(Rename) as request`.
+
+        Requests arrive in order, as signals do. In the block, read `request.value` and call `request.reply(...)`.
+        Until then, `Rejected` ends the block and rejects only the request. Leaving the block without an answer raises
+        `RuntimeError`, unless the type of the reply is `None`.
+
+        Args:
+            request: A subclass of `Request`.
+        """
+        return Received(self._execution, request)
+
+    def set_attributes(self, /, **attributes: AttributeValue) -> None:
+        """Set attributes by which the run is found: `run.set_attributes(stage="paid")`. The others stay.
+
+        This is not a step, so you can add or remove it while runs are open.
+
+        Args:
+            **attributes: Text of at most 256 characters, by name. Integers and UUIDs are stored as text, and `None`
+                removes an attribute. A run has at most 16.
+
+        Raises:
+            TypeError: A value has another type.
+            ValueError: A limit is exceeded.
+        """
+        execution = self._execution
+        execution.check_place("run.set_attributes()")
+        began, changes = execution.began_attributes or {}, execution.attributes or {}
+        changes = changes | checked_attributes(attributes, merged(began, changes))
+        execution.attributes = {name: value for name, value in changes.items() if value != began.get(name)} or None
 
     def publish(self, part: object, *, channel: str = "") -> None:
         """Stream a chunk of output to the readers of `RunReference.parts`. In a step, it equals `actorkit.publish`.

@@ -16,6 +16,7 @@ from actorkit.workflow.dependencies import Dependencies
 from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.grace import Grace
 from actorkit.workflow.parking import Parking
+from actorkit.workflow.pauses import Pauses
 from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.threads import StepThreads
@@ -84,6 +85,7 @@ class RunServices:
     """Records whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""
     left: Callable[[str], None]
     """Called with a run's ``workflow/id`` when this node has stopped executing the run."""
+    pauses: Pauses
     parking: Parking = field(default_factory=Parking)
     step_seconds: Histogram = field(default_factory=lambda: Histogram(LONG_BOUNDS_S))
     """The duration of each attempt of a step function."""

@@ -115,9 +115,10 @@ def waiting_for(execution: FunctionExecution, children: Iterable[str], slots: It
     """Describe the signals, the runs, the pools' slots and the next timer that an execution waits for."""
     shown: list[str] = []
     for same in islice(execution.waits.values(), _SHOWN_MAX + 1):
-        wait = next(iter(same)).work
+        step = next(iter(same))
+        wait = step.work
         assert isinstance(wait, Wait)
-        shown.append(storable(f"signal {wait.signal} about {wait.shown}" if wait.about else f"signal {wait.signal}"))
+        shown.append(storable(f"{step.name} about {wait.shown}" if wait.about else step.name))
     shown += (f"run {child}" for child in islice(children, _SHOWN_MAX + 1))
     if slots:
         shown += dict.fromkeys(islice(slots, _SLOTS_READ_MAX))

@@ -12,16 +12,22 @@ import msgspec
 
 from actorkit.persistence.events import field
 from actorkit.persistence.state import State, applies
+from actorkit.workflow.answers import request_id
+from actorkit.workflow.attributes import merged
 from actorkit.workflow.beginnings import Beginning
 from actorkit.workflow.events import (
     PIECE_BYTES,
+    Answered,
     Began,
     Committed,
     Ended,
     NotCompensated,
     PartsPublished,
+    Paused,
+    PauseRequested,
     PendingSignal,
     Progressed,
+    Resumed,
     Rewound,
     RunHeld,
     SignalConsumed,
@@ -46,6 +52,8 @@ class Phase:
     """The run waits for a signal or a timer, and is in no node's memory."""
     HELD: Final = "held"
     """The workflow's code has a bug or does not match the history. The run continues after a deploy or a ``retry``."""
+    PAUSED: Final = "paused"
+    """The run or its workflow is paused, and its attempts in flight have ended."""
     DONE: Final = "done"
     REFUSED: Final = "refused"
     """The run was rejected, was cancelled or timed out, and its steps are compensated."""
@@ -53,7 +61,7 @@ class Phase:
     """The run was rejected, and a step could not be compensated. An operator has to look at it."""
 
 
-OPEN_PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD)
+OPEN_PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.PAUSED)
 """The phases of a run that has not finished."""
 
 
@@ -108,6 +116,15 @@ class RunState(State):
     next_signals: list[PendingSignal] = field(default_factory=list[PendingSignal])
     result: bytes = b""
     rejection: bytes = field(default=b"", name="refusal")
+    requests: dict[str, bool] = field(default_factory=dict[str, bool])
+    """The ids of the open requests, each with True once the function has received it, even before a rewind."""
+    answered_after: int = 0
+    """The number of outcomes on which the history's answers depend."""
+    pause: str | None = None
+    """The reason for the run's own pause, or ``None`` if it has none."""
+    began_attributes: dict[str, str] | None = None
+    set_attributes: dict[str, str | None] | None = None
+    """The function's changes to ``began_attributes``. A replay computes them again, so a rewind takes them back."""
 
     @applies(Began)
     def begin(self, event: Began) -> None:
@@ -123,6 +140,9 @@ class RunState(State):
         self.signals, self.next_signals = self.signals + self.next_signals, []
         self.result = self.rejection = b""
         self.not_compensated, self.extended_at, self.rewinds, self.compensations = 0, 0, (), {}
+        if event.attributes is not None or self.set_attributes:
+            self.began_attributes = self.attributes if event.attributes is None else event.attributes
+        self.set_attributes, self.answered_after = None, 0
 
     @applies(Progressed)
     def progress(self, event: Progressed) -> None:
@@ -138,11 +158,14 @@ class RunState(State):
                 self.compensations.pop(step, None)
         if event.extends:
             self.extended_at = self.outcome_count
+        if event.attributes is not None:
+            self.set_attributes = event.attributes
 
     @applies(Rewound)
     def rewind(self, event: Rewound) -> None:
         self._run()
         self.rewinds += (event.keep,)
+        self.answered_after = min(self.answered_after, event.keep)
         if event.seed:
             self._reseed(event.seed)
         for cut in event.cuts:
@@ -172,10 +195,12 @@ class RunState(State):
     def signal(self, event: Signalled) -> None:
         self.signalled += 1
         signal = PendingSignal(self.signalled, event.name, event.value, event.about, event.at_us)
+        if id := request_id(signal):
+            self.requests[id] = False
         if event.for_next:
             self.next_signals.append(signal)
         else:
-            self.phase = Phase.RUNNING
+            self.phase = Phase.PAUSED if self.phase == Phase.PAUSED else Phase.RUNNING
             self.signals.append(signal)
 
     @applies(SignalConsumed)
@@ -184,6 +209,11 @@ class RunState(State):
             self.watchers.append(event.watcher)
         if event.observer:
             self.observers[event.observer] = event.seed
+        for signal in self.signals if self.requests else ():
+            if signal.number == event.number:
+                if (id := request_id(signal)) in self.requests:
+                    self.requests[id] = True
+                break
         self.signals = [signal for signal in self.signals if signal.number != event.number]
         self.next_signals = [signal for signal in self.next_signals if signal.number != event.number]
 
@@ -214,6 +244,25 @@ class RunState(State):
         self.phase, self.why, self.waiting_for = Phase.HELD, event.why, ()
         self.step, self.attempt, self.error = event.step, event.attempt, event.error
 
+    @applies(PauseRequested)
+    def request_pause(self, event: PauseRequested) -> None:
+        self.pause = event.reason
+
+    @applies(Paused)
+    def rest(self, event: Paused) -> None:
+        self.phase, self.why, self.step = Phase.PAUSED, event.why, event.step
+        if event.seed:
+            self._reseed(event.seed)
+
+    @applies(Resumed)
+    def resume(self, _: Resumed) -> None:
+        self.phase, self.why, self.pause = Phase.RUNNING, "", None
+
+    @applies(Answered)
+    def answer(self, event: Answered) -> None:
+        del self.requests[event.id]
+        self.answered_after = max(self.answered_after, event.after)
+
     @applies(NotCompensated)
     def add_not_compensated(self, event: NotCompensated) -> None:
         earlier = self.why if self.not_compensated else ""
@@ -234,7 +283,7 @@ class RunState(State):
             self.next, self.next_signals = None, []
         if self.next is None:
             self.parents = list(dict.fromkeys(self.parents[:1] + self.watchers))
-            self.watchers, self.observers = [], {}
+            self.watchers, self.observers, self.pause = [], {}, None
 
     def _reseed(self, seed: int) -> None:
         self.seed = seed
@@ -243,6 +292,11 @@ class RunState(State):
     def _run(self) -> None:
         self.phase, self.waiting_for, self.wake_us = Phase.RUNNING, (), 0
         self.why, self.step, self.attempt, self.error = "", "", 0, ""
+
+    @property
+    def attributes(self) -> dict[str, str]:
+        """The run's attributes, including its links to other runs."""
+        return merged(self.began_attributes or {}, self.set_attributes or {})
 
     @property
     def is_over(self) -> bool:

@@ -17,7 +17,7 @@ from actorkit.persistence.calls import Call
 from actorkit.workflow.attempts import run_attempt
 from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.events import Attempts
-from actorkit.workflow.failures import KEEPS_DYING, KEEPS_INTERRUPTING, permanent_cause
+from actorkit.workflow.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING, permanent_cause
 from actorkit.workflow.identity import step_key
 from actorkit.workflow.jobs import Job
 from actorkit.workflow.messages import Activity
@@ -29,7 +29,7 @@ from actorkit.workflow.progress_saver import UNSAVED_MAX, ProgressSaver
 from actorkit.workflow.quarantine import Standing
 from actorkit.workflow.services import RunServices, Slots
 from actorkit.workflow.texts import error_text, storable
-from actorkit.workflow.work import ChildWait, FunctionCall, PartForwarding, Step, Wait
+from actorkit.workflow.work import AnswerWait, ChildWait, FunctionCall, PartForwarding, Step, Wait
 
 __all__ = ["StepDispatcher"]
 
@@ -96,7 +96,12 @@ class StepDispatcher:
         A step that depends only on those outcomes may have begun before the crash.
         """
         self._deferred: list[Job] = []
-        """The steps that do not start because the run's shard is leaving this node."""
+        """The steps that do not start because the run is paused, or its shard is leaving this node."""
+        self.is_paused = False
+        self._remote = 0
+        """The number of steps that wait for an entity's reply, or that are followed on a pool."""
+        self._exhausted: dict[Job, None] = {}
+        """The steps with ``hold=True`` that have used all their attempts."""
         self._has_results = False
         self.running = 0
         self.flushes = 0
@@ -104,8 +109,19 @@ class StepDispatcher:
 
     @property
     def is_busy(self) -> bool:
-        """True if the run has an unfinished step that does more than wait for a child run or for a pool."""
-        return len(self._jobs) > len(self.children) + len(self.queued)
+        """True if the run has an unfinished step that does more than wait for a child run, a pool or an operator."""
+        return len(self._jobs) > len(self.children) + len(self.queued) + len(self._exhausted)
+
+    @property
+    def has_attempts(self) -> bool:
+        """True if an attempt may be in flight."""
+        return bool(self.running or self._remote)
+
+    @property
+    def why_exhausted(self) -> str:
+        """Why a step with ``hold=True`` waits for an operator, or ""."""
+        job = next(iter(self._exhausted), None)
+        return "" if job is None else storable(f"{EXHAUSTED}, so resume or cancel the run: {job.failure}")
 
     @property
     def only_follows(self) -> bool:
@@ -124,11 +140,13 @@ class StepDispatcher:
 
     def activity(self) -> Activity | None:
         """Describe the step that matters most to an operator; ``None`` if there is no step."""
-        job = next(iter(self._notable or self._jobs.values()), None)
+        job = next(iter(self._exhausted or self._notable or self._jobs.values()), None)
         if job is None:
             return None
         step, why = job.step, ""
-        if step.is_abandoned and step.is_needed:
+        if self._exhausted:
+            why = self.why_exhausted
+        elif step.is_abandoned and step.is_needed:
             why = storable(f"{step.key} was abandoned, but keeps running because its compensation needs its result")
         elif step.is_abandoned:
             why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
@@ -188,7 +206,7 @@ class StepDispatcher:
         job = self._jobs.get(step)
         if job is None:
             return
-        if step.is_needed:
+        if step.is_needed and job not in self._exhausted:
             self._notable[job] = None
         else:
             self._stop(job)
@@ -207,11 +225,30 @@ class StepDispatcher:
                 job.is_recorded = self._saver.is_wanted = True
                 self._saver.add_attempts(job.record(running=job not in self.pooled))
 
-    def halt(self) -> None:
-        """Start no further attempt, because the run is held. Attempts that are cut off by this are not counted."""
+    def set_paused(self, is_paused: bool) -> None:
+        """Stop or continue starting attempts. Those in flight go on, but queued steps leave their pools."""
+        self.is_paused = is_paused
+        if self.tickets is not None:
+            self.tickets.is_paused = is_paused
+        if not is_paused:
+            self._services.loop.call_soon(self.start_deferred)
+        for step in self.pooled.values() if is_paused else ():
+            step.stop()
+
+    def renew(self) -> None:
+        """Give the steps that hold the run their attempts again."""
+        exhausted, self._exhausted = self._exhausted, {}
+        for job in exhausted:
+            job.failed, job.interrupted, job.is_exhausted = 0, 0, False
+            self._saver.add_attempts(job.record(running=False))
+            self._start(job)
+        self.changed()
+
+    def halt(self, *, records_all: bool = False) -> None:
+        """Start no further attempt, because the run is held or paused. Attempts that this cuts off are not counted."""
         self._is_halted = True
         for job in self._jobs.values():
-            if job.limit is not None or job.is_recorded:
+            if job.limit is not None or job.is_recorded or (records_all and isinstance(job.step.work, FunctionCall)):
                 self._saver.add_attempts(job.record(running=False))
 
     def close(self, *, cancel: bool) -> None:
@@ -269,7 +306,9 @@ class StepDispatcher:
     def start_deferred(self) -> None:
         deferred, self._deferred = self._deferred, []
         for job in deferred:
-            self._start_again(job)
+            self._start(job)
+        if deferred:
+            self.changed()
 
     # -------------------------------------------------------------------------------------------------- all attempts
 
@@ -281,15 +320,17 @@ class StepDispatcher:
         if job.limit is not None and job.spent >= job.limit:
             self._give_up(job)
             return
-        job.attempt = job.spent + 1
-        if isinstance(work, Call):
+        job.attempt, job.is_exhausted = job.spent + 1, False
+        if self.is_paused and not (job in self.pooled and self.pooled[job].may_be_entered):
+            self._deferred.append(job)
+        elif isinstance(work, Call):
             self._call(job, work)
         elif isinstance(work, ChildWait):
             if not work.has_ended and not job.is_replayed:
                 self.children[job.step] = str(work.pid)
             self._begin_task(job)
-        elif isinstance(work, PartForwarding):
-            # Forwarding takes no slot, or it could take all slots from the steps that it waits for.
+        elif isinstance(work, PartForwarding | AnswerWait):
+            # These take no slot, or they could take all slots from the steps that they wait for.
             self._forwarding.add(job)
             self._begin_task(job)
         elif job in self.pooled:
@@ -311,7 +352,7 @@ class StepDispatcher:
 
     def _count_failure(self, job: Job, error: str, *, is_incurable: bool, holds: bool) -> None:
         """Handle a failed attempt: schedule a retry, give the step up, or hold the run if no retry can help."""
-        if holds or (is_incurable and job.limit is None):
+        if holds or (is_incurable and (job.limit is None or job.holds)):
             self._hold(job, f"{job.step.key} has failed with an error that no retry can cure. {error}", error)
             return
         job.failed, job.error = job.failed + 1, error
@@ -335,13 +376,15 @@ class StepDispatcher:
         job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
 
     def _give_up(self, job: Job) -> None:
-        why = f"{job.step.name} has failed {job.failed} times, most recently with {job.error}"
-        if job.interrupted > 1:
-            failures = f", and has failed {job.failed} times, most recently with {job.error}" if job.failed else ""
-            why = (
-                f"{job.step.name} was interrupted {job.interrupted} times, for example by a crash of its "
-                f"process{failures}"
-            )
+        if job.holds:
+            self._exhausted[job] = None
+            if not job.is_exhausted:
+                job.is_exhausted = self._saver.is_wanted = True
+                self._channels.ended(job.step.key, again=True)
+                self._saver.add_attempts(job.record(running=False))
+            job.attempt = job.spent
+            return
+        why = job.failure
         _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
         self._finish(job, rejection=rejection_as_stored(StepFailed(storable(why))))
 
@@ -349,6 +392,7 @@ class StepDispatcher:
         if job.is_stopped:
             return
         job.is_stopped = True
+        self._exhausted.pop(job, None)
         if job in self.pooled:
             # Even without a task, an attempt may be running: the run's previous owner may have started it.
             self._channels.ended(job.step.key, again=False)
@@ -429,11 +473,15 @@ class StepDispatcher:
             self._hold(job, f"{step.key} cannot run on this node. {error_text(error)}", error_text(error))
             services.loop.call_soon(self.changed)
         else:
+            self._remote += 1
             answer.add_done_callback(partial(self._answered, job))
 
     def _answered(self, job: Job, answer: asyncio.Future[Any]) -> None:
         error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
+        self._remote -= 1
         if job.is_stopped:
+            if self.is_paused:
+                self.changed()
             return
         if error is None:
             self._finish(job, job.step.reply.encode(answer.result()))
@@ -490,7 +538,7 @@ class StepDispatcher:
     def _take_slot(self, job: Job, slots: Slots) -> bool:
         if job.is_stopped or self._is_halted:
             return False
-        if self._fence[0] in self._services.grace.leaving:
+        if self.is_paused or self._fence[0] in self._services.grace.leaving:
             self._free_slot(job)
             self._deferred.append(job)
             return False
@@ -513,7 +561,7 @@ class StepDispatcher:
             slots.give_back()
 
     def _begin_task(self, job: Job) -> None:
-        if job.is_interrupted:
+        if job.is_interrupted or self.is_paused:
             job.is_interrupted = False
             self._free_slot(job)
             self._start(job)
@@ -537,6 +585,8 @@ class StepDispatcher:
             elif isinstance(work, PartForwarding):
                 await self._forward_parts(job, work)
                 job.reply = (None,)
+            elif isinstance(work, AnswerWait):
+                job.reply = (await self._services.ends.answer(work.pid, work.receipt),)
             else:
                 assert isinstance(work, ChildWait)
                 job.reply = (await self._follow(job, work),)
@@ -621,13 +671,14 @@ class StepDispatcher:
             return False
         if self.tickets is None:
             run = services, self._stream, self._fence, self._saver, self._channels
-            self.tickets = RunTickets(*run, self.changed, self.queued)
+            self.tickets = RunTickets(*run, self.changed, self.queued, is_paused=self.is_paused)
         job.resume(record, after_crash=False, is_pooled=True)
         self.pooled[job] = PooledStep(self.tickets, job, work, work.on, self._key_of(job.step))
         return True
 
     def _follow_on_pool(self, job: Job) -> None:
         if job.task is None:
+            self._remote += 1
             job.task = self._services.begin_task(self._attempt_on_pool(job, self.pooled[job]))
 
     async def _attempt_on_pool(self, job: Job, pooled: PooledStep) -> None:
@@ -636,6 +687,7 @@ class StepDispatcher:
         finally:
             # A cancelled task refers to this frame. The cycle would keep each passivated run until a full collection.
             job.task = None
+            self._remote -= 1
         if self._is_halted:
             # The worker keeps the attempt's end for the run's next coordinator.
             return

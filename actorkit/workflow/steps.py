@@ -63,6 +63,7 @@ class StepFunction(Generic[P, R]):
         timeout_s: float | None,
         on: Pool | None = None,
         keep: timedelta | None = None,
+        hold: bool = False,
     ) -> None:
         is_async = inspect.iscoroutinefunction(function)
         if not is_async and not _is_plain(function):
@@ -71,6 +72,8 @@ class StepFunction(Generic[P, R]):
             )
         check_limits(name or function.__name__, attempts, timeout_s)
         check_keep(function, keep)
+        if hold and attempts is None:
+            raise DeclarationError(f"{function.__qualname__} has hold=True, but no last attempt. Give it attempts=.")
         if on is not None:
             _check_pool(function.__qualname__, on)
         elif timeout_s is not None and not is_async:
@@ -83,6 +86,7 @@ class StepFunction(Generic[P, R]):
         self.attempts = attempts
         self.timeout_s = timeout_s
         self.keep = keep
+        self.hold = hold
         self.declared: Callable[..., Any] = function
         """The decorated function, also while a test has replaced `function`. Internal."""
         self._job: Workflow[P, R] | None = None
@@ -174,7 +178,7 @@ class StepFunction(Generic[P, R]):
         if captures is not None and captures.variables:
             begin = partial(guarded, execution, begin, captures.variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
-        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on)
+        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on, self.hold)
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
         if captures is not None:
             begun.request = captures.request()
@@ -307,6 +311,7 @@ def step(
     timeout_s: float | None = None,
     on: Pool | None = None,
     keep: timedelta | None = None,
+    hold: bool = False,
 ) -> StepDecorator: ...
 def step(
     function: Any = None,
@@ -317,6 +322,7 @@ def step(
     timeout_s: float | None = None,
     on: Pool | None = None,
     keep: timedelta | None = None,
+    hold: bool = False,
 ) -> Any:
     """Declare a function as a workflow step. Its result is recorded, and it runs **at least once**.
 
@@ -348,11 +354,15 @@ def step(
         on: The pool of `Workers` on which the step runs, instead of on a node. There a plain `def` can be stopped, and
             can have `timeout_s`. Adding or removing it does not affect the history of open runs.
         keep: How long the step's finished background jobs are kept, as for `@workflow`. The default is for ever.
+        hold: Whether to hold the run after the last attempt, instead of raising `StepFailed`. `RunReference.resume`
+            then gives the step its attempts again.
 
     Raises:
         DeclarationError: The function is a generator, its signature cannot be serialized, or a limit is not positive.
     """
-    make: Any = partial(cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s, on=on, keep=keep)
+    make: Any = partial(
+        cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s, on=on, keep=keep, hold=hold
+    )
     return make if function is None else make(function)
 
 

@@ -13,10 +13,12 @@ from actorkit.errors import DeclarationError, StepFailed
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.serialization.encoding import Encoding
+from actorkit.workflow.answers import Receipt
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_rejection
 from actorkit.workflow.step_names import transaction_label
 
 __all__ = [
+    "AnswerWait",
     "ChildWait",
     "FunctionCall",
     "PartForwarding",
@@ -72,6 +74,8 @@ class FunctionCall(msgspec.Struct, frozen=True):
     timeout_s: float | None = None
     slot: Slot = "task"
     on: Pooled | None = None
+    holds: bool = False
+    """True if the run is held after the last attempt, instead of getting ``StepFailed``."""
 
 
 def check_limits(name: str, attempts: int | None, timeout_s: float | None) -> None:
@@ -95,6 +99,13 @@ class ChildWait(msgspec.Struct, frozen=True):
     """True if the run has probably ended already."""
 
 
+class AnswerWait(msgspec.Struct, frozen=True):
+    """A step that ends when another run has answered a request."""
+
+    pid: PersistenceId
+    receipt: Receipt
+
+
 class PartForwarding(msgspec.Struct, frozen=True):
     """A step that copies one channel of another run into a channel of this one, until that run has ended."""
 
@@ -103,7 +114,7 @@ class PartForwarding(msgspec.Struct, frozen=True):
     into: str
 
 
-Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | PartForwarding | Wait
+Work: TypeAlias = Call[Any] | FunctionCall | ChildWait | AnswerWait | PartForwarding | Wait
 
 
 class Step(Generic[T]):

@@ -23,11 +23,12 @@ RUNS = entity_type_of(RunEntity)
 def test_events_and_handlers_keep_their_stored_names():
     assert {event.event_name for event in RUNS.events} == {
         *("Began", "Told", "Rewound", "Committed", "Superseded", "Signalled", "Heard", "Waits", "Published"),
-        *("Held", "NotUndone", "Ended"),
+        *("Held", "NotUndone", "Ended", "PauseRequested", "Paused", "Resumed", "Answered"),
     }
     assert set(RUNS.by_stored_name) == {
         *("start", "replace", "signal", "cancel", "terminate", "rewind", "go_on", "watch", "observe", "grant"),
         *("revoke", "expirable", "expire", "status", "ending", "situation", "advance", "placed", "ticket_dropped"),
+        *("start_with", "request", "is_asked", "pause", "unpause"),
     }
 
 

@@ -31,7 +31,12 @@ _REVISIONS_FOR_FEATURES: Final = 6
 
 The later revisions may be missing, for example because the database role cannot run them.
 """
-_REVISIONS_FOR_NEWER_FEATURES: Final[dict[Feature, int]] = {"packing": 10, "transactions": 10, "workers": 10}
+_REVISIONS_FOR_NEWER_FEATURES: Final[dict[Feature, int]] = {
+    "packing": 10,
+    "steering": 10,
+    "transactions": 10,
+    "workers": 10,
+}
 _MAY_CREATE: Final = """
     SELECT CASE WHEN to_regnamespace($1) IS NULL THEN has_database_privilege(current_database(), 'CREATE')
         ELSE has_schema_privilege(to_regnamespace($1), 'CREATE') END"""

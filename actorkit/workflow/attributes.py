@@ -1,0 +1,55 @@
+"""Checks and merges the attributes by which runs are found. Does no I/O.
+
+The links between runs are attributes with reserved names, so one index serves both.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final, TypeAlias
+from uuid import UUID
+
+__all__ = ["FORK_OF", "PARENT", "AttributeValue", "checked_attributes", "merged", "without_links"]
+
+AttributeValue: TypeAlias = str | int | UUID | None
+
+PARENT: Final = "actorkit.parent"
+FORK_OF: Final = "actorkit.fork_of"
+_COUNT_MAX: Final = 16
+_VALUE_MAX_CHARS: Final = 256
+_NAME: Final = re.compile(r"[^\W\d]\w{0,63}")
+_UNSTORABLE: Final = re.compile("[\0\ud800-\udfff]")
+
+
+def checked_attributes(given: Mapping[str, object], current: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the ``given`` changes to the ``current`` attributes as text. Raises ``TypeError`` or ``ValueError``."""
+    changes = {name: _checked(name, value) for name, value in given.items()}
+    if (count := len(without_links(merged(current, changes)))) > _COUNT_MAX:
+        raise ValueError(f"A run has at most {_COUNT_MAX} attributes, not {count}. Remove one by setting it to None.")
+    return changes
+
+
+def _checked(name: str, value: object) -> str | None:
+    if not _NAME.fullmatch(name):
+        raise ValueError(f"{name!r:.80} cannot name an attribute. Use a Python identifier of at most 64 characters.")
+    if value is None:
+        return None
+    if not isinstance(value, str | int | UUID):
+        raise TypeError(f"The attribute {name} must be a str, an int or a UUID, not {type(value).__name__}.")
+    # The member of a string enum stands for its value.
+    text = str.__str__(value) if isinstance(value, str) else str(value)
+    if len(text) > _VALUE_MAX_CHARS:
+        raise ValueError(f"The attribute {name} has {len(text)} characters. Shorten it to {_VALUE_MAX_CHARS}.")
+    if _UNSTORABLE.search(text):
+        raise ValueError(f"The attribute {name} contains a null character or a lone surrogate. Remove it.")
+    return text
+
+
+def merged(attributes: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
+    """Apply changes, in which ``None`` removes an attribute."""
+    return {name: value for name, value in {**attributes, **changes}.items() if value is not None}
+
+
+def without_links(attributes: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in attributes.items() if name not in (PARENT, FORK_OF)}
