@@ -36,7 +36,7 @@ SUBJECTS = {
     "postgres": ("durable_on_postgres", "required_standby"),
     "http": ("http_reserve", "http_remote_reserve", "availability"),
     "recovery": ("fail_over", "start", "many_entities", "recovery"),
-    "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "limited_loop", "schedules"),
+    "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "limited_loop", "steering", "schedules"),
     "tables": ("tables", "rebuild", "ordered_rebuild"),
     "storage": ("retention", "archive"),
     "operations": ("diff", "console", "tracing"),

@@ -65,6 +65,7 @@ from actorkit.workflow.messages import (
     HistorySummary,
     RunProgress,
     RunStatus,
+    SignalsFull,
     StaleExecution,
     summary_of,
 )
@@ -193,8 +194,11 @@ class RunEntity(
         self._check_exists()
         if state.is_over:
             raise RunEnded(f"Run {self._entity.pid} has finished (phase: {state.phase}), so the request had no effect.")
-        if len(state.requests) >= _SIGNALS_MAX or self._why_full(value):
-            raise Overloaded(f"the queue of requests and signals of run {self._entity.pid}", limit=_SIGNALS_MAX)
+        if len(state.requests) >= (limit := self._environment.requests_max):
+            what = f"the request queue of run {self._entity.pid}"
+            raise Overloaded(what, limit=limit, setting="WorkflowSettings.requests_max")
+        if why := self._why_full(value):
+            raise SignalsFull(f"{why} Send the request again later.")
         id = self.context.new_id()
         self._add_signal(name, with_id(id, value), for_next=for_next, notifies=require_steering(self))
         if not for_next:

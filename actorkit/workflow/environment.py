@@ -85,6 +85,7 @@ class RunEnvironment:
     """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""
     read_pauses: Callable[[], None]
     """Makes the node read the list of paused workflows."""
+    requests_max: int
     _has_warned: bool = False
 
     async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:

@@ -121,7 +121,12 @@ class RunHost:
         versions = Versions(cluster, types)
         region.provide(
             RunEnvironment(
-                self.live_run, versions.of_new_run, versions.has_old_owners, workers.problem, self.pauses.read
+                self.live_run,
+                versions.of_new_run,
+                versions.has_old_owners,
+                workers.problem,
+                self.pauses.read,
+                settings.requests_max,
             )
         )
         region.provide(workers)

@@ -23,6 +23,7 @@ __all__ = [
     "HistorySummary",
     "RunProgress",
     "RunStatus",
+    "SignalsFull",
     "StaleExecution",
     "summary_of",
 ]
@@ -36,6 +37,10 @@ class StaleExecution(Rejected, code="actorkit.run-late", remembered=False):
 
 class CancelledBefore(Rejected, code="actorkit.run-cancelled-before", remembered=False):
     """Rejects a save that would commit, finish or restart the run, because a cancellation was accepted first."""
+
+
+class SignalsFull(Rejected, code="actorkit.run-signals-full", remembered=False):
+    """Rejects a request for which the run has no room. The caller may repeat it with the same key."""
 
 
 class Activity(msgspec.Struct, frozen=True):

@@ -69,6 +69,11 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     allows as many again. Replaying an outcome takes about 20 µs. `run.again` starts a new history.
     """
 
+    requests_max: int = 500
+    """The maximum number of open requests of one run. Further ones get `Overloaded`. Until a request is received, it
+    also counts against the run's 1,000 pending signals.
+    """
+
     pools: Literal["auto", "workers", "local"] = "auto"
     """Where steps with `on=` run: on their pool's `workers`, or `local` on this node like other steps. `auto` means
     `workers`, except on `memory://` and on virtual time. There a step is local unless the system has had a `Worker` for

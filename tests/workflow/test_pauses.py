@@ -238,3 +238,21 @@ async def test_paused_runs_leave_the_queues_of_limits_and_pools(actor_system, fl
         await asyncio.gather(*(run.result() for run in runs))
         assert sorted(effects) == list("abcde")
         assert asyncio.get_running_loop().time() - began_s > 29, "one at a time"
+
+
+async def test_one_resume_continues_a_run_whose_last_attempt_failed_during_the_pause(actor_system):
+    """berenddeboer/ready-for-agent#1281: such a run could be neither retried nor resumed."""
+
+    @step(name="pauses-last", attempts=1, hold=True)
+    async def last() -> str:
+        await asyncio.sleep(10)
+        return await pay()
+
+    run = (await actor_system()).get(last, "l")
+    await run.start()
+    await asyncio.sleep(1)
+    await run.pause()
+    await reaches(run, "paused")
+    outages.clear()
+    await run.resume()
+    assert (await run.result(), effects) == ("paid", ["pay", "pay"])

@@ -285,7 +285,7 @@ async def test_open_requests_are_bounded_and_closed_ones_leave_the_state(actor_s
     """temporalio/temporal#4307: updates in flight had no limit."""
     system, run = await started(actor_system)
     await run.pause()
-    asked = asyncio.gather(*(run.ask(Rename("")) for _ in range(1_000)), return_exceptions=True)
+    asked = asyncio.gather(*(run.ask(Rename("")) for _ in range(500)), return_exceptions=True)
     await asyncio.sleep(0.01)
     with pytest.raises(Overloaded):
         await run.ask(Rename("a"), idempotency_key="k")
@@ -305,3 +305,24 @@ async def test_misuse_is_named(actor_system):
     for start in (system.get(film, "other").start(), run.cancel(), False):
         with pytest.raises(TypeError, match="start="):
             run.ask(Rename("a"), start=start)
+
+
+async def test_a_start_is_used_once_and_a_repeated_one_joins_the_open_request(actor_system):
+    """temporalio/sdk-python#714, temporalio/temporal#6722 and #7693."""
+    run = (await actor_system()).get(film, "f")
+    start = run.start()
+    first = await sent(run, Rename("a", 10), start=start, idempotency_key="k")
+    with pytest.raises(TypeError, match="start="):
+        run.ask(Rename("a", 10), start=start)
+    assert await run.ask(Rename("a", 10), start=run.start(), idempotency_key="k") == await first == "A"
+    await run.terminate()
+    assert (await run.ask(Rename("a", 10), start=run.start(), idempotency_key="k"), effects) == ("A", ["a"])
+
+
+async def test_a_request_reaches_a_run_that_has_to_be_replayed(actor_system):
+    """temporalio/sdk-python#848 lost such an update, and sdk-rust#943 failed on the next replay."""
+    system, _ = await started(actor_system)
+    for title in "abc":
+        system = await restarted(actor_system, system)
+        assert await system.get(film, "f").ask(Rename(title)) == title.upper()
+    assert effects == ["a", "b", "c"]

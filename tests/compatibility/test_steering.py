@@ -1,0 +1,53 @@
+"""Requests, pauses and attributes in a cluster with a real node of release 0.2.0."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from actorkit import CallError, Request, RunEnded
+from actorkit.errors import ConfigurationError
+from tests.compatibility.old_programs import OLD_NODE, old
+from tests.compatibility.rolling_steps import rolling
+from tests.compatibility.test_pools import id_on, mixed, pytestmark, released, shown, status_by  # noqa: F401
+from tests.support.waiting import until
+
+
+@dataclass
+class Ping(Request[None]):
+    pass
+
+
+async def test_steering_fails_clearly_beside_an_old_node_and_then_keeps_it_out(released, url):  # noqa: F811
+    async with mixed(released, url) as (node, system):
+        new_id = id_on(system, rolling, new=True)
+        on_old, on_new = system.get(rolling, id_on(system, rolling, new=False)), system.get(rolling, new_id)
+        with pytest.raises(CallError, match="start_with"):
+            await on_old.with_attributes(customer="acme").start()
+        assert not (await on_old.status()).phase
+        await on_old.start()
+        await on_new.with_attributes(customer="acme").start(counts=True)
+        await shown(on_new, "progress")
+        assert (await status_by(node, new_id))["phase"] == "running"
+        begun = system.runner.begun
+        for run in (on_old, on_new):
+            for action in (run.pause, run.resume, lambda run=run: run.ask(Ping())):
+                with pytest.raises(CallError, match="old"):
+                    await action()
+        with pytest.raises(ConfigurationError, match="old#"):
+            await system.pause(rolling)
+        assert (await system.store.features(), system.runner.begun) == (set(), begun)
+
+        node.stdin.close()
+        await node.stdout.read()
+        await on_old.pause()
+
+        async def is_paused():
+            return (await on_old.status()).phase == "paused"
+
+        await until(is_paused)
+        await on_new.terminate()
+        with pytest.raises(RunEnded):
+            await on_new.ask(Ping())
+    async with old(released, OLD_NODE, url) as node:
+        assert not node.ready
+        assert b"steering" in node.said
