@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from asyncio import CancelledError
+from collections.abc import Callable
 from functools import lru_cache
 from types import GenericAlias, TracebackType
 from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origin
@@ -49,10 +50,9 @@ class RequestType(NamedTuple):
     needs_reply: bool
 
 
-@lru_cache(maxsize=1024)
-def request_type(cls: type[Any]) -> RequestType:
+def _request_type(cls: type[Any]) -> RequestType:
     """Describe a request's class. Raises ``DeclarationError`` if it is none, or cannot be serialized."""
-    bases = (base for each in getattr(cls, "__mro__", ()) for base in vars(each).get("__orig_bases__", ()))
+    bases = (base for each in getattr(cls, "__mro__", ()) for base in getattr(each, "__orig_bases__", ()))
     replies = [get_args(base)[0] for base in bases if get_origin(base) is Request]
     name = getattr(cls, "__name__", type(cls).__name__)
     if not replies or isinstance(replies[0], TypeVar):
@@ -63,6 +63,9 @@ def request_type(cls: type[Any]) -> RequestType:
     value, with_id = Encoding(cls, prefix), Encoding(GenericAlias(tuple, (str, cls)), prefix)
     reply = Encoding(replies[0], f"The reply to {name} cannot be stored")
     return RequestType(REQUEST + name, value, with_id, reply, replies[0] is not type(None))
+
+
+request_type: Final[Callable[[type[Any]], RequestType]] = lru_cache(maxsize=1024)(_request_type)
 
 
 class Received(Generic[Q_co]):

@@ -86,7 +86,7 @@ async def _resume_s(system: ActorSystem, url: str) -> float:
     outages.clear()
     begun_s, line = (
         time.perf_counter(),
-        ("-c", "import _actorkit_main as m; m.main()", "runs", "--journal", url, "--held", "resume"),
+        ("-m", "_actorkit_main", "runs", "--journal", url, "--held", "resume"),
     )
     process = await asyncio.create_subprocess_exec(sys.executable, *line, stdout=asyncio.subprocess.DEVNULL)
     if await process.wait():
