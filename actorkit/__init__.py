@@ -53,12 +53,14 @@ from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import atomically
 from actorkit.workflow.asking import Received, Request
+from actorkit.workflow.compensations import compensation_reason
 from actorkit.workflow.declaration import Workflow, workflow
 from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
-from actorkit.workflow.hooks import StepAttempt, StepHook, step_hook
+from actorkit.workflow.hooks import StepAttempt, StepHook, step_attempt, step_hook
 from actorkit.workflow.names import workflow_named
 from actorkit.workflow.parts import Part
 from actorkit.workflow.reference import RunReference
+from actorkit.workflow.retries import Retry
 from actorkit.workflow.run_context import Run, current_run, in_workflow
 from actorkit.workflow.step_progress import last_progress, progress
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
@@ -138,6 +140,7 @@ __all__ = [
     "Received",
     "Rejected",
     "Request",
+    "Retry",
     "Rule",
     "Run",
     "RunCancelled",
@@ -165,6 +168,7 @@ __all__ = [
     "by_range",
     "by_window",
     "command",
+    "compensation_reason",
     "context",
     "current_context",
     "current_run",
@@ -180,6 +184,7 @@ __all__ = [
     "query",
     "run",
     "step",
+    "step_attempt",
     "step_cancelled",
     "step_hook",
     "step_key",

@@ -228,7 +228,15 @@ async def assemble(
 
     # 4. Build the parts that deliver calls to entities: the outbox relay and the host of workflow runs.
     relay = _relay(region, store, writer, clock, settings)
-    runner = RunHost(region, cluster, remoting, types, settings=settings.workflows, overrides=options.overrides)
+    runner = RunHost(
+        region,
+        cluster,
+        remoting,
+        types,
+        settings=settings.workflows,
+        randomness=randomness,
+        overrides=options.overrides,
+    )
 
     # 5. Register the entity types, and join the cluster. Shards are acquired from here on.
     region.start()

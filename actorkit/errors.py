@@ -240,9 +240,15 @@ class Unanswered(Rejected, code="actorkit.request-unanswered"):
 
 
 class StepFailed(Rejected, code="actorkit.step-failed"):
-    """A function marked with `@step(attempts=...)` failed on every attempt.
+    """A function marked with `@step(attempts=...)` failed on every attempt, or a step raised a final error.
 
     An attempt may have taken effect even so, and therefore the step's compensation is called.
+    """
+
+    error_type: str = ""
+    """The class name of the last attempt's error, such as `"TimeoutError"`.
+
+    It is empty if the step's process died instead, or if release 0.2.0 or older stored the failure.
     """
 
 

@@ -11,16 +11,17 @@ import msgspec
 from msgspec.structs import replace
 
 from actorkit._util.spans import tracing
-from actorkit.errors import ConfigurationError, HoldRun, Rejected
+from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import NO_TRACE, Trace
 from actorkit.logs import get_logger
 from actorkit.workers.declaration import POOLS
 from actorkit.workers.slots import AttemptListener
-from actorkit.workflow.failures import mark_permanent, permanent_cause
+from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.invocation import StepServices, invoke
 from actorkit.workflow.outcomes import encode_checked_rejection
 from actorkit.workflow.parts import ChannelBusy, Channels, TooManyParts
 from actorkit.workflow.pools import AttemptEnd, RejectedChannel, StepCall
+from actorkit.workflow.retries import failure_of
 from actorkit.workflow.scope import Attempt
 from actorkit.workflow.steps import StepFunction
 from actorkit.workflow.texts import error_text
@@ -72,7 +73,7 @@ class LocalAttempt:
         self.was_cancelled = False
         """True if the attempt was stopped or has timed out."""
         self.scope = scope = Attempt(call.run, call.step, call.attempt, lambda: None)
-        scope.progress, scope.on_progress = call.progress, self._progress
+        scope.progress, scope.on_progress, scope.reason = call.progress, self._progress, call.reason
         if call.timeout_s is not None:
             scope.limit = TimeLimit(call.timeout_s, services.settings.open_timeout_s, self.cancel)
             scope.limit.on_set = on_limit
@@ -114,12 +115,11 @@ class LocalAttempt:
         return _encoded(step, (result,))
 
     def _failure(self, error: BaseException) -> AttemptEnd:
-        call, cause = self._call, permanent_cause(error)
+        call, step = self._call, POOLS[self._pool].steps.get(self._call.step)
         if not self._is_stopped:
             _log.warning("worker.attempt_failed", run=call.run, step=call.step, attempt=call.attempt, exc_info=error)
-        if cause is None:
-            return AttemptEnd("failed", error=error_text(error))
-        return AttemptEnd("held" if isinstance(cause, HoldRun) else "incurable", error=error_text(cause))
+        failure = failure_of(error, None if step is None or self._is_stopped else step.retry)
+        return AttemptEnd(failure.kind, error=failure.error, delay_s=failure.delay_s)
 
     def _ended(self, task: asyncio.Task[AttemptEnd]) -> None:
         self.scope.is_cancelled = True  # A thread that the attempt has left behind can stop now.

@@ -151,7 +151,7 @@ class SlotProcess:
         if attempt.deadline is deadline and attempt.id in self.attempts and not self.child.is_dying:
             # In a shared process, another step may have held the GIL.
             if why and len(self.attempts) == 1:
-                attempt.end = AttemptEnd("failed", error=f"TimeoutError: {why}")
+                attempt.end = AttemptEnd("failed", error=f"TimeoutError: {why}", was_killed=True)
             self.kill(f"step {attempt.call.step} did not end when it {'timed out' if why else 'was cancelled'}")
 
     def _tick(self) -> None:

@@ -24,7 +24,7 @@ async def run_attempt(
     """Run one attempt and return its result. This sets context variables, so the caller must give it its own task."""
     step, began_s = job.step, services.loop.time()
     attempt = job.current = Attempt(stream, step.name, job.attempt, partial(channels.take_back, step.key))
-    attempt.progress = job.progress
+    attempt.progress, attempt.reason = job.progress, step.reason
     if work.timeout_s is not None:
         attempt.limit = TimeLimit(work.timeout_s, services.settings.open_timeout_s, job.cancel)
     publish = partial(_publish, channels, job, attempt)

@@ -13,13 +13,18 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.memory import Snapshot
 from actorkit.workflow.requests import VALUES_MAX
+from actorkit.workflow.retries import Retry
 from actorkit.workflow.work import FunctionCall, check_limits
 
 __all__ = ["closure_call", "guarded", "result_encoding"]
 
 
 def closure_call(
-    name: str, function: Callable[[], Awaitable[Any]], attempts: int | None, timeout_s: float | None
+    name: str,
+    function: Callable[[], Awaitable[Any]],
+    attempts: int | None,
+    timeout_s: float | None,
+    retry: Retry | None = None,
 ) -> FunctionCall:
     """Return a ``FunctionCall`` whose attempts call ``function`` with the caller's context variables."""
     if not callable(function):
@@ -29,8 +34,8 @@ def closure_call(
         )
     if not name:
         raise DeclarationError("A step needs a name, which identifies its result in the run's history.")
-    check_limits(name, attempts, timeout_s)
-    return FunctionCall(partial(_attempt, function, copy_context()), attempts, timeout_s)
+    check_limits(name, attempts, timeout_s, retry)
+    return FunctionCall(partial(_attempt, function, copy_context()), attempts, timeout_s, retry=retry)
 
 
 async def _attempt(function: Callable[[], Awaitable[Any]], context: Context) -> Any:

@@ -3,19 +3,47 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, cast
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from actorkit.errors import Rejected, StepFailed
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Method
+from actorkit.workflow.outcomes import decode_rejection, encode_checked_rejection, rejection_as_stored
+from actorkit.workflow.scope import current_attempt
 from actorkit.workflow.step_names import transaction_name
-from actorkit.workflow.texts import storable
-from actorkit.workflow.work import Step, Wait, compensating
+from actorkit.workflow.texts import error_text, storable
+from actorkit.workflow.work import Step, Wait, compensating, run_rejection
 
 if TYPE_CHECKING:
     from actorkit.workflow.children import Child
 
-__all__ = ["Compensation", "Compensations"]
+__all__ = ["Compensation", "Compensations", "compensation_reason"]
+
+_REASON_MAX_BYTES: Final = 64 * 1024
+"""The reason travels to a worker in one message with the step's arguments."""
+
+
+def compensation_reason() -> Rejected | None:
+    """In a compensation, return the rejection with which the run ends.
+
+    It works in a `@step`, also on a worker, and in workflow code that was passed as `undo=`. It is the same on replay.
+
+    Returns:
+        A copy of the error that the run's `result()` will raise: your own rejection, `StepFailed`, or `RunCancelled`
+        after a cancellation or a timeout. One of more than 64 KiB becomes a plain `Rejected` with its text. The result
+        is `None` if the run has succeeded but abandoned the step, and outside of a compensation.
+    """
+    attempt = current_attempt.get(None)
+    stored = run_rejection.get() if attempt is None else attempt.reason
+    return decode_rejection(stored) if stored else None
+
+
+def _encode_reason(rejection: Rejected) -> bytes:
+    with suppress(TypeError):
+        if len(stored := encode_checked_rejection(rejection)) <= _REASON_MAX_BYTES:
+            return stored
+    return rejection_as_stored(Rejected(error_text(rejection)))
 
 
 class Compensation:
@@ -114,15 +142,17 @@ class Compensations:
                 self.needless(compensation.step)
         self.stack = [compensation for compensation in self.stack if not compensation.taken]
 
-    async def run(self, *, of_taken: bool) -> None:
+    async def run(self, reason: Rejected | None) -> None:
         """Run the pending compensations, newest first.
 
-        If ``of_taken`` is False, a step is not compensated once the workflow function has received its result. Its
-        compensation stays registered, because the run may still be cancelled.
+        ``reason`` is the run's rejection. Without one, a step is not compensated once the workflow function has
+        received its result. Its compensation stays registered, because the run may still be cancelled.
         """
+        if reason is not None and self.stack:
+            run_rejection.set(_encode_reason(reason))
         while self.stack:
             compensation = self.stack[-1]
-            if compensation.taken and not of_taken:
+            if compensation.taken and reason is None:
                 self._spared.append(self.stack.pop())
                 continue
             step = compensation.step

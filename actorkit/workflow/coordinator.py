@@ -21,8 +21,10 @@ point. It also ends at ``StepDispatcher.surely_new`` outcomes, which is the furt
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from typing import Any, Final, NamedTuple, Unpack, cast
 
 import msgspec
@@ -57,6 +59,7 @@ from actorkit.workflow.pooled_steps import ASK_AGAIN_S
 from actorkit.workflow.pools import Place
 from actorkit.workflow.progress_saver import ProgressFields, ProgressSaver
 from actorkit.workflow.replay import HistoryReader, prepare, replay
+from actorkit.workflow.retry_delays import describe_delays
 from actorkit.workflow.rewound import AfterRewind
 from actorkit.workflow.services import RunServices
 from actorkit.workflow.signals import Signals, waiting_for
@@ -164,6 +167,8 @@ class RunCoordinator:
         """The phase of the newest save."""
         self._has_own_pause = False
         self._was_asked = False
+        self._may_park = True
+        """False if a step waits for a retry. Its attempts can change without an outcome, so only a replay is current."""
         self._steps.is_paused = pid.type in services.pauses.paused
         self._closed = False
 
@@ -462,7 +467,9 @@ class RunCoordinator:
         if activity is None:
             step = next(iter(execution.open.values()), None)
             activity = Activity("" if step is None else storable(step.label))
-        slots = (step.wanted for step in self._steps.queued) if self._steps.queued else ()
+        slots: Iterable[str] = (step.wanted for step in self._steps.queued) if self._steps.queued else ()
+        if self._steps.delayed:
+            slots = chain(slots, describe_delays(self._steps.delayed))
         awaited = waiting_for(execution, self._steps.children.values(), slots)
         return msgspec.structs.replace(activity, waiting_for=awaited) if awaited else activity
 
@@ -594,6 +601,9 @@ class RunCoordinator:
         # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
         lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
         timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
+        self._may_park = not self._steps.delayed
+        for job in self._steps.delayed:
+            timer_us = min(job.due_us, timer_us or NEVER_US)
         why_held = "" if queued else self._steps.why_exhausted
         if timer_us is None and not execution.waits and not count and not why_held:
             self._hold(
@@ -703,7 +713,7 @@ class RunCoordinator:
         elif phase != Phase.RUNNING:
             if self.last_phase == Phase.DONE and self._signals.pending:
                 self._log_unreceived()
-            self._leave(continues=answer.result(), parks=phase == Phase.WAITING)
+            self._leave(continues=answer.result(), parks=phase == Phase.WAITING and self._may_park)
         else:
             self._proceed()
 

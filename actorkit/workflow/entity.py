@@ -461,7 +461,10 @@ class RunEntity(
             return self._end_pausing(progress)
         continues = progress.phase == Phase.RUNNING and state.phase in (Phase.HELD, Phase.PAUSED)
         if progress.waits != state.waits or is_waiting or continues:
-            self.emit(Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us, progress.tickets))
+            failure = (now.attempt, now.error) if is_waiting and now.error else None
+            self.emit(
+                Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us, progress.tickets, failure)
+            )
         if progress.again is not None and state.next is None:
             self._close_requests(state.signals, "restarted")
             # Keep the first digest, because a repeated ``start`` has the run's first arguments.

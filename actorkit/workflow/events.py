@@ -75,6 +75,8 @@ class Attempts(msgspec.Struct, frozen=True):
     is_alone: bool = added(default=False)
     is_exhausted: bool = added(default=False)
     """True if the step holds its run after its last attempt. ``Resumed`` then resets the counts."""
+    due_us: int = added(default=0)
+    """The earliest time of the next attempt, or 0. ``Resumed`` clears it."""
 
 
 class Began(Event):
@@ -199,6 +201,8 @@ class Waits(Event):
     wake_us: int = added(default=0)
     tickets: tuple[tuple[str, int], ...] = added(default=())
     """If the run is waiting, the pool and the ticket of each of its queued steps."""
+    failure: tuple[int, str] | None = added(default=None)
+    """The number and the error of the attempt of ``step``, if one has failed."""
 
 
 class PartsPublished(Event, name="Published"):

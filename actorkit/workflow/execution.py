@@ -555,7 +555,7 @@ class FunctionExecution(Follower):
             or self.loop.generators
             or any(compensate_all or not each.taken for each in self.compensations.stack)
         ):
-            unwinding = self.loop.create_task(self._unwind(compensate_all=compensate_all))
+            unwinding = self.loop.create_task(self._unwind(ending))
             unwinding.add_done_callback(lambda task: self._unwound(task, ending))
         else:
             self.ending = ending
@@ -574,7 +574,7 @@ class FunctionExecution(Follower):
             else:
                 self.ending = ending if error is None else Failed(error)
 
-    async def _unwind(self, *, compensate_all: bool) -> None:
+    async def _unwind(self, ending: Ending) -> None:
         """Cancel the remaining tasks, and run the compensations that are due, newest first."""
         loop = self.loop
         left = [task for task in loop.tasks if task is not asyncio.current_task() and task not in loop.cleanups]
@@ -583,7 +583,7 @@ class FunctionExecution(Follower):
         if left:
             await asyncio.wait(left)
         await loop.finish_cleanups()
-        await self.compensations.run(of_taken=compensate_all)
+        await self.compensations.run(ending.rejection if isinstance(ending, FunctionRejected) else None)
         await loop.finish_cleanups()
 
 

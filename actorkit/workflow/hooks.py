@@ -10,16 +10,16 @@ from typing import Any, Final, TypeVar
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
-from actorkit.workflow.scope import Attempt
+from actorkit.workflow.scope import Attempt, current_attempt
 
-__all__ = ["StepAttempt", "StepHook", "await_with_hooks", "call_with_hooks", "hooks", "step_hook"]
+__all__ = ["StepAttempt", "StepHook", "await_with_hooks", "call_with_hooks", "hooks", "step_attempt", "step_hook"]
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class StepAttempt:
-    """The attempt that a function marked with `@step_hook` surrounds."""
+    """One attempt of a step, as `step_attempt()` returns it and a `@step_hook` receives it."""
 
     run: str
     """The run, as `workflow/id`."""
@@ -27,6 +27,21 @@ class StepAttempt:
     """The name of the step."""
     number: int
     """The number of the attempt, from 1."""
+
+
+def step_attempt() -> StepAttempt:
+    """Return the current step's attempt. Its `number` counts from 1, across restarts.
+
+    Raises:
+        RuntimeError: Called outside of a workflow's step.
+    """
+    attempt = current_attempt.get(None)
+    if attempt is None:
+        raise RuntimeError(
+            "step_attempt() was called outside of a workflow step. Call it in a function marked with @step that a "
+            "workflow awaits."
+        )
+    return StepAttempt(attempt.run, attempt.step, attempt.number)
 
 
 class StepHook:

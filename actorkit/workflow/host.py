@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import structlog
 
+from actorkit._util.clock import Randomness
 from actorkit._util.stalls import stall_watch
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
@@ -65,6 +66,7 @@ class RunHost:
         types: Iterable[EntityType],
         *,
         settings: WorkflowSettings,
+        randomness: Randomness,
         overrides: dict[Dependency[Any], object],
     ) -> None:
         """Build the services that runs share, and subscribe to the shard changes and commits of ``region``.
@@ -91,6 +93,7 @@ class RunHost:
             store=store,
             ends=self.ends,
             clock=region.services.clock,
+            randomness=randomness,
             settings=settings,
             slots={"task": Slots(settings.functions_max), "thread": Slots(settings.threads_max)},
             dependencies=Dependencies(overrides, threads, settings.open_timeout_s),

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from actorkit.workflow.events import Attempts
 from actorkit.workflow.quarantine import Standing
+from actorkit.workflow.retries import Retry
 from actorkit.workflow.scope import Attempt
 from actorkit.workflow.services import Slots
 from actorkit.workflow.work import FunctionCall, Step
@@ -24,6 +25,7 @@ class Job:
         "avoid",
         "began_s",
         "current",
+        "due_us",
         "error",
         "failed",
         "has_crashed_alone",
@@ -69,6 +71,8 @@ class Job:
         self.began_s: float | None = None
         """The event loop's time when the newest attempt began, or ``None`` if it began before the run was loaded."""
         self.error = ""
+        self.due_us = 0
+        """The wall-clock time of the next attempt while the step waits for a stored delay, or else 0."""
         self.progress = self.saved_progress = b""
         self.saved_s = 0.0
         """The event loop's time when ``poll_progress`` last asked for a save."""
@@ -103,6 +107,10 @@ class Job:
         return self.failed + (0 if self.limit is None else max(self.interrupted - 1, 0))
 
     @property
+    def retry(self) -> Retry | None:
+        return self.step.work.retry if isinstance(self.step.work, FunctionCall) else None
+
+    @property
     def holds(self) -> bool:
         """True if the step holds its run instead of failing. An abandoned step does not, so a cancellation ends."""
         return isinstance(self.step.work, FunctionCall) and self.step.work.holds and not self.step.is_abandoned
@@ -131,7 +139,7 @@ class Job:
             self.failed, self.error = record.failed, record.error
             self.progress = self.saved_progress = record.progress
             self.tickets, self.turn, self.is_alone = record.tickets, record.turn, record.is_alone
-            self.is_exhausted = record.is_exhausted
+            self.is_exhausted, self.due_us = record.is_exhausted, record.due_us
             self.interrupted = record.interrupted + self.has_crashed_alone
             self.attempt = self.spent + 1
         self.is_recorded = counts or self.interrupted > 0
@@ -139,7 +147,7 @@ class Job:
     def record(self, *, running: bool) -> Attempts:
         """Return the record of the attempts so far, which the caller saves."""
         self.saved_progress = self.newest_progress
-        rest = self.error, self.saved_progress, self.tickets, self.turn, self.is_alone, self.is_exhausted
+        rest = self.error, self.saved_progress, self.tickets, self.turn, self.is_alone, self.is_exhausted, self.due_us
         if running and self.standing and self.limit is None:
             return Attempts(self.step.key, self.failed, self.interrupted + self.standing, False, *rest)
         return Attempts(self.step.key, self.failed, self.interrupted, running, *rest)

@@ -281,7 +281,8 @@ class PooledStep:
         job, step, place, call = self._job, self._job.step, self.place, None
         if not job.is_stopped:
             what = self._run.stream, step.name, arguments, step.digest, self._key, job.attempt
-            call = StepCall(*what, msgspec.msgpack.encode(step.trace), job.progress, self._timeout_s, job.is_alone)
+            trace = msgspec.msgpack.encode(step.trace)
+            call = StepCall(*what, trace, job.progress, self._timeout_s, job.is_alone, step.reason)
         rejected = tuple(self._rejected.values())
         return Attach(place.worker, place.token, place.round, call, self._parts, rejected, self._run.is_paused)
 

@@ -67,12 +67,15 @@ class StepCall(msgspec.Struct, frozen=True, array_like=True):
     timeout_s: float | None
     is_alone: bool
     """True if the attempt must not share its process, because an earlier attempt's process has died."""
+    reason: bytes = b""
+    """As ``Step.reason``."""
 
 
 EndKind: TypeAlias = Literal[
     "returned",
     "rejected",
     "failed",
+    "final",
     "incurable",
     "held",
     "unstorable",
@@ -86,6 +89,7 @@ EndKind: TypeAlias = Literal[
 
 - ``returned`` and ``rejected``: the step has an outcome.
 - ``failed``: it has raised an error or timed out. ``incurable``: no retry can cure the error. ``held``: ``HoldRun``.
+- ``final``: the error is one of ``Retry.final``.
 - ``unstorable``: its result or rejection cannot be encoded.
 - ``crashed``: its process has died while it ran no other step.
 - ``lost``: the step has lost too many workers. The run concludes this itself.
@@ -107,6 +111,10 @@ class AttemptEnd(msgspec.Struct, frozen=True, array_like=True):
     error: str = ""
     raised_in: tuple[str, ...] = ()
     """The channels for which ``publish`` has raised the error of a ``RejectedChannel``."""
+    delay_s: float | None = None
+    """The result of ``Retry.delay``."""
+    was_killed: bool = False
+    """True if the process was killed at the attempt's time limit, and so could not apply the step's ``Retry``."""
 
 
 class RejectedChannel(msgspec.Struct, frozen=True, array_like=True):

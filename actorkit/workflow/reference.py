@@ -224,6 +224,8 @@ class RunReference(Generic[P, R]):
     def resume(self, *, idempotency_key: str | None = None) -> Coroutine[Any, Any, None]:
         """Continue a paused or held run. A step with `hold=True` that has used its attempts gets them again.
 
+        A step that waits for its next attempt starts it at once, also in a run that is neither paused nor held.
+
         Args:
             idempotency_key: Makes a repeated call take effect once.
 

@@ -97,7 +97,9 @@ class HistoryReader:
         elif isinstance(event, Resumed):
             for step, each in self.attempts.items():
                 if each.is_exhausted:
-                    self.attempts[step] = replace(each, failed=0, interrupted=0, is_exhausted=False)
+                    self.attempts[step] = replace(each, failed=0, interrupted=0, is_exhausted=False, due_us=0)
+                elif each.due_us:
+                    self.attempts[step] = replace(each, due_us=0)
 
 
 def prepare(

@@ -28,6 +28,7 @@ from actorkit.workflow.closures import closure_call, guarded, result_encoding
 from actorkit.workflow.deterministic_loop import function_loop
 from actorkit.workflow.execution import Again, FunctionExecution, current_execution
 from actorkit.workflow.parts import checked_channel, encode_part
+from actorkit.workflow.retries import Retry
 from actorkit.workflow.scope import publisher
 from actorkit.workflow.work import Wait
 
@@ -152,6 +153,7 @@ class Run:
         about: object = None,
         attempts: int | None = None,
         timeout_s: float | None = None,
+        retry: Retry | None = None,
     ) -> T:
         """Run a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
 
@@ -170,6 +172,7 @@ class Run:
             about: A value that is compared on replay in place of the captured data. If it differs, the run is held.
             attempts: As for `@step`.
             timeout_s: As for `@step`.
+            retry: As for `@step`.
 
         Returns:
             The stored result.
@@ -183,7 +186,7 @@ class Run:
         # Runs that an earlier release began keep the behaviour of that release.
         if captures.variables and execution.rules > 2:
             function = partial(guarded, execution, function, captures.variables)
-        work = closure_call(name, function, attempts, timeout_s)
+        work = closure_call(name, function, attempts, timeout_s, retry)
         step = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
         if about is None:
             step.request = captures.request()

@@ -14,7 +14,17 @@ __all__ = ["Attempt", "current_attempt", "publisher", "under_key"]
 class Attempt:
     """One attempt of a step."""
 
-    __slots__ = ("is_cancelled", "limit", "number", "on_progress", "progress", "run", "step", "take_back_parts")
+    __slots__ = (
+        "is_cancelled",
+        "limit",
+        "number",
+        "on_progress",
+        "progress",
+        "reason",
+        "run",
+        "step",
+        "take_back_parts",
+    )
 
     def __init__(self, run: str, step: str, number: int, take_back_parts: Callable[[], None]) -> None:
         self.run = run
@@ -28,6 +38,8 @@ class Attempt:
         """True once the attempt's result is unwanted. A step in a thread reads it through ``step_cancelled``."""
         self.progress = b""
         """The step's newest progress, encoded like a part. At first it is that of an earlier attempt."""
+        self.reason = b""
+        """As ``Step.reason``."""
         self.on_progress: Callable[[bytes], None] | None = None
         """Called with each new progress, in the step's thread."""
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from actorkit._util.clock import Clock
+from actorkit._util.clock import Clock, Randomness
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
@@ -63,6 +63,7 @@ class RunServices:
     store: Store
     ends: EndWatcher
     clock: Clock
+    randomness: Randomness
     settings: WorkflowSettings
     slots: dict[Slot, Slots]
     dependencies: Dependencies

@@ -223,6 +223,7 @@ class RunState(State):
         self.waits, self.waiting_for, self.wake_us = event.signals, event.waiting_for, event.wake_us
         if event.is_waiting:
             self.phase, self.step, self.tickets = Phase.WAITING, event.step, event.tickets
+            self.attempt, self.error = event.failure or (0, "")
 
     @applies(PartsPublished)
     def publish(self, event: PartsPublished) -> None:

@@ -12,12 +12,12 @@ import structlog
 
 from actorkit._util.backoff import backoff_s
 from actorkit._util.stalls import stall_watch
-from actorkit.errors import ConfigurationError, HoldRun, IdempotencyKeyReused, Rejected, StepFailed
+from actorkit.errors import ConfigurationError, IdempotencyKeyReused, Rejected, StepFailed
 from actorkit.persistence.calls import Call
 from actorkit.workflow.attempts import run_attempt
 from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.events import Attempts
-from actorkit.workflow.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING, permanent_cause
+from actorkit.workflow.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING
 from actorkit.workflow.identity import step_key
 from actorkit.workflow.jobs import Job
 from actorkit.workflow.messages import Activity
@@ -27,6 +27,8 @@ from actorkit.workflow.pooled_steps import PooledStep, RunTickets
 from actorkit.workflow.pools import AttemptEnd
 from actorkit.workflow.progress_saver import UNSAVED_MAX, ProgressSaver
 from actorkit.workflow.quarantine import Standing
+from actorkit.workflow.retries import Failure, failure_of, failure_on_worker, step_failed
+from actorkit.workflow.retry_delays import plan_retry, wait_until_due
 from actorkit.workflow.services import RunServices, Slots
 from actorkit.workflow.texts import error_text, storable
 from actorkit.workflow.work import AnswerWait, ChildWait, FunctionCall, PartForwarding, Step, Wait
@@ -80,6 +82,8 @@ class StepDispatcher:
         """The steps that only wait for a child run, each with the child's stream."""
         self.queued: dict[PooledStep, None] = {}
         """The steps that only wait for a slot of a pool."""
+        self.delayed: dict[Job, None] = {}
+        """The steps that only wait for the stored time of their next attempt."""
         self.pooled: dict[Job, PooledStep] = {}
         self.tickets: RunTickets | None = None
         self._jobs: dict[Step[Any], Job] = {}
@@ -109,8 +113,8 @@ class StepDispatcher:
 
     @property
     def is_busy(self) -> bool:
-        """True if the run has an unfinished step that does more than wait for a child run, a pool or an operator."""
-        return len(self._jobs) > len(self.children) + len(self.queued) + len(self._exhausted)
+        """True if the run has a step that does more than wait for a child run, a pool, a retry or an operator."""
+        return len(self._jobs) > len(self.children) + len(self.queued) + len(self._exhausted) + len(self.delayed)
 
     @property
     def has_attempts(self) -> bool:
@@ -236,7 +240,13 @@ class StepDispatcher:
             step.stop()
 
     def renew(self) -> None:
-        """Give the steps that hold the run their attempts again."""
+        """Give the steps that hold the run their attempts again, and end the delays of the others."""
+        for job in self._notable:
+            if job.due_us:
+                job.due_us = 0
+                self._saver.add_attempts(job.record(running=False))
+            if job.timer is not None:
+                self._end_delay(job)
         exhausted, self._exhausted = self._exhausted, {}
         for job in exhausted:
             job.failed, job.interrupted, job.is_exhausted = 0, 0, False
@@ -320,6 +330,9 @@ class StepDispatcher:
         if job.limit is not None and job.spent >= job.limit:
             self._give_up(job)
             return
+        if job.due_us and wait_until_due(self._services, job, self._end_delay):
+            self.delayed[job] = None
+            return
         job.attempt, job.is_exhausted = job.spent + 1, False
         if self.is_paused and not (job in self.pooled and self.pooled[job].may_be_entered):
             self._deferred.append(job)
@@ -344,39 +357,51 @@ class StepDispatcher:
         self._start(job)
         self.changed()
 
-    def _failed(self, job: Job, raised: BaseException) -> None:
-        cause = permanent_cause(raised)
-        self._count_failure(
-            job, error_text(cause or raised), is_incurable=cause is not None, holds=isinstance(cause, HoldRun)
-        )
+    def _end_delay(self, job: Job) -> None:
+        """Leave the start to the coordinator, which may be passivating the run."""
+        assert job.timer is not None
+        job.timer.cancel()
+        job.timer = None
+        self.delayed.pop(job, None)
+        self._blocked.appendleft(job)
+        self._services.loop.call_soon(self.changed)
 
-    def _count_failure(self, job: Job, error: str, *, is_incurable: bool, holds: bool) -> None:
+    def _failed(self, job: Job, raised: BaseException) -> None:
+        self._count_failure(job, failure_of(raised, job.retry))
+
+    def _count_failure(self, job: Job, failure: Failure) -> None:
         """Handle a failed attempt: schedule a retry, give the step up, or hold the run if no retry can help."""
-        if holds or (is_incurable and (job.limit is None or job.holds)):
+        kind, error, asked_s = failure
+        if kind == "held" or (kind == "incurable" and (job.limit is None or job.holds)):
             self._hold(job, f"{job.step.key} has failed with an error that no retry can cure. {error}", error)
             return
         job.failed, job.error = job.failed + 1, error
         job.is_recorded |= job.limit is not None
         self._notable[job] = None
-        if job.limit is not None and (job.spent >= job.limit or is_incurable):
-            self._give_up(job)
+        if kind in ("final", "incurable") or (job.limit is not None and job.spent >= job.limit):
+            self._give_up(job, is_final=kind == "final")
             return
+        delay_s = plan_retry(self._services, job, asked_s)
         self._channels.ended(job.step.key, again=True)
-        if job.is_recorded or job.failed <= _RECORDED_FAILURES or job.failed % _RECORDED_FAILURES == 0:
+        if job.is_recorded or job.due_us or job.failed <= _RECORDED_FAILURES or job.failed % _RECORDED_FAILURES == 0:
             self._saver.add_attempts(job.record(running=False))
-        if job.is_recorded or job.failed >= _SHOWN_FAILURES:
+        if job.is_recorded or job.due_us or job.failed >= _SHOWN_FAILURES:
             self._saver.is_wanted = True
         if job.failed >= _SHOWN_FAILURES:
             _log.warning("workflow.step_retried", run=self._stream, step=job.step.key, tries=job.failed, why=error)
         if job.limit is None and (watch := stall_watch(self._services.loop)) is not None:
             has_timer = cast("DeterministicLoop", job.step.future.get_loop()).next_timer_us is not None
             watch.failed(f"step {job.step.key} of run {self._stream}", job.failed, error, has_deadline=has_timer)
-        settings = self._services.settings
-        delay_s = backoff_s(job.failed, settings.retry_first_s, settings.retry_max_s)
-        job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
+        if job.due_us and wait_until_due(self._services, job, self._end_delay):
+            self.delayed[job] = None
+        else:
+            if job.retry and job.limit is None and job.failed > _RECORDED_FAILURES:
+                # The wake-up after a stored delay looked like a crash, after which each attempt is stored.
+                job.is_recorded = job.interrupted > 0
+            job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
 
-    def _give_up(self, job: Job) -> None:
-        if job.holds:
+    def _give_up(self, job: Job, *, is_final: bool = False) -> None:
+        if job.holds and not is_final:
             self._exhausted[job] = None
             if not job.is_exhausted:
                 job.is_exhausted = self._saver.is_wanted = True
@@ -384,15 +409,16 @@ class StepDispatcher:
                 self._saver.add_attempts(job.record(running=False))
             job.attempt = job.spent
             return
-        why = job.failure
+        why = f"{job.step.name} has failed with the final error {job.error}" if is_final else job.failure
         _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
-        self._finish(job, rejection=rejection_as_stored(StepFailed(storable(why))))
+        self._finish(job, rejection=rejection_as_stored(step_failed(why, job.error)))
 
     def _stop(self, job: Job) -> None:
         if job.is_stopped:
             return
         job.is_stopped = True
         self._exhausted.pop(job, None)
+        self.delayed.pop(job, None)
         if job in self.pooled:
             # Even without a task, an attempt may be running: the run's previous owner may have started it.
             self._channels.ended(job.step.key, again=False)
@@ -742,7 +768,7 @@ class StepDispatcher:
                 delay_s = backoff_s(job.tickets + 1, settings.retry_first_s, settings.retry_max_s)
             job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
         else:
-            self._count_failure(job, error, is_incurable=kind == "incurable", holds=kind == "held")
+            self._count_failure(job, failure_on_worker(end, job.retry))
 
 
 def _nothing() -> None:

@@ -25,6 +25,7 @@ from actorkit.workflow.hooks import call_with_hooks, hooks
 from actorkit.workflow.parts import checked_channel, encode_part
 from actorkit.workflow.queueing import check_turn
 from actorkit.workflow.reference import RunReference
+from actorkit.workflow.retries import Retry
 from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.threads import in_thread
 from actorkit.workflow.work import FunctionCall, Pooled, Slot, check_limits
@@ -64,13 +65,14 @@ class StepFunction(Generic[P, R]):
         on: Pool | None = None,
         keep: timedelta | None = None,
         hold: bool = False,
+        retry: Retry | None = None,
     ) -> None:
         is_async = inspect.iscoroutinefunction(function)
         if not is_async and not _is_plain(function):
             raise DeclarationError(
                 f"@step decorates a function that returns its result, not {function!r}. To stream, call publish(...)."
             )
-        check_limits(name or function.__name__, attempts, timeout_s)
+        check_limits(name or function.__name__, attempts, timeout_s, retry)
         check_keep(function, keep)
         if hold and attempts is None:
             raise DeclarationError(f"{function.__qualname__} has hold=True, but no last attempt. Give it attempts=.")
@@ -87,6 +89,7 @@ class StepFunction(Generic[P, R]):
         self.timeout_s = timeout_s
         self.keep = keep
         self.hold = hold
+        self.retry = retry
         self.declared: Callable[..., Any] = function
         """The decorated function, also while a test has replaced `function`. Internal."""
         self._job: Workflow[P, R] | None = None
@@ -178,7 +181,7 @@ class StepFunction(Generic[P, R]):
         if captures is not None and captures.variables:
             begin = partial(guarded, execution, begin, captures.variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
-        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on, self.hold)
+        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry)
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
         if captures is not None:
             begun.request = captures.request()
@@ -312,6 +315,7 @@ def step(
     on: Pool | None = None,
     keep: timedelta | None = None,
     hold: bool = False,
+    retry: Retry | None = None,
 ) -> StepDecorator: ...
 def step(
     function: Any = None,
@@ -323,6 +327,7 @@ def step(
     on: Pool | None = None,
     keep: timedelta | None = None,
     hold: bool = False,
+    retry: Retry | None = None,
 ) -> Any:
     """Declare a function as a workflow step. Its result is recorded, and it runs **at least once**.
 
@@ -356,12 +361,20 @@ def step(
         keep: How long the step's finished background jobs are kept, as for `@workflow`. The default is for ever.
         hold: Whether to hold the run after the last attempt, instead of raising `StepFailed`. `RunReference.resume`
             then gives the step its attempts again.
+        retry: The delays between attempts, and the errors that are final. Defaults to the node's backoff.
 
     Raises:
         DeclarationError: The function is a generator, its signature cannot be serialized, or a limit is not positive.
     """
     make: Any = partial(
-        cast("Any", StepFunction), name=name, attempts=attempts, timeout_s=timeout_s, on=on, keep=keep, hold=hold
+        cast("Any", StepFunction),
+        name=name,
+        attempts=attempts,
+        timeout_s=timeout_s,
+        on=on,
+        keep=keep,
+        hold=hold,
+        retry=retry,
     )
     return make if function is None else make(function)
 

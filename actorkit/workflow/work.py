@@ -15,6 +15,7 @@ from actorkit.persistence.calls import Call
 from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.answers import Receipt
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_rejection
+from actorkit.workflow.retries import Retry
 from actorkit.workflow.step_names import transaction_label
 
 __all__ = [
@@ -29,6 +30,7 @@ __all__ = [
     "Work",
     "check_limits",
     "compensating",
+    "run_rejection",
     "scopes",
 ]
 
@@ -41,6 +43,8 @@ A task inherits the blocks in which it was created.
 """
 compensating: Final[ContextVar[str]] = ContextVar("actorkit_compensating", default="")
 """The key of the step that the current task is compensating. Tasks that a compensation creates inherit it."""
+run_rejection: Final[ContextVar[bytes]] = ContextVar("actorkit_run_rejection", default=b"")
+"""In a compensation, the encoded rejection with which the run ends. It is empty if the run has succeeded."""
 
 Slot: TypeAlias = Literal["task", "thread"]
 """The limit that a running function counts against: ``functions_max`` or ``threads_max``."""
@@ -76,10 +80,15 @@ class FunctionCall(msgspec.Struct, frozen=True):
     on: Pooled | None = None
     holds: bool = False
     """True if the run is held after the last attempt, instead of getting ``StepFailed``."""
+    retry: Retry | None = None
 
 
-def check_limits(name: str, attempts: int | None, timeout_s: float | None) -> None:
-    """Raise ``DeclarationError`` unless ``attempts`` and ``timeout_s`` of a step are each positive or ``None``."""
+def check_limits(name: str, attempts: int | None, timeout_s: float | None, retry: object = None) -> None:
+    """Raise ``DeclarationError`` unless a step's ``attempts``, ``timeout_s`` and ``retry`` are valid or ``None``."""
+    if retry is not None and not isinstance(retry, Retry):
+        raise DeclarationError(
+            f"Step {name!r} has retry={retry!r:.60}. Pass a Retry(...), or use attempts= for a count."
+        )
     try:
         if (attempts is None or attempts >= 1) and (timeout_s is None or timeout_s > 0):
             return
@@ -135,6 +144,7 @@ class Step(Generic[T]):
         "number",
         "outcome",
         "outcome_future",
+        "reason",
         "reply",
         "request",
         "scopes",
@@ -182,6 +192,8 @@ class Step(Generic[T]):
         """True for an entity command that is safe to repeat, and so is sent without an idempotency key."""
         self.scopes = scopes.get()
         self.compensates = compensating.get()
+        self.reason = run_rejection.get() if self.compensates else b""
+        """The encoded result of ``compensation_reason()`` in this step, or empty for ``None``."""
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
         self.suspect: object = None
