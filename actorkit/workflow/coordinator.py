@@ -168,7 +168,7 @@ class RunCoordinator:
         self._has_own_pause = False
         self._was_asked = False
         self._may_park = True
-        """False if a step waits for a retry. Its attempts can change without an outcome, so only a replay is current."""
+        """False if a step waits for a retry. Its attempts can change without an outcome, so it needs a replay."""
         self._steps.is_paused = pid.type in services.pauses.paused
         self._closed = False
 

@@ -117,7 +117,9 @@ def _final_error(error: BaseException, retry: Retry) -> BaseException | None:
     """Return the error if it is final, or else the first final member of an exception group."""
     if isinstance(error, retry.final):
         return error
-    members = cast("BaseExceptionGroup[Any]", error).exceptions if isinstance(error, BaseExceptionGroup) else ()
+    if not isinstance(error, BaseExceptionGroup):
+        return None
+    members = cast("BaseExceptionGroup[BaseException]", error).exceptions
     return next((final for each in members if (final := _final_error(each, retry)) is not None), None)
 
 

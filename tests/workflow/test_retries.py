@@ -257,6 +257,20 @@ async def test_a_delay_ends_with_the_run_and_the_compensation_learns_why(boot, e
     assert len(attempts) == 1
 
 
+async def test_a_delay_survives_fail_overs_and_a_hand_off(simulated_cluster):
+    errors[:], attempts[:] = [OSError()], []
+    cluster = await simulated_cluster(nodes=2)
+    run = cluster.get(rt_closure, "a")
+    await cluster.surely(lambda: run.start(0.0))
+    for node in ("node-1", "node-2"):
+        await asyncio.sleep(15)
+        cluster.crash(node)
+        await asyncio.sleep(15)
+        cluster.start(node)
+    assert await cluster.surely(run.result) == 2
+    assert_delays(100)
+
+
 async def test_the_history_of_endless_short_delays_stops_growing(actor_system):
     errors[:] = [Throttled(6)] * 150
     system = await actor_system()
