@@ -601,7 +601,7 @@ class RunCoordinator:
         # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
         lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
         timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
-        self._may_park = not self._steps.delayed
+        self._may_park = not (self._steps.delayed or self._steps.why_exhausted)
         for job in self._steps.delayed:
             timer_us = min(job.due_us, timer_us or NEVER_US)
         why_held = "" if queued else self._steps.why_exhausted

@@ -70,8 +70,8 @@ class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     requests_max: int = 500
-    """The maximum number of open requests of one run. Further ones get `Overloaded`. Until a request is received, it
-    also counts against the run's 1,000 pending signals.
+    """The maximum number of open requests of one run. Callers of further ones must retry. Until a request is
+    received, it also counts against the run's 1,000 pending signals.
     """
 
     pools: Literal["auto", "workers", "local"] = "auto"

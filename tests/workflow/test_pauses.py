@@ -256,3 +256,18 @@ async def test_one_resume_continues_a_run_whose_last_attempt_failed_during_the_p
     outages.clear()
     await run.resume()
     assert (await run.result(), effects) == ("paid", ["pay", "pay"])
+
+
+async def test_a_wake_up_from_the_cache_gives_a_step_no_new_attempts(actor_system):
+    @workflow(name="pauses-both")
+    async def both(run: Run) -> None:
+        await asyncio.gather(pay(), pooled("a"))
+
+    system = await actor_system(settings=settings(pools="workers"))
+    system.runner.services.parking.outcomes_min = 0
+    run = system.get(both, "b")
+    await run.start()
+    await reaches(run, "waiting")
+    async with Worker(system, {"pauses-pool": 1}):
+        await reaches(run, "held")
+    assert effects == ["pay", "pay", "a"]
