@@ -14,6 +14,7 @@ from datetime import datetime
 from enum import Enum, auto
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, cast, overload
+from uuid import UUID
 
 from actorkit import logs
 from actorkit._compat.cluster import ClusterEvent, ClusterNode, EventStream, EventStreams
@@ -48,7 +49,8 @@ from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import ATOMICALLY_METHOD
 from actorkit.workflow.declaration import Workflow, name_of
 from actorkit.workflow.dependencies import Override, overrides_by_dependency
-from actorkit.workflow.listing import RunListing
+from actorkit.workflow.listing import ListedStep, RunListing
+from actorkit.workflow.reference import RunReference
 
 if TYPE_CHECKING:
     from actorkit.assembly import NodeParts
@@ -502,34 +504,76 @@ class ActorSystem:
 
     def runs(
         self,
-        workflow: Workflow[..., Any],
+        workflow: Workflow[..., Any] | None = None,
         *,
+        attributes: Mapping[str, str | int | UUID] | None = None,
+        parent: RunReference[..., Any] | str | None = None,
+        fork_of: RunReference[..., Any] | str | None = None,
         phase: str | Iterable[str] | None = None,
         step: str | None = None,
+        started_after: datetime | None = None,
         started_before: datetime | None = None,
+        newest_first: bool = False,
     ) -> RunListing:
-        """List the runs of a workflow: `async for run in system.runs(order, phase="waiting")`.
+        """Find runs: `async for run in system.runs(attributes={"customer": "acme"}, phase="waiting")`.
 
-        The listing reads the journal and activates no run.
+        The listing reads the journal and activates no run. It is newest first, with one exception: a `workflow` that
+        is filtered by no more than `phase`, `step` and `started_before` is listed by phase and step, then oldest first.
 
         Args:
-            workflow: A function marked with `@workflow`, or the `job` of a step.
+            workflow: Only runs of this function marked with `@workflow`, or of this `job` of a step.
+            attributes: Only runs that have all of these attributes, with exactly these values.
+            parent: Only the children of this run, given as a reference or as `workflow/id`.
+            fork_of: Only the forks of this run, given in the same way.
             phase: Only runs in this phase, or in one of these phases.
             step: Only runs that are at this step, such as `Wallet.hold`.
+            started_after: Only runs that started after this time.
             started_before: Only runs that started before this time.
+            newest_first: List newest first whatever the filters are.
 
         Returns:
             A listing to iterate over with `async for`, or to read in pages with its `page` method.
 
         Raises:
-            TypeError: `workflow` is not a workflow.
-            ValueError: A phase is unknown.
+            TypeError: `workflow` is not a workflow, or a filter has the wrong type.
+            ValueError: A phase is unknown, a time has no time zone, or an attribute or a run's name is invalid.
         """
+        from actorkit.queries.runs import checked_filter
 
         self._check_here()
-        if not isinstance(workflow, Workflow):
-            raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow, or a step's .job.")
-        return RunListing(self.store, workflow.name, phase=phase, step=step, started_before=started_before)
+        wanted = checked_filter(
+            workflow,
+            attributes=attributes,
+            parent=parent,
+            fork_of=fork_of,
+            phase=phase,
+            step=step,
+            started_after=started_after,
+            started_before=started_before,
+        )
+        is_search = workflow is None or any(each is not None for each in (attributes, parent, fork_of, started_after))
+        return RunListing(self.store, wanted, newest_first=newest_first or is_search)
+
+    async def steps(
+        self, run: RunReference[..., Any] | str, *, offset: int = 0, limit: int = 1_000
+    ) -> list[ListedStep]:
+        """List the steps of a run whose outcomes are stored, in the order in which they ended.
+
+        Each call reads the run's history since its last restart, and does not activate the run. Steps that a rewind
+        has dropped are left out. A run that does not exist has no steps.
+
+        Args:
+            run: A reference to the run, or its `workflow/id`.
+            offset: The number of steps to skip.
+            limit: The maximum number of steps, from 1 to 10,000.
+
+        Raises:
+            ValueError: `run` is not the name of a run, or a number is out of range.
+        """
+        from actorkit.queries.run_steps import list_steps
+
+        self._check_here()
+        return await list_steps(self.store, run, offset=offset, limit=limit)
 
     async def pause(
         self, workflow: Workflow[..., Any], reason: str = "", *, idempotency_key: str | None = None

@@ -26,6 +26,7 @@ Code that the stores share:
 Logic on top of a store's parts:
 
 - ``removal``: stream starts and gaps. ``packed_gaps``: packs gaps into bitmaps. ``removed_ids``: counts removed runs.
+- ``run_attributes``: the table of runs' attributes. ``run_search``: finds runs by them.
 - ``listing``: lists streams with or without the deleted ones. ``browsing``: searches for the console.
 - ``identity``: tells journals apart. ``standby``: watches the standby requirement.
 

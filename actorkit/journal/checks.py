@@ -212,6 +212,8 @@ def _unstorable(append: Append) -> str | None:
     if append.run is not None:
         texts += append.run.phase, append.run.step, append.run.why
         numbers.append(append.run.tries)
+        for attribute in (append.run_attributes or {}).items():
+            texts += attribute
     for promise in append.promises:
         texts.append(promise.stream)
         numbers.append(promise.epoch)

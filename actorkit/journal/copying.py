@@ -23,6 +23,8 @@ from actorkit.journal.parts import Maintenance, parts_of
 from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.protocols import Row, ShardStatus, Store
 from actorkit.journal.removed_ids import removal_counts
+from actorkit.journal.run_attributes import warn_not_indexed
+from actorkit.journal.run_search import attribute_index
 
 __all__ = ["copy_journal"]
 
@@ -47,6 +49,8 @@ _REMOVED_IDS: Final[dict[str, Row]] = {"removed_id": (-1,)}
 """The table that counts removed run ids. It is copied only if it exists: PostgreSQL adds it in an upgrade."""
 _PROMISES: Final[dict[str, Row]] = {"promise": (-1, b"")}
 """The appends that committed transactions still lack. Only a source that has used transactions surely has the table."""
+_RUN_ATTRIBUTES: Final[dict[str, Row]] = {"run_attribute": (b"", b"")}
+"""The attributes of runs. They are copied after the runs, if both journals have the table."""
 _HEARTBEAT_WITHIN_S: Final = 3.0
 _ROWS_FIRST: Final = 64
 _ROWS_MAX: Final = 2_000
@@ -90,6 +94,11 @@ async def copy_journal(
         tables = tables | _REMOVED_IDS
     if "transactions" in features:
         tables = tables | _PROMISES
+    if await attribute_index(source) is not None:
+        if await attribute_index(target) is None:
+            warn_not_indexed("the copy")
+        else:
+            tables = tables | _RUN_ATTRIBUTES
     # Records that were removed since an earlier attempt go first, because a removed id may have new records.
     await _copy_tables(source, target, gaps)
     copied = {shard.shard: shard.head for shard in await target.status()}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from heapq import nsmallest
+from heapq import nlargest, nsmallest
 from itertools import chain, islice
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -34,6 +34,7 @@ from actorkit.journal.records import (
     Appended,
     AppendResult,
     AskedKey,
+    AttributedRun,
     Capabilities,
     Conflict,
     Due,
@@ -56,6 +57,7 @@ from actorkit.journal.records import (
     RefusedCall,
     Removal,
     RunEntry,
+    RunKey,
     RunNote,
     ScannedStream,
     Settlement,
@@ -140,6 +142,7 @@ class MemoryJournal:
     removes_records = True
     counts_removals = True
     keeps_promises = True
+    keeps_run_attributes = True
     pipelined = False
 
     def __init__(self, *, payload_max_bytes: int = 1 << 20, clock: object = NOT_PASSED) -> None:
@@ -166,6 +169,7 @@ class MemoryJournal:
         """The rejected calls by id, each with the sender's shard and the message's number."""
         self._refused_last = 0
         self._runs: dict[str, RunEntry] = {}
+        self._attributes: dict[str, dict[str, str]] = {}
         self._forms: dict[tuple[str, str, int, str], EventForm] = {}
         self._releases: dict[str, int] = {}
         self._features: set[Feature] = set()
@@ -517,6 +521,8 @@ class MemoryJournal:
         self._runs[stream] = RunEntry(stream, run.phase, run.step, run.tries, run.why, begun_us, time_us)
         active = self._shards[append.shard].active
         (active.add if run.active else active.discard)(stream)
+        if append.run_attributes is not None:
+            self._attributes[stream] = dict(append.run_attributes)
 
     async def active_runs(self, shards: Sequence[int], *, after: str, limit: int) -> list[str]:
         self._check_open()
@@ -548,6 +554,25 @@ class MemoryJournal:
     async def count_runs(self) -> dict[tuple[str, str], int]:
         self._check_open()
         return dict(Counter((_type(run), run.phase) for run in self._runs.values()))
+
+    async def has_attribute_table(self) -> bool:
+        return True
+
+    async def runs_with(self, name: str, value: str, *, since_us: int, before: RunKey, limit: int) -> list[RunKey]:
+        self._check_open()
+        streams = (stream for stream, attributes in self._attributes.items() if attributes.get(name) == value)
+        keys = ((self._runs[stream].begun_us, stream) for stream in streams)
+        return nlargest(limit, (key for key in keys if since_us <= key[0] and key < before))
+
+    async def next_attribute_name(self, value: str, *, after: str) -> str | None:
+        self._check_open()
+        pairs = chain.from_iterable(attributes.items() for attributes in self._attributes.values())
+        return min((name for name, text in pairs if text == value and name > after), default=None)
+
+    async def attributed_runs(self, streams: Sequence[str]) -> list[AttributedRun]:
+        self._check_open()
+        kept = self._attributes
+        return [AttributedRun(self._runs[stream], dict(kept[stream])) for stream in streams if kept.get(stream)]
 
     # ---------------------------------------------------------------------------------------------------- snapshots
 
@@ -594,6 +619,7 @@ class MemoryJournal:
                 self._set_due((stream, name, False), None)
             self._snapshots.pop(stream, None)
             self._runs.pop(stream, None)
+            self._attributes.pop(stream, None)
             self._shards[append.shard].active.discard(stream)
 
     async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:

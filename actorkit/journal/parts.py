@@ -23,6 +23,7 @@ from actorkit.journal.records import (
     Append,
     AppendResult,
     AskedKey,
+    AttributedRun,
     Backlog,
     DuePage,
     EventPage,
@@ -42,6 +43,7 @@ from actorkit.journal.records import (
     Removal,
     Row,
     RunEntry,
+    RunKey,
     RunSearch,
     ScannedStream,
     Settlement,
@@ -78,6 +80,7 @@ __all__ = [
     "Promises",
     "Removals",
     "RemovedIds",
+    "RunAttributes",
     "Runs",
     "Schemas",
     "Snapshots",
@@ -273,6 +276,33 @@ class Runs(Protocol):
 
     async def count_runs(self) -> dict[tuple[str, str], int]:
         """Count the runs by type and phase. This scans the table, which takes under a second for a million runs."""
+        ...
+
+
+class RunAttributes(Protocol):
+    """The attributes of runs, indexed by value. A read's cost depends only on the size of its result.
+
+    A store with this part writes ``Append.run_attributes`` atomically with the run's row, and deletes the attributes
+    with that row. It may index a value by its hash, because callers check the runs that they find.
+    """
+
+    async def has_attribute_table(self) -> bool:
+        """Return false while the store waits for the migration that the other methods need."""
+        ...
+
+    async def runs_with(self, name: str, value: str, *, since_us: int, before: RunKey, limit: int) -> list[RunKey]:
+        """Return the newest ``limit`` runs whose attribute ``name`` has this ``value``, in descending order.
+
+        Only runs that began at ``since_us`` or later, and that sort before ``before``, are included.
+        """
+        ...
+
+    async def next_attribute_name(self, value: str, *, after: str) -> str | None:
+        """Return the first name after ``after`` under which any run has this ``value``, or ``None``."""
+        ...
+
+    async def attributed_runs(self, streams: Sequence[str]) -> list[AttributedRun]:
+        """Return those of the ``streams`` that have attributes, in any order. Each run is read atomically."""
         ...
 
 
@@ -762,6 +792,7 @@ class OwnParts:
     bulk: BulkReads | None = None
     removed_ids: RemovedIds | None = None
     promises: Promises | None = None
+    run_attributes: RunAttributes | None = None
     gap_tables: GapTables | None = None
     inbox: Inbox | None = None
     standby: Standby | None = None
@@ -856,6 +887,13 @@ class StoreParts:
         # A proxy's ``__getattr__`` may answer every name, for example with a function that makes a remote call.
         is_flat = getattr(self._store, "keeps_promises", False) is True
         part: Promises | None = self._store if is_flat else _own(self._store, "promises")
+        return part
+
+    @property
+    def run_attributes(self) -> RunAttributes | None:
+        """The part that finds runs by attribute. A flat store declares it with ``keeps_run_attributes = True``."""
+        is_flat = getattr(self._store, "keeps_run_attributes", False) is True
+        part: RunAttributes | None = self._store if is_flat else _own(self._store, "run_attributes")
         return part
 
     @property

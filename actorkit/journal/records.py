@@ -25,6 +25,7 @@ __all__ = [
     "AppendResult",
     "Appended",
     "AskedKey",
+    "AttributedRun",
     "Backlog",
     "Capabilities",
     "Conflict",
@@ -55,6 +56,7 @@ __all__ = [
     "Removal",
     "Row",
     "RunEntry",
+    "RunKey",
     "RunNote",
     "RunSearch",
     "ScannedStream",
@@ -528,6 +530,17 @@ class RunEntry(msgspec.Struct, frozen=True, gc=False):
     """The time of the append that created the row."""
     changed_us: int
     """The time of the last append that changed the row."""
+
+
+RunKey: TypeAlias = tuple[int, str]
+"""A run's ``begun_us`` and stream, by which searches sort."""
+
+
+class AttributedRun(NamedTuple):
+    """A run's row and its attributes."""
+
+    entry: RunEntry
+    attributes: dict[str, str]
 
 
 class StoredForms(msgspec.Struct, frozen=True, gc=False):

@@ -7,6 +7,7 @@ It reports these faults:
 - A record has an older epoch than a record before it.
 - Time goes back within a stream.
 - Stored data is not MessagePack.
+- An attribute belongs to no run, or is indexed so that searches miss it.
 
 Nodes may run meanwhile; records that they add are not checked. The check needs about 100 bytes of memory for each
 entity of one shard.
@@ -24,8 +25,10 @@ import msgspec
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalUnavailable
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Recorded, ShardStatus, Store
+from actorkit.journal.protocols import Recorded, Row, ShardStatus, Store
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
+from actorkit.journal.run_attributes import digest_of
+from actorkit.journal.run_search import attribute_index
 
 __all__ = ["FAULTS_MAX", "Survey", "retried", "survey"]
 
@@ -80,6 +83,10 @@ async def survey(
         except JournalCorrupt as error:
             _add(found, f"shard {shard.shard}: {error}")
         done += shard.head
+    try:
+        await _check_attributes(store, found)
+    except JournalCorrupt as error:
+        _add(found, f"the attributes of runs: {error}")
     return found
 
 
@@ -99,6 +106,25 @@ async def _check_head(store: Store, shard: ShardStatus, found: Survey) -> None:
         (now,) = await retried(partial(store.status, [shard.shard]))
         if later[0].position > now.head:
             _add(found, f"shard {shard.shard}: it ends at position {now.head}, but has a record at {later[0].position}")
+
+
+async def _check_attributes(store: Store, found: Survey) -> None:
+    maintenance, index = parts_of(store).maintenance, await retried(partial(attribute_index, store))
+    if maintenance is None or index is None:
+        return
+    read = partial(maintenance.read_rows, "run_attribute", limit=_PAGE)
+    after: Row = b"", b""
+    while rows := await retried(partial(read, after=after)):
+        runs = await retried(partial(index.attributed_runs, list({row[0].decode(errors="replace") for row in rows})))
+        begun_us = {run.entry.stream.encode(): run.entry.begun_us for run in runs}
+        if wrong := {
+            row for row in rows if row[3:] != (digest_of(row[2].decode(errors="replace")), begun_us.get(row[0]))
+        }:
+            # Retention may have removed a run between the two reads. Then its attributes are gone too.
+            for row in sorted(wrong.intersection(await retried(partial(read, after=after)))):
+                stream, name = (text.decode(errors="replace") for text in row[:2])
+                _add(found, f"run {stream}: its attribute {name} has no run, or is indexed wrongly")
+        after = rows[-1][:2]
 
 
 async def _survey_shard(store: Store, shard: ShardStatus, found: Survey) -> AsyncIterator[tuple[int, list[Recorded]]]:

@@ -2,37 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from datetime import datetime
-from typing import Final
+from collections.abc import AsyncIterator, Iterable, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
 
 import msgspec
 
 from actorkit.journal.browsing import browser_of
-from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.protocols import RunEntry, Store
-from actorkit.journal.records import RunSearch
-from actorkit.queries.values import microseconds_of, time_of
-from actorkit.workflow.listing import ListedRun, RunListing
+from actorkit.journal.protocols import Store
+from actorkit.workflow.attributes import checked_attributes
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.listing import PHASES, ListedRun, RunFilter, RunListing, newest_runs
+from actorkit.workflow.reference import RunReference
 
-__all__ = ["RunCount", "RunFilter", "count_runs", "matching_runs", "newest_runs"]
+__all__ = ["RunCount", "RunFilter", "checked_filter", "count_runs", "matching_runs", "newest_runs", "run_name"]
 
-_NO_END: Final = (INT64_MAX, "")
-
-
-class RunFilter(msgspec.Struct, frozen=True, kw_only=True):
-    """Selects runs. The default of each field matches all."""
-
-    workflow: str | None = None
-    phases: tuple[str, ...] = ()
-    step: str | None = None
-    id_contains: str = ""
-    started_since: datetime | None = None
-    started_before: datetime | None = None
-
-    @property
-    def is_set(self) -> bool:
-        return self != RunFilter()
+_NO_PHASE: Final = ("",)
+"""Phases that match no run. An empty tuple would match all."""
 
 
 class RunCount(msgspec.Struct, frozen=True, order=True):
@@ -49,32 +35,64 @@ async def count_runs(store: Store) -> list[RunCount]:
     return sorted(RunCount(*key, count) for key, count in (await browser_of(store).count_steps()).items())
 
 
-async def matching_runs(store: Store, wanted: RunFilter) -> AsyncIterator[ListedRun]:
-    """Yields every matching run, by workflow, phase and step, then oldest first."""
+async def matching_runs(store: Store, wanted: RunFilter, *, newest_first: bool = False) -> AsyncIterator[ListedRun]:
+    """Yields every matching run, by workflow, phase and step, then oldest first.
+
+    A search by attributes or links is always newest first.
+    """
+    if newest_first or wanted.conditions:
+        async for run in RunListing(store, wanted, newest_first=True):
+            yield run
+        return
     workflows = [wanted.workflow] if wanted.workflow is not None else {name for name, _ in await store.count_runs()}
     for workflow in sorted(workflows):
-        phases, before = wanted.phases or None, wanted.started_before
-        async for run in RunListing(store, workflow, phase=phases, step=wanted.step, started_before=before):
+        async for run in RunListing(store, msgspec.structs.replace(wanted, workflow=workflow), newest_first=False):
             if wanted.id_contains in run.id and (wanted.started_since or run.started_at) <= run.started_at:
                 yield run
 
 
-async def newest_runs(
-    store: Store, wanted: RunFilter, *, limit: int, before: tuple[int, str] | None = None
-) -> list[ListedRun]:
-    """One page of the matching runs, newest first.
-
-    ``before`` is the start time in microseconds and the name, such as ``order/o-17``, of the previous page's last run.
-    """
-    since_us = 0 if wanted.started_since is None else microseconds_of(wanted.started_since)
-    end = _NO_END if wanted.started_before is None else (microseconds_of(wanted.started_before), "")
-    search = RunSearch(
-        wanted.workflow, wanted.phases, wanted.step, wanted.id_contains, since_us, min(end, before or _NO_END)
+def checked_filter(
+    workflow: Workflow[..., Any] | None,
+    *,
+    attributes: Mapping[str, object] | None,
+    parent: object,
+    fork_of: object,
+    phase: str | Iterable[str] | None,
+    step: str | None,
+    started_after: datetime | None,
+    started_before: datetime | None,
+) -> RunFilter:
+    """Converts the arguments of ``ActorSystem.runs``. Raises ``TypeError`` or ``ValueError``."""
+    if workflow is not None and not isinstance(workflow, Workflow):
+        raise TypeError(f"{workflow!r} is not a workflow. Pass a function marked with @workflow, or a step's .job.")
+    phases = () if phase is None else (phase,) if isinstance(phase, str) else tuple(phase)
+    if unknown := set(phases).difference(PHASES):
+        raise ValueError(f"{min(map(repr, unknown))} is not a phase of a run. Use one of {', '.join(PHASES)}.")
+    for name, time in (("started_after", started_after), ("started_before", started_before)):
+        if time is not None and time.utcoffset() is None:
+            raise ValueError(f"{name} has no time zone. Pass an aware datetime, such as datetime.now(UTC).")
+    texts: dict[str, str] = {}
+    for name, text in checked_attributes(attributes or {}, {}).items():
+        if text is None:
+            raise TypeError(f"The attribute {name} is None, which no run has. Pass a value, or leave {name} out.")
+        texts[name] = text
+    return RunFilter(
+        workflow=None if workflow is None else workflow.name,
+        phases=phases if phases or phase is None else _NO_PHASE,
+        step=step,
+        started_since=None if started_after is None else started_after.astimezone(UTC) + timedelta.resolution,
+        started_before=started_before,
+        attributes=texts,
+        parent=None if parent is None else run_name(parent),
+        fork_of=None if fork_of is None else run_name(fork_of),
     )
-    return list(map(_listed, await browser_of(store).newest_runs(search, limit=limit)))
 
 
-def _listed(entry: RunEntry) -> ListedRun:
-    workflow, _, id = entry.stream.partition("/")
-    started_at, changed_at = time_of(entry.begun_us), time_of(entry.changed_us)
-    return ListedRun(workflow, id, entry.phase, entry.step, entry.tries, entry.why, started_at, changed_at)
+def run_name(run: object) -> str:
+    """Returns ``workflow/id`` for a reference to a run, or for that text. Raises ``TypeError`` or ``ValueError``."""
+    if isinstance(run, RunReference):
+        return run.name
+    if isinstance(run, str) and all(run.partition("/")):
+        return run
+    error = ValueError if isinstance(run, str) else TypeError
+    raise error(f"{run!r:.80} does not name a run. Pass system.get(workflow, id), or text such as 'order/o-17'.")

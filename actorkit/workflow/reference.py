@@ -395,6 +395,11 @@ class RunReference(Generic[P, R]):
     def _method(self, method: HandlerDeclaration[RunEntity, Q, T]) -> Method[Q, T]:
         return Method(self._target, self._pid, run_handler(method), None, None)
 
+    @property
+    def name(self) -> str:
+        """The run's `workflow/id`, such as `order/o-17`."""
+        return str(self._pid)
+
     def __repr__(self) -> str:
         return f"<run {self._pid}>"
 

@@ -21,8 +21,10 @@ from actorkit.journal.checks import leaves_record, refusals
 from actorkit.journal.postgres.connections import Connections, Contradiction, Unstorable
 from actorkit.journal.postgres.plan import Plan
 from actorkit.journal.postgres.promises import CHECK_PROMISES, PROMISE_PARAMETERS, STORE_PROMISES
+from actorkit.journal.postgres.run_attributes import has_attribute_table
 from actorkit.journal.records import ANY, Append, Appended, AppendResult, Refused
 from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
+from actorkit.journal.run_attributes import warn_not_indexed
 from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["FUNCTIONS", "PostgresAppender"]
@@ -127,6 +129,7 @@ class PostgresAppender:
         self._states = 0
         self._lock = asyncio.Lock()
         self._waiting = 0
+        self._has_attribute_table: bool | None = None
 
     async def append(self, batch: Sequence[Append]) -> list[AppendResult]:
         place = self._connections.place
@@ -194,6 +197,7 @@ class PostgresAppender:
             except BaseException:
                 # Forget all shards: the next connection may reach a promoted standby that lags behind in any of them.
                 self._shards.clear()
+                self._has_attribute_table = None
                 raise
             if all(what == "behind" for what, _ in remarks):
                 for _, which in remarks:
@@ -211,7 +215,17 @@ class PostgresAppender:
             "duplicate nodes."
         )
 
+    async def _keeps_attributes(self) -> bool:
+        """Return whether the journal has the table of attributes. Runs must work without it, so this only warns."""
+        if not (before := self._has_attribute_table):
+            self._has_attribute_table = await has_attribute_table(self._connections)
+            if before is None and not self._has_attribute_table:
+                warn_not_indexed(self._connections.place)
+        return bool(self._has_attribute_table)
+
     async def _store(self, plan: Plan) -> list[tuple[str, int]]:
+        if plan.attributes and await self._keeps_attributes():
+            plan.add_attributes()
         if plan.has_promises:
             return await self._connections.write(_APPEND_WITH_PROMISES, *plan.arguments(), *plan.promise_arguments())
         if (record := plan.single_record()) is not None:

@@ -228,6 +228,26 @@ A row lives for about one commit, so nearly all rows are dead. Vacuum therefore 
 the table, because that takes a lock which stops appends, and the space is soon needed again.
 """
 
+_RUN_ATTRIBUTES: Final = f"""
+CREATE TABLE run_attribute(
+    stream bytea, name bytea, value bytea NOT NULL, digest bigint NOT NULL, begun_us bigint NOT NULL,
+    PRIMARY KEY (stream, name));
+CREATE INDEX run_attribute_value ON run_attribute(digest, name, begun_us, stream) WHERE digest IS NOT NULL;
+CREATE FUNCTION remove_attributes() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    DELETE FROM run_attribute WHERE stream = OLD.stream;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER run_removed AFTER DELETE ON run FOR EACH ROW EXECUTE FUNCTION remove_attributes();
+{_copy_grants("run_attribute", like=("run",))}
+"""  # noqa: S608 - our own constants
+"""The table of ``actorkit.journal.run_attributes``. The trigger also acts when an earlier release removes a run.
+
+A plan that was made for an empty table may scan any index that contains ``stream`` to find one stream. The index's
+condition, which is always true, rules that out here. For ``run``, queries ask for the order of its primary key. The
+check of a foreign key could not do that.
+"""
+
 REVISIONS: Final = (
     _REPLICATION,
     _FEATURES,
@@ -239,6 +259,7 @@ REVISIONS: Final = (
     _GAP_PAGES,
     _PROMISES,
     OLD_NODES,
+    _RUN_ATTRIBUTES,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal. If its database role lacks the

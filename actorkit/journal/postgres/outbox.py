@@ -77,8 +77,9 @@ _UNACKNOWLEDGED: Final = """
     FROM unnest($1::bytea[], $2::bigint[], $3::bytea[]) WITH ORDINALITY AS wanted(sender, number, name, n) ORDER BY n"""
 
 FUNCTIONS: Final = """
--- Applies a batch's changes to the outbox and its stream starts, in order. Returns the appends whose message is not the
--- first of its channel. Each row is found by an index, whatever the planner assumed while the tables were small.
+-- Applies a batch's changes to the outbox, its stream starts and its runs' attributes, in order. Returns the appends
+-- whose message is not the first of its channel. Each row is found by an index, whatever the planner assumed while the
+-- tables were small.
 CREATE OR REPLACE FUNCTION owe(changes batch_owed[]) RETURNS SETOF integer LANGUAGE plpgsql AS $$
 DECLARE
     op batch_owed;
@@ -126,6 +127,12 @@ BEGIN
         WHEN 'wait' THEN
             UPDATE due SET at_us = op.at_us, tries = op.number WHERE lane AND stream = op.stream AND name = op.name
                 AND EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);
+        WHEN 'clear attributes' THEN
+            DELETE FROM run_attribute WHERE stream = op.stream;
+        WHEN 'attribute' THEN
+            INSERT INTO run_attribute VALUES (op.stream, op.name, op.body, op.number, coalesce(
+                (SELECT begun_us FROM run WHERE stream BETWEEN op.stream AND op.stream ORDER BY stream LIMIT 1),
+                op.at_us));
         END CASE;
     END LOOP;
     -- Last, so that this transaction never waits for a lock while it holds that of another sender's channel.

@@ -22,6 +22,7 @@ from actorkit.journal.records import (
     Row,
 )
 from actorkit.journal.remembered import KnownShard, KnownStream
+from actorkit.journal.run_attributes import digest_of, note_attributes
 
 __all__ = ["Plan"]
 
@@ -44,6 +45,8 @@ class Plan:
     ) -> None:
         self.has_promises = False
         """True if the plan checks, stores or deletes a promise."""
+        self.attributes: dict[str, dict[str, str]] = {}
+        """The new attributes of runs. They are stored only after a call of ``add_attributes``."""
         self._gone = gone
         self._outdated = outdated
         self._heads: dict[int, int] = {}
@@ -107,10 +110,23 @@ class Plan:
                 if append.sends or append.reminders or append.lanes or append.run or append.origin:
                     self._change_outbox(n, append, shard.head)
                     note_run(self._runs, append)
+                    if self.attributes or append.run_attributes is not None:
+                        note_attributes(self.attributes, append)
                     results.append(Appended(shard.head, bool(append.sends)))
                 else:
                     results.append(Appended(shard.head))
         return results
+
+    def add_attributes(self) -> None:
+        """Plan the rows for ``attributes``. They follow the batch's deletions of runs."""
+        for stream, run in self._runs.items():
+            if (attributes := self.attributes.get(stream)) is not None:
+                key, begun_us = stream.encode(), run[4]
+                self._changes.append((0, "clear attributes", None, key, None, None, None, None))
+                self._changes += [
+                    (0, "attribute", None, key, name.encode(), digest_of(value), begun_us, value.encode())
+                    for name, value in attributes.items()
+                ]
 
     def abandon(self) -> None:
         """Drop the plan's shards from the cache, so that the next attempt reads them and their streams again."""

@@ -11,6 +11,7 @@ from actorkit.journal.parts import GapTables
 from actorkit.journal.positions import POSITION_BITS
 from actorkit.journal.postgres.connections import Connections, Contradiction
 from actorkit.journal.postgres.promises import has_promises
+from actorkit.journal.postgres.run_attributes import has_attribute_table
 from actorkit.journal.postgres.schemas import PostgresSchemas
 from actorkit.journal.records import Row
 
@@ -84,6 +85,12 @@ _TABLES: Final = {
                 $1::bytea[], $2::bytea[], $3::bytea[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[],
                 $8::bytea[], $9::integer[])""",
         cleared="run",
+    ),
+    "run_attribute": _Table(
+        read="SELECT * FROM run_attribute WHERE (stream, name) > ($1, $2) ORDER BY stream, name LIMIT $3",
+        add="""
+            INSERT INTO run_attribute
+            SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bytea[], $4::bigint[], $5::bigint[])""",
     ),
     "refused": _Table(
         read="""
@@ -174,4 +181,6 @@ class PostgresRows:
             tables.append("origin")
         if await has_promises(self._connections):
             tables.append("promise")
+        if await has_attribute_table(self._connections):
+            tables.append("run_attribute")
         await self._connections.write(f"TRUNCATE {', '.join(tables)}")

@@ -22,8 +22,10 @@ _log = structlog.get_logger("actorkit.journal")
 
 _NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w+)", "".join(STEPS) + FUNCTIONS))
 """The names of all server functions, and of the tables that a journal has even without any revision."""
-_NAMES_FOR_WRITING: Final = (*_NAMES, "promise")
-"""A node reads ``promise``, if that table exists, before it serves any shard. The table holds committed events."""
+_NAMES_FOR_WRITING: Final = (*_NAMES, "promise", "run_attribute")
+"""A node reads ``promise``, if that table exists, before it serves any shard. The table holds committed events.
+It writes ``run_attribute``, if that exists, for each child run.
+"""
 _SERVER_OLDEST: Final = 14
 _SECRET_BYTES: Final = 32
 _REVISIONS_FOR_FEATURES: Final = 6

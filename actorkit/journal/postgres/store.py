@@ -32,6 +32,7 @@ from actorkit.journal.postgres.promises import PostgresPromises
 from actorkit.journal.postgres.removal import PostgresRemovals
 from actorkit.journal.postgres.removed_ids import PostgresRemovedIds
 from actorkit.journal.postgres.rows import PostgresRows
+from actorkit.journal.postgres.run_attributes import PostgresRunAttributes
 from actorkit.journal.postgres.runs import PostgresRuns
 from actorkit.journal.postgres.schemas import PostgresSchemas
 from actorkit.journal.postgres.setup import Setup
@@ -121,6 +122,7 @@ class PostgresJournal(ComposedStore):
             bulk=log,
             outbox=PostgresOutbox(general, replay_max_bytes=settings.replay_max_bytes),
             runs=PostgresRuns(general),
+            run_attributes=PostgresRunAttributes(general),
             snapshots=PostgresSnapshots(general),
             leases=PostgresLeases(writes=database.leases, reads=database.members),
             members=PostgresMembers(database.members),

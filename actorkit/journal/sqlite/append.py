@@ -33,11 +33,13 @@ from actorkit.journal.records import (
     Row,
 )
 from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
+from actorkit.journal.run_attributes import note_attributes
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.links import index_newest
 from actorkit.journal.sqlite.outbox_changes import OutboxChanges
 from actorkit.journal.sqlite.promises import store_promises
 from actorkit.journal.sqlite.removal import store_stream_starts
+from actorkit.journal.sqlite.run_attributes import store_attributes
 from actorkit.journal.sqlite.runs import store_runs
 from actorkit.journal.sqlite.statements import insert_many
 from actorkit.logs import get_logger
@@ -140,6 +142,7 @@ class SqliteAppender:
         changed: dict[int, int] = {}
         schemas: set[EventForm] = set()
         runs: dict[str, Row] = {}
+        attributes: dict[str, dict[str, str]] = {}
         starts: list[Append] = []
         for n, append in enumerate(batch):
             if n in rejected:
@@ -162,6 +165,8 @@ class SqliteAppender:
                 records = len(append.events) or int(leaves_record(append))
                 first_in_lanes = outbox.add(append, shard.head + records)
                 note_run(runs, append)
+                if attributes or append.run_attributes is not None:
+                    note_attributes(attributes, append)
                 if append.origin is not None:
                     starts.append(append)
                 if not records:
@@ -192,6 +197,8 @@ class SqliteAppender:
         if runs:
             store_runs(db, runs.values())
             self.pages += 4 * len(runs)
+        if attributes:
+            self.pages += store_attributes(db, attributes)
         if has_promises:
             stored = (append for append, result in zip(batch, results, strict=True) if isinstance(result, Appended))
             self.pages += store_promises(db, stored, or_roll_back=or_roll_back)

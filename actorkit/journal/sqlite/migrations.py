@@ -220,6 +220,15 @@ _PROMISES: Final = (
 )
 """The table of the appends that committed transactions still lack; see ``Promises`` in ``actorkit.journal.parts``."""
 
+_RUN_ATTRIBUTES: Final = (
+    """CREATE TABLE run_attribute(
+        stream TEXT NOT NULL, name TEXT NOT NULL, value TEXT NOT NULL, digest INTEGER NOT NULL,
+        begun_us INTEGER NOT NULL, PRIMARY KEY(stream, name)) WITHOUT ROWID""",
+    "CREATE INDEX run_attribute_value ON run_attribute(digest, name, begun_us, stream)",
+    "CREATE TRIGGER run_removed AFTER DELETE ON run BEGIN DELETE FROM run_attribute WHERE stream = OLD.stream; END",
+)
+"""The table of ``actorkit.journal.run_attributes``. The trigger also acts when an earlier release removes a run."""
+
 REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _FEATURES,
     _REMOVAL,
@@ -229,6 +238,7 @@ REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _GAP_PAGES,
     _PROMISES,
     OLD_NODES,
+    _RUN_ATTRIBUTES,
 )
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
 ``meta.schema`` stays as it is, so nodes of those releases keep running and still start.

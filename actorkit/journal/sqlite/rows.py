@@ -68,6 +68,12 @@ _TABLES: Final = {
                 changed_us, tries, CAST(why AS BLOB), shard
             FROM run WHERE stream > CAST(? AS TEXT) ORDER BY stream LIMIT ?""",
     ),
+    "run_attribute": _Table(
+        add="INSERT INTO run_attribute VALUES (CAST(? AS TEXT), CAST(? AS TEXT), CAST(? AS TEXT), ?, ?)",
+        read="""
+            SELECT CAST(stream AS BLOB), CAST(name AS BLOB), CAST(value AS BLOB), digest, begun_us FROM run_attribute
+            WHERE (stream, name) > (CAST(? AS TEXT), CAST(? AS TEXT)) ORDER BY stream, name LIMIT ?""",
+    ),
     "refused": _Table(
         add="INSERT INTO refused VALUES (?, ?, CAST(? AS TEXT), CAST(? AS TEXT), ?, ?, ?, ?)",
         read="""
@@ -106,7 +112,7 @@ _TABLES: Final = {
     "shard": _Table(add="UPDATE shard SET epoch = ?2 WHERE shard = ?1"),
     "meta": _Table(add="INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)"),
 }
-_CLEARED: Final = ("owed", "run", "refused", "form", "release", "origin", "promise")
+_CLEARED: Final = ("owed", "run_attribute", "run", "refused", "form", "release", "origin", "promise")
 """The SQLite names of the tables that ``actorkit journal copy`` empties before it fills them."""
 
 

@@ -33,6 +33,7 @@ from actorkit.journal.sqlite.promises import SqlitePromises
 from actorkit.journal.sqlite.removal import SqliteRemovals
 from actorkit.journal.sqlite.removed_ids import SqliteRemovedIds
 from actorkit.journal.sqlite.rows import SqliteRows
+from actorkit.journal.sqlite.run_attributes import SqliteRunAttributes
 from actorkit.journal.sqlite.runs import SqliteRuns
 from actorkit.journal.sqlite.schemas import SqliteSchemas
 from actorkit.journal.sqlite.snapshots import SqliteSnapshots
@@ -104,6 +105,7 @@ class SqliteJournal(ComposedStore):
             scan=recent,
             outbox=SqliteOutbox(database),
             runs=SqliteRuns(database),
+            run_attributes=SqliteRunAttributes(database),
             snapshots=SqliteSnapshots(database),
             leases=SqliteLeases(database),
             members=SqliteMembers(database),

@@ -47,6 +47,7 @@ from actorkit.testing.contract.members import MemberSpec
 from actorkit.testing.contract.outbox import DueSpec
 from actorkit.testing.contract.parts import PartsSpec
 from actorkit.testing.contract.promises import PromiseSpec
+from actorkit.testing.contract.run_attributes import RunAttributeSpec
 from actorkit.testing.contract.runs import RunSpec
 from actorkit.testing.contract.shared import SharedSpec
 
@@ -65,7 +66,7 @@ PAYLOADS = (
 
 
 @pytest.mark.asyncio
-class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, PromiseSpec, SharedSpec):
+class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, PromiseSpec, SharedSpec):
     """The tests that every ``Store`` must pass. Subclass it and define the fixture ``make``."""
 
     # ------------------------------------------------------------------------------------------------------- opening
