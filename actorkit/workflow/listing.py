@@ -67,7 +67,7 @@ class ListedStep(msgspec.Struct, frozen=True):
     kind: str
     """``step``, ``compensation``, ``child`` or ``signal``."""
     status: str
-    """``completed``, ``rejected`` or ``failed``; for a child also ``started`` or ``relayed``; for a signal ``consumed``."""
+    """``completed``, ``rejected``, ``failed``, a child's ``started`` or ``relayed``, or a signal's ``consumed``."""
     ended_at: datetime
     took: timedelta | None
     """The duration of the last attempt, if the history has it."""

@@ -92,6 +92,17 @@ async def runs_in(system, workflow):
     return await system.store.streams(workflow.name, after="", limit=1000)
 
 
+async def test_attributes_leave_with_their_run(actor_system):
+    system = await actor_system(Notebook)
+    run, search = system.get(order, "o"), system.runs(attributes={"customer": "acme"})
+    await run.with_attributes(customer="acme")("first")
+    assert len((await search.page()).runs) == 1
+    await asyncio.sleep(2 * DAY + 2 * HOUR)
+    await run("second")
+    assert (await search.page()).runs == []
+    assert (await run.status()).attributes == {}
+
+
 async def test_a_finished_run_is_removed_once_it_is_old_enough_and_its_id_can_run_again(actor_system):
     system = await actor_system(Notebook)
     STEP_KEYS.clear()
