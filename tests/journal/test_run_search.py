@@ -85,7 +85,9 @@ def test_a_search_gives_what_filtering_every_run_gives(random, index_page, limit
             runs.append((at, stream, phase, has))
         asked = [{}, {"a": "x"}, {"a": "x", "b": "y"}], [None, "y"], [None, "w"], [(), ("held",)], ["", "1"]
         for attributes, value, workflow, phases, part in product(*asked):
-            wanted = RunFilter(attributes=attributes, attribute_value=value, workflow=workflow, phases=phases, id_contains=part)
+            wanted = RunFilter(
+                attributes=attributes, attribute_value=value, workflow=workflow, phases=phases, id_contains=part
+            )
             listing = RunListing(store, wanted, newest_first=True)
             pages = [await listing.page(limit)]
             while pages[-1].next:
@@ -142,7 +144,7 @@ async def test_postgres_reads_few_rows_although_the_table_was_empty_when_it_plan
     store = await opened(PostgresJournal(postgres.url, schema=schema))
     async with asking(postgres, schema) as beside:
         try:
-            await beside.execute("ANALYZE run, run_attribute")
+            await beside.execute("VACUUM ANALYZE run, run_attribute")
             assert await found(store, attributes=ACME) == await found(store, attribute_value="acme") == []
             await store.append(crowd())
             assert len(await found(store, attribute_value="acme")) == 10
@@ -154,6 +156,7 @@ async def test_postgres_reads_few_rows_although_the_table_was_empty_when_it_plan
             SELECT seq_tup_read + (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE relid = own.relid)
             FROM pg_stat_user_tables AS own WHERE relid = 'run_attribute'::regclass AND idx_tup_fetch >= 129"""
         assert await until(lambda: beside.fetchval(reported)) < 600
+        assert await beside.fetchval("SELECT pg_stat_get_numscans('run_phase'::regclass)") < 20
 
 
 async def test_a_copy_has_the_attributes(make):
