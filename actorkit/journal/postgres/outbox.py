@@ -130,9 +130,10 @@ BEGIN
         WHEN 'clear attributes' THEN
             DELETE FROM run_attribute WHERE stream = op.stream;
         WHEN 'attribute' THEN
+            -- The test of tries is always true. Without it, a scan of the index by phase could answer the subquery.
             INSERT INTO run_attribute VALUES (op.stream, op.name, op.body, op.number, coalesce(
-                (SELECT begun_us FROM run WHERE stream BETWEEN op.stream AND op.stream ORDER BY stream LIMIT 1),
-                op.at_us));
+                (SELECT begun_us FROM run WHERE stream BETWEEN op.stream AND op.stream AND tries >= 0
+                    ORDER BY stream LIMIT 1), op.at_us));
         END CASE;
     END LOOP;
     -- Last, so that this transaction never waits for a lock while it holds that of another sender's channel.
