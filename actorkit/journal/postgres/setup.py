@@ -35,7 +35,7 @@ The later revisions may be missing, for example because the database role cannot
 """
 _REVISIONS_FOR_NEWER_FEATURES: Final[dict[Feature, int]] = {
     "packing": 10,
-    "steering": 10,
+    "steering": 11,
     "transactions": 10,
     "workers": 10,
 }
