@@ -123,6 +123,8 @@ async def _print_table(workflow: str | None, store: Store) -> None:
         next_tick = "paused" if each.paused else _shown(each.next_tick)
         last_run = f"{each.last_run.rpartition('@')[2]} {each.last_run_phase}".strip()
         table.add_row(each.id, each.workflow, f"{each.expression} {each.zone}", next_tick, last_run)
+        if each.timed_out:
+            notes.append(f"{each.id}: {each.timed_out:,} of {each.started:,} runs exceeded their time limit")
         if each.problem:
             notes.append(f"{each.id}: {each.problem}")
         elif each.waiting:

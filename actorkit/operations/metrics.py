@@ -163,6 +163,7 @@ class NodeMetrics(Collector):
         yield from _of_standbys(node.standby.state)
         yield from _of_deliveries(node.relay, node.runner)
         yield from _of_pools(node.runner.services.workers.figures.copy())  # A scrape may run in another thread.
+        yield from _of_schedules(node.counters.schedules)
         yield from _of_latencies(node)
         yield from _of_remoting(node.clustering.remoting)
         yield from _of_members(node.clustering.cluster)
@@ -254,6 +255,12 @@ def _of_deliveries(relay: Relay, runner: RunHost) -> Iterator[Metric]:
 def _of_pools(figures: Mapping[str, PoolFigures]) -> Iterator[Metric]:
     for name, (attribute, help) in _POOLS.items():
         yield _gauge(f"pool_{name}", help, {pool: getattr(each, attribute) for pool, each in figures.items()}, "pool")
+
+
+def _of_schedules(counts: Counter[str]) -> Iterator[Metric]:
+    skipped = {cause: counts[cause] for cause in ("overlap", "missed", "blocked", "changed")}
+    yield _counter("schedule_skipped_ticks", "Ticks that came due and started no run, by cause.", skipped, "cause")
+    yield _counter("schedule_timeouts", "Scheduled runs that exceeded their time limit.", counts["timed out"])
 
 
 def _histogram(name: str, help: str, histogram: Histogram) -> Metric:

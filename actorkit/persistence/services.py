@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
@@ -59,6 +60,8 @@ class Counters(msgspec.Struct, gc=False):
     transaction_doubts: int = 0
     """The number of times that a held entity got no verdict, and raised its shard's epoch to find it out."""
     promises_recovered: int = 0
+    schedules: Counter[str] = msgspec.field(default_factory=Counter[str])
+    """The skipped ticks by cause, and the runs that have "timed out"."""
     command_seconds: Histogram = msgspec.field(default_factory=Histogram)
     """The time from the start of a call to the end of its commit, for each command that stores something."""
 

@@ -15,6 +15,7 @@ import msgspec
 
 from actorkit._util.unix_time import UNIX_EPOCH
 from actorkit.errors import ConfigurationError
+from actorkit.persistence.events import added
 from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.models import dumped
@@ -28,6 +29,7 @@ Overlap: TypeAlias = Literal["skip", "queue", "cancel", "allow"]
 
 _ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _CATCH_UP_MAX: Final = 1_000
+_TIMEOUT_MAX_S: Final = 365 * 86_400
 _EXPRESSION_MAX_CHARS: Final = 1_000
 _ARGUMENTS_MAX_BYTES: Final = 250_000
 
@@ -51,6 +53,7 @@ class SchedulePlan(msgspec.Struct, frozen=True):
     """The encoded arguments after the tick."""
     digest: bytes
     """Equal for equal plans, in every process."""
+    timeout_s: float | None = added(default=None)
 
 
 @dataclass(frozen=True)
@@ -74,6 +77,8 @@ class Cron:
     catch_up: int = 1
     """How many of the newest ticks still start after an outage, from 0 to 1,000. More than 1 needs ``queue`` or
     ``allow``."""
+    timeout_s: float | None = None
+    """A run that has not ended this many seconds after its start is cancelled. From one second to a year."""
 
     def __post_init__(self) -> None:
         if self.overlap not in get_args(Overlap):
@@ -87,6 +92,9 @@ class Cron:
                 f"catch_up={self.catch_up} starts several runs, which overlap={self.overlap!r} forbids. Use "
                 "overlap='queue' to run them in order, or overlap='allow' to run them together."
             )
+        timeout_s = self.timeout_s
+        if timeout_s is not None and not (type(timeout_s) in (int, float) and 1 <= timeout_s <= _TIMEOUT_MAX_S):
+            raise ConfigurationError(f"timeout_s={timeout_s!r:.60} is invalid. Give seconds, from 1 to a year.")
         for name in ("expression", "zone"):
             value: object = getattr(self, name)
             if not isinstance(value, str) or len(value) > _EXPRESSION_MAX_CHARS:
@@ -154,7 +162,9 @@ class Cron:
         # The encoded arguments would not do for the digest: the order of a set differs between processes.
         # Nor would the values alone: their digest leaves out fields at their default, and the class of a model.
         digest = digest_of((*fields, list(members), bound[1:], _contents(bound[1:])))
-        return SchedulePlan(*fields, arguments, digest)
+        if self.timeout_s is None:
+            return SchedulePlan(*fields, arguments, digest)
+        return SchedulePlan(*fields, arguments, digest_of((digest, float(self.timeout_s))), float(self.timeout_s))
 
 
 def with_tick(workflow: Workflow[..., Any], arguments: bytes, tick: datetime) -> bytes:

@@ -30,6 +30,7 @@ from actorkit.schedules.dialects import interval_s
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
 from actorkit.schedules.timetable import DECLARED
 from actorkit.serialization.encoding import check_size
+from actorkit.workflow.steering import require_steering
 
 __all__ = ["Catalog", "Declarations"]
 
@@ -89,6 +90,8 @@ class Catalog(PersistentActor[CatalogState, Declared], name="actorkit.schedules"
             elif (opponent := mine.opponent(name, plan.digest, others, is_new=name not in old)) is not None:
                 opposed[name] = opponent
             elif plan.digest != old.get(name):
+                if plan.timeout_s is not None:
+                    require_steering(self)
                 self.send(schedule.declare(plan, is_interval=bool(interval_s(plan.expression))))
                 new[name] = plan.digest
         if (new, now) != (old, before):

@@ -40,4 +40,6 @@ async def read_schedule(store: Store, id: str) -> ScheduleStatus | None:
     run, problem = await stored_state(store, RunEntity, status.last_run), status.problem
     if run.phase == Phase.HELD and status.overlap != "allow":
         problem = f"{status.last_run} is held, and no run starts until it is fixed or terminated: {run.why}"
+    elif run.phase == Phase.PAUSED and status.overlap != "allow":
+        problem = f"{status.last_run} is paused, and no run starts until it is resumed or terminated"
     return msgspec.structs.replace(status, last_run_phase=run.phase, problem=problem)

@@ -7,9 +7,12 @@ after the tick. So each tick starts one run, whichever nodes fail.
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from functools import partial
+from itertools import islice, takewhile
 from typing import Final
 
 from actorkit._util.unix_time import from_unix_us
+from actorkit.call_context import context
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import NO_TRACE
@@ -28,6 +31,7 @@ from actorkit.schedules.timetable import (
     Resumed,
     RunFinished,
     RunStarted,
+    RunTimedOut,
     ScheduleStatus,
     Skipped,
     Tick,
@@ -38,6 +42,7 @@ from actorkit.schedules.timetable import (
 from actorkit.workflow.calls import run_message
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.names import start_call, workflow_named
+from actorkit.workflow.steering import require_steering
 from actorkit.workflow.texts import storable
 
 __all__ = ["ID_MAX_CHARS", "SCHEDULE_TYPE", "Schedule"]
@@ -48,6 +53,7 @@ ID_MAX_CHARS: Final = 220
 _ON_TIME: Final = timedelta(minutes=1)
 """A tick that is handled later than this counts as missed, and ``catch_up`` decides about it."""
 _ON_TIME_TICKS_MAX: Final = 61
+_MISSED_COUNTED_MAX: Final = 1_000
 _TRIGGERS_MAX: Final = 100
 _STARTS_AT_ONCE: Final = 50
 _RETRY_MIN, _RETRY_MAX = timedelta(seconds=5), timedelta(minutes=10)
@@ -58,7 +64,8 @@ _UNDECLARED: Final = "no running node declares this plan, so its ticks wait"
 
 class Schedule(
     PersistentActor[
-        Timetable, Planned | Paused | Resumed | Ticked | Triggered | Skipped | RunStarted | RunFinished | Blocked
+        Timetable,
+        Planned | Paused | Resumed | Ticked | Triggered | Skipped | RunStarted | RunFinished | RunTimedOut | Blocked,
     ],
     name=SCHEDULE_TYPE,
 ):
@@ -97,7 +104,7 @@ class Schedule(
         """Start no runs until ``resume``. Raises ``Rejected`` if the schedule does not exist."""
         self._plan()
         if not self.state.paused:
-            self._skip(self._waiting_ticks(), "the schedule was paused")
+            self._skip(self._waiting_ticks(), "changed", "the schedule was paused")
             self.emit(Paused())
             self.forget("tick")
 
@@ -158,7 +165,9 @@ class Schedule(
                 due = first_tick_from(plan, state.due) if state.due and is_overdue else self._next_tick(plan)
             except ConfigurationError as error:
                 raise Rejected(str(error)) from error
-            self._skip([tick for tick in self._waiting_ticks() if not is_tick(plan, tick)], "the plan has changed")
+            self._skip(
+                [tick for tick in self._waiting_ticks() if not is_tick(plan, tick)], "changed", "the plan has changed"
+            )
             self.emit(Planned(plan, None if state.paused else due))
             self._proceed()
 
@@ -169,12 +178,17 @@ class Schedule(
         current_decision().call.trace = NO_TRACE
         if self.state.plan is not None:
             self._proceed()
+        elif self.state.deadline_us and self.context.now < from_unix_us(self.state.deadline_us) + _DELETE_AFTER:
+            # Deleting the schedule would drop the reminders of its runs' time limits.
+            self.remind("tick", self.tick(), at=from_unix_us(self.state.deadline_us) + _DELETE_AFTER)
         elif not delete_if_possible(self):
             self.remind("tick", self.tick(), after=_DELETE_AFTER)
 
     @command
     def run_ended(self, run: str, seed: int) -> None:
         """Internal: a run of this schedule has ended."""
+        if self.state.deadline_us:
+            self.forget(_timeout_reminder(run))
         if self.state.may_be_running and run == self.state.last_run:
             current_decision().call.trace = NO_TRACE
             self.emit(RunFinished(run))
@@ -182,12 +196,23 @@ class Schedule(
             checkpoint_if_due(self)
 
     @command
+    def time_out(self, run: str) -> None:
+        """Internal: a run has not reported its end within its time limit."""
+        current_decision().call.trace = NO_TRACE
+        self.emit(RunTimedOut(run))
+        with context(reason="the run exceeded the time limit of its schedule"):
+            self._observe(run, cancel=True)
+        self.context.log.warning("schedule.run_timed_out", run=run)
+        self._count("timed out", 1)
+        checkpoint_if_due(self)
+
+    @command
     def run_continues(self, run: str, probe: int) -> None:
         """Internal: a run was still going after the time ``probe``."""
         plan = self.state.plan
         if plan is not None and plan.overlap == "skip" and run == self.state.last_run:
             until = from_unix_us(probe)
-            self._skip([tick for tick in self._waiting_ticks() if tick <= until], f"{run} had not ended")
+            self._skip([tick for tick in self._waiting_ticks() if tick <= until], "overlap", f"{run} had not ended")
             checkpoint_if_due(self)
 
     def _plan(self) -> SchedulePlan:
@@ -205,6 +230,8 @@ class Schedule(
                 due = self._next_tick(plan)
             except ConfigurationError as error:
                 raise Rejected(str(error)) from error
+            if plan.timeout_s is not None:
+                require_steering(self)
             # A tick that came due under the old plan is not lost. It starts with the new arguments.
             self._collect_ticks()
             self.emit(Planned(plan, None if self.state.paused else due))
@@ -242,7 +269,7 @@ class Schedule(
             self.context.log.warning("schedule.suspended", why="no running node declares it")
 
     def _remove(self) -> None:
-        self._skip(self._waiting_ticks(), "the schedule was removed")
+        self._skip(self._waiting_ticks(), "changed", "the schedule was removed")
         self.emit(Resumed(None), Planned(None, None))
         # Until then, a new plan still waits for the last run of this one.
         self.remind("tick", self.tick(), after=_DELETE_AFTER)
@@ -257,10 +284,16 @@ class Schedule(
     def _waiting_ticks(self) -> list[datetime]:
         return [tick.at for tick in self.state.waiting if not tick.is_manual]
 
-    def _skip(self, ticks: list[datetime], reason: str) -> None:
+    def _skip(self, ticks: list[datetime], cause: str, reason: str, unlisted: int = 0) -> None:
         if ticks:
-            self.emit(Skipped(tuple(ticks), reason))
+            self.emit(Skipped(tuple(ticks), reason, unlisted))
+            self._count(cause, len(ticks) + unlisted)
             self.context.log.info("schedule.skipped", tick=ticks[-1].isoformat(), why=reason)
+
+    def _count(self, name: str, count: int) -> None:
+        """Add to a metric once this command is stored. A handler may run more than once."""
+        decision, counts = current_decision(), entity_of(self).services.counters.schedules
+        decision.effects = (*decision.effects, partial(counts.update, {name: count}))
 
     def _collect_ticks(self) -> None:
         """Move the due ticks to the waiting ones, as far as the catch-up and overlap policies keep them."""
@@ -272,9 +305,13 @@ class Schedule(
         count = max(plan.catch_up, sum(now - tick <= _ON_TIME for tick in ticks))
         kept = ticks[-count:] if count else []
         if kept[:1] != [due]:
-            self._skip([due], f"missed, with all ticks before {(kept[0] if kept else now):%Y-%m-%dT%H:%M:%SZ}")
+            later = islice(ticks_after(plan.expression, plan.zone, due), _MISSED_COUNTED_MAX - 1)
+            missed = list(takewhile(lambda tick: tick < kept[0] if kept else tick <= now, later))
+            reason = f"missed, with all ticks before {(kept[0] if kept else now):%Y-%m-%dT%H:%M:%SZ}"
+            self._skip([due], "missed", reason, len(missed))
         self.emit(Ticked(tuple(kept), self._next_tick(plan)))
-        self._skip(self._waiting_ticks()[: -max(count, 1)], "a newer tick took its place")
+        cause = "blocked" if self.state.problem else "overlap"
+        self._skip(self._waiting_ticks()[: -max(count, 1)], cause, "a newer tick took its place")
 
     def _start_waiting(self) -> None:
         """Start the waiting runs that may start. Otherwise ask the previous run, whose end may be unreported."""
@@ -311,10 +348,17 @@ class Schedule(
         trace, call.trace = call.trace, self.state.trace_of(tick)
         self.send(start)
         call.trace = trace
-        self.emit(RunStarted(tick, run))
-        if plan.overlap != "allow":
+        deadline_us = 0 if plan.timeout_s is None else self.context.now_us + round(plan.timeout_s * 1e6)
+        self.emit(RunStarted(tick, run, deadline_us))
+        if deadline_us:
+            self.remind(_timeout_reminder(run), self.time_out(run), at=from_unix_us(deadline_us))
+        if deadline_us or plan.overlap != "allow":
             self._observe(run)
         return True
 
     def _observe(self, run: str, *, probe: int = 0, cancel: bool = False) -> None:
         self.send(run_message(run, RunEntity.observe, f"{SCHEDULE_TYPE}/{self.entity_id}", 0, probe, cancel))
+
+
+def _timeout_reminder(run: str) -> str:
+    return f"timeout {run.rpartition('@')[2]}"

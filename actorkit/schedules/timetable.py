@@ -20,6 +20,7 @@ __all__ = [
     "Resumed",
     "RunFinished",
     "RunStarted",
+    "RunTimedOut",
     "ScheduleStatus",
     "Skipped",
     "Tick",
@@ -57,6 +58,11 @@ class ScheduleStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The newest skipped tick and the reason."""
     problem: str
     """Why the schedule starts no runs; empty if nothing is wrong."""
+    timeout_s: float | None = None
+    skipped: int = 0
+    """The number of ticks that came due and started no run. One outage adds at most 1,000."""
+    timed_out: int = 0
+    """The number of runs that exceeded ``timeout_s``."""
 
 
 class Tick(msgspec.Struct, frozen=True):
@@ -95,10 +101,17 @@ class Triggered(Event):
 class Skipped(Event):
     ticks: tuple[datetime, ...]
     reason: str
+    unlisted: int = added(default=0)
+    """The number of further ticks that were missed."""
 
 
 class RunStarted(Event):
     tick: Tick
+    run: str
+    deadline_us: int = added(default=0)
+
+
+class RunTimedOut(Event):
     run: str
 
 
@@ -124,6 +137,10 @@ class Timetable(State):
     problem: str = ""
     traces: dict[str, Trace] = field(default_factory=dict[str, Trace])
     """The traces of the waiting triggered runs, by their time."""
+    skipped: int = 0
+    timed_out: int = 0
+    deadline_us: int = 0
+    """The latest deadline that any run was given."""
 
     @applies(Planned)
     def set_plan(self, event: Planned) -> None:
@@ -151,6 +168,7 @@ class Timetable(State):
     @applies(Skipped)
     def skip(self, event: Skipped) -> None:
         skipped = set(event.ticks)
+        self.skipped += len(event.ticks) + event.unlisted
         self.waiting = [tick for tick in self.waiting if tick.is_manual or tick.at not in skipped]
         self.last_skip = f"{event.ticks[-1]:%Y-%m-%dT%H:%M:%SZ}: {event.reason}"
         self.problem = self.problem if self.waiting else ""
@@ -162,6 +180,11 @@ class Timetable(State):
             self.traces.pop(event.tick.at.isoformat(), None)
         self.last_run, self.may_be_running, self.problem = event.run, True, ""
         self.started += 1
+        self.deadline_us = max(self.deadline_us, event.deadline_us)
+
+    @applies(RunTimedOut)
+    def time_out(self, _: RunTimedOut) -> None:
+        self.timed_out += 1
 
     @applies(RunFinished)
     def finish(self, _: RunFinished) -> None:
@@ -193,4 +216,7 @@ class Timetable(State):
             started=self.started,
             last_skip=self.last_skip,
             problem=self.problem,
+            timeout_s=plan.timeout_s,
+            skipped=self.skipped,
+            timed_out=self.timed_out,
         )
