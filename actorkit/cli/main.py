@@ -26,7 +26,7 @@ COMMANDS: Final = {
     "erasures": ("erasure:erasures", "List the recorded erasures, or that of SUBJECT."),
     "history": ("entities:history", "Show the events of an ENTITY, such as pool/gpu-a100."),
     "journal": ("journal:journal", "Inspect, back up and maintain a journal."),
-    "limits": ("limits:limits", "List concurrency and rate limits."),
+    "limits": ("limits:limits", "List and change concurrency and rate limits."),
     "members": ("nodes:members", "List the nodes of the cluster."),
     "messages": ("messages:messages", "Manage rejected messages and reminders."),
     "node": ("node:node", "Run a node for your entities and workflows."),

@@ -37,6 +37,8 @@ _NOTICES: Final = {
     "gone": "Some of the selected dead letters had already been retried or dropped. The others were handled.",
     "pause": "Paused.",
     "resume": "Resumed.",
+    "override": "The override was set.",
+    "reset": "The overrides were removed.",
     "trigger": "An extra run was triggered.",
 }
 """What a page says after an action, by its ``done`` parameter. A link cannot put its own text there."""

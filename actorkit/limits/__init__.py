@@ -2,12 +2,22 @@
 
 ``rules`` declares limits, ``permit`` is the workflow's side of a limit, and ``entity`` grants the permits.
 ``tickets`` has that entity's events and state, and ``turns`` decides which ticket is next. ``listing`` reads limits
-from the journal. ``debounce`` is independent of the rest.
+from the journal. ``control`` changes the rules at run time, with ``overrides``.
+``debounce`` is independent of the rest.
 """
 
 from actorkit.limits.debounce import Debounce
 from actorkit.limits.limit import Limit
-from actorkit.limits.listing import ExpiredPermit, KeyStatus, LimitStatus, PermitStatus, list_limits, read_limit
+from actorkit.limits.listing import (
+    ExpiredPermit,
+    KeyStatus,
+    LimitStatus,
+    OverriddenRule,
+    OverrideStatus,
+    PermitStatus,
+    list_limits,
+    read_limit,
+)
 from actorkit.limits.rules import Rule
 
 __all__ = [
@@ -16,6 +26,8 @@ __all__ = [
     "KeyStatus",
     "Limit",
     "LimitStatus",
+    "OverriddenRule",
+    "OverrideStatus",
     "PermitStatus",
     "Rule",
     "list_limits",

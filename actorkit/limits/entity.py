@@ -19,9 +19,11 @@ from typing import Final, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from actorkit.call_context import context
+from actorkit.call_context import context, current_context
+from actorkit.errors import Rejected
 from actorkit.ids import NO_TRACE
-from actorkit.limits.rules import DECLARED, Rules, grant_time_us, has_room, token_at_us
+from actorkit.limits.overrides import EACH_KEY, KEY, Override, changes_rules, with_override
+from actorkit.limits.rules import DECLARED, Rule, Rules, grant_time_us, has_room, token_at_us
 from actorkit.limits.tickets import (
     LIMIT_TYPE,
     Admitted,
@@ -31,6 +33,7 @@ from actorkit.limits.tickets import (
     LimitState,
     Loaded,
     Observed,
+    Overridden,
     Queued,
     Released,
     Swept,
@@ -45,6 +48,7 @@ from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
 from actorkit.workflow.calls import run_message
 from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.steering import require_steering
 
 __all__ = ["Answer", "LimitEntity", "batches", "is_full"]
 
@@ -67,13 +71,26 @@ _STALLED_US: Final = 3_600_000_000
 _SWEEP_US: Final = 60_000_000
 _CHECKPOINT_EVENTS: Final = 1_000
 _LOADED_AT_ONCE: Final = 300
+_SCOPES_LOADED_AT_ONCE: Final = 50
+_LASTING_MAX, _SCOPES_MAX = 5_000, 10_000
+_BY_MAX_CHARS: Final = 200
 _UNUSED_KEY: Final = KeyState()
 
 
 class LimitEntity(
     PersistentActor[
         LimitState,
-        Configured | Queued | Admitted | Granted | Released | Observed | WakeSet | Swept | Unloaded | Loaded,
+        Configured
+        | Overridden
+        | Queued
+        | Admitted
+        | Granted
+        | Released
+        | Observed
+        | WakeSet
+        | Swept
+        | Unloaded
+        | Loaded,
     ],
     name=LIMIT_TYPE,
 ):
@@ -85,6 +102,8 @@ class LimitEntity(
 
     _turns: Turns | None = None
     _warned_us = 0
+    _override_ends_us = 0
+    """No override ends before this time; 0 if none is temporary. It is rebuilt with the index."""
 
     @command
     def enter(self, id: int, seed: int, run: str, key: str, priority: int, rules: Rules) -> Answer:
@@ -97,10 +116,11 @@ class LimitEntity(
         if is_full(state.size, used):
             self._conclude(rules, turns)
             return "full"
+        total, of_key = state.rule(), state.rule(key)
         is_free = (
-            has_room(rules.total, len(state.holders))
-            and has_room(rules.each_key, used.holding)
-            and max(token_at_us(rules.total, state.full_us), token_at_us(rules.each_key, used.full_us)) <= now_us
+            has_room(total, len(state.holders))
+            and has_room(of_key, used.holding)
+            and max(token_at_us(total, state.full_us), token_at_us(of_key, used.full_us)) <= now_us
             and turns.next(now_us) is None
         )
         if is_free:
@@ -139,6 +159,32 @@ class LimitEntity(
         self._conclude(rules, turns)
 
     @command
+    def override(self, scope: str, rule: Rule, for_us: int | None, reason: str) -> None:
+        """Add an override to a scope. It is a lasting one if ``for_us`` is ``None``."""
+        if for_us == 0:
+            return
+        scopes, now_us = self.state.overrides, self.context.now_us
+        if for_us is None and len(scopes) >= _LASTING_MAX:
+            others = sum(not each[0].until_us for name, each in scopes.items() if name != scope)
+            if scope.startswith(KEY) and others >= _LASTING_MAX:
+                raise Rejected(f"Limit {self.entity_id!r} has {others:,} lasting overrides. Reset some of them first.")
+        elif len(scopes) >= _SCOPES_MAX and scope not in scopes and scope.startswith(KEY):
+            # A rejection would fail the run that reports a 429.
+            self.context.log.warning("limit.override_dropped", limit=self.entity_id, scope=scope, keys=len(scopes))
+            return
+        self._prepare()
+        new = Override(rule, now_us, 0 if for_us is None else now_us + for_us, _author(), reason)
+        if new.until_us:
+            self._override_ends_us = min(self._override_ends_us or new.until_us, new.until_us)
+        self._steer(scope, with_override(scopes.get(scope, ()), new))
+
+    @command
+    def reset(self, scope: str, only_temporary: bool) -> None:
+        """Remove the overrides of a scope."""
+        if overrides := self.state.overrides.get(scope):
+            self._steer(scope, tuple(each for each in overrides if only_temporary and not each.until_us))
+
+    @command
     def wake(self) -> None:
         """Grant and expire the permits whose time has come, and observe the runs that have held theirs for a while."""
         state, now_us = self.state, self.context.now_us
@@ -159,6 +205,37 @@ class LimitEntity(
         self._expire(rules, turns)
         self._warn_if_stalled()
         self._conclude(rules, turns, was_woken=True)
+
+    def _steer(self, scope: str, overrides: tuple[Override, ...]) -> None:
+        is_stored = overrides != self.state.overrides.get(scope, ()) and require_steering(self)
+        if self._set_overrides(scope, overrides) and is_stored:
+            shown = [str(each.rule) for each in overrides]
+            self.context.log.info("limit.changed", limit=self.entity_id, scope=scope, overrides=shown, by=_author())
+        # Grants clear the trace, but the limit's own history must show who changed it.
+        call = current_decision().call
+        trace = call.trace
+        self._conclude(*self._prepare())
+        call.trace = trace
+
+    def _set_overrides(self, scope: str, overrides: tuple[Override, ...]) -> bool:
+        """Store the overrides of a scope, and update the index. Return whether a rule may have changed."""
+        old = self.state.overrides.get(scope, ())
+        if overrides != old:
+            self.emit(Overridden(scope, overrides, self.context.now_us))
+        if not changes_rules(old, overrides):
+            return False
+        if scope == EACH_KEY:
+            self._turns = None
+        elif scope.startswith(KEY) and self._turns is not None:
+            self._turns.key_changed(scope.removeprefix(KEY))
+        return True
+
+    def _end_overrides(self) -> None:
+        scopes, now_us = self.state.overrides, self.context.now_us
+        ends = [(each.until_us, scope) for scope, overrides in scopes.items() for each in overrides if each.until_us]
+        for scope in dict.fromkeys(scope for until_us, scope in ends if until_us <= now_us):
+            self._set_overrides(scope, tuple(each for each in scopes[scope] if not 0 < each.until_us <= now_us))
+        self._override_ends_us = min((until_us for until_us, _ in ends if until_us > now_us), default=0)
 
     def _expire(self, rules: Rules, turns: Turns) -> None:
         state, now_us = self.state, self.context.now_us
@@ -207,14 +284,18 @@ class LimitEntity(
                 )
 
     def _prepare(self, callers: Rules | None = None) -> tuple[Rules, Turns]:
-        """Adopt this node's rules, and return them with the index."""
+        """Adopt this node's rules, and drop overrides that have ended. Return the declared rules and the index."""
         state, declared = self.state, DECLARED.get(self.entity_id)
         rules = (callers or state.rules or Rules()) if declared is None else declared[0]
         if rules != state.rules:
             self.emit(Configured(rules, self.context.now_us))
             self._turns = None
-        if self._turns is None or not self._turns.fits(state):
-            self._turns = Turns(state, rules.each_key)
+        if self._turns is not None and not self._turns.fits(state):
+            self._turns = None
+        if self._turns is None or (self._override_ends_us and self._override_ends_us <= self.context.now_us):
+            self._end_overrides()
+        if self._turns is None:
+            self._turns = Turns(state)
         return rules, self._turns
 
     def _release(self, ticket: Ticket, turns: Turns, *, expired_us: int = 0) -> None:
@@ -224,11 +305,11 @@ class LimitEntity(
     def _conclude(self, rules: Rules, turns: Turns, *, was_woken: bool = False) -> None:
         """Grant what the rules allow, set the reminder, and keep state and history small."""
         state, now_us = self.state, self.context.now_us
-        times: list[int] = []
+        times = [self._override_ends_us] if self._override_ends_us else []
         if state.waiting:
             # The poll applies changed rules when nothing else happens.
             times.append(now_us + min(max((now_us - state.active_us) // 2, _POLL_MIN_US), _POLL_MAX_US))
-            if (again_us := self._grant(rules, turns)) is not None:
+            if (again_us := self._grant(turns)) is not None:
                 times.append(again_us)
         if state.unobserved:
             times.append(state.holders[next(iter(state.unobserved))].since_us + _OBSERVE_AFTER_US)
@@ -242,23 +323,25 @@ class LimitEntity(
             self.emit(WakeSet(wake_us))
             if wake_us:
                 self.remind("wake", self.wake(), after=timedelta(microseconds=wake_us - now_us))
-        if now_us - state.swept_us >= _SWEEP_US and rules.each_key.per_second is not None:
+        if now_us - state.swept_us >= _SWEEP_US and (rules.each_key.per_second is not None or state.overrides):
             self.emit(Swept(now_us))
-        if self.version - state.unloaded_at >= _CHECKPOINT_EVENTS + 4 * state.size:
+        if self.version - state.unloaded_at >= _CHECKPOINT_EVENTS + 4 * (state.size + len(state.overrides)):
             self._checkpoint()
 
-    def _grant(self, rules: Rules, turns: Turns) -> int | None:
+    def _grant(self, turns: Turns) -> int | None:
         """Grant permits to waiting tickets. Returns the time at which a rate allows more, if that is the obstacle."""
         state, now_us = self.state, self.context.now_us
+        total = state.rule()
         for _ in range(_SENDS_AT_ONCE):
-            if not has_room(rules.total, len(state.holders)):
+            if not has_room(total, len(state.holders)):
                 return None
             ticket = turns.next(now_us)
-            total_us = token_at_us(rules.total, state.full_us)
+            total_us = token_at_us(total, state.full_us)
             if ticket is None:
                 return None if turns.next_token_us is None else max(turns.next_token_us, total_us)
             if total_us > now_us:
                 return total_us
+            rules = Rules(total, state.rule(ticket.key))
             at_us = grant_time_us(rules, state.full_us, state.keys[ticket.key].full_us, ticket.since_us, now_us)
             self.emit(Granted(ticket.id, at_us))
             turns.granted(ticket)
@@ -282,6 +365,7 @@ class LimitEntity(
             *(Loaded(unobserved=each) for each in batches(state.unobserved)),
             *(Loaded(keys=each) for each in batches(state.keys.items())),
             *(Loaded(expiring=each) for each in batches(state.expiring.items())),
+            *(Loaded(overrides=each) for each in batches(state.overrides.items(), _SCOPES_LOADED_AT_ONCE)),
         ]
         self.emit(Unloaded(self.version))
         self.__checkpoint__()
@@ -294,11 +378,18 @@ def is_full(size: int, key: KeyState | None) -> bool:
     return size >= SIZE_MAX + (SIZE_MAX // 4 if key is None or key.waiting < _FEW else 0)
 
 
+def _author() -> str:
+    """The run or entity that made the current call, or else the operator. A run may have inherited an operator."""
+    origin = current_decision().call.trace.origin
+    sender = "" if origin is None else origin.parent.rpartition("/")[0]
+    return (sender or current_context().get("operator", ""))[:_BY_MAX_CHARS]
+
+
 def _stopping_us(rules: Rules) -> int:
     return min(rules.hold_us or _STOPPING_MAX_US, _STOPPING_MAX_US)
 
 
-def batches(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
+def batches(items: Iterable[T], size: int = _LOADED_AT_ONCE) -> Iterator[tuple[T, ...]]:
     iterator = iter(items)
-    while batch := tuple(islice(iterator, _LOADED_AT_ONCE)):
+    while batch := tuple(islice(iterator, size)):
         yield batch

@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import Literal
 
 from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.limits.control import LimitControl
 from actorkit.limits.permit import Permit
 from actorkit.limits.rules import DECLARED, Rule, Rules
 from actorkit.workflow.execution import current_execution
@@ -19,7 +20,7 @@ __all__ = ["Limit"]
 _HOLD_MIN, _HOLD_MAX = timedelta(seconds=1), timedelta(days=3650)
 
 
-class Limit:
+class Limit(LimitControl):
     """A cluster-wide concurrency or rate limit for blocks of workflow code.
 
     ::
@@ -31,7 +32,7 @@ class Limit:
             async with gpu(run, key=tenant, priority=1):
                 await draw(tenant)
 
-    The rules are not part of any run's history, so a release may change them while runs wait.
+    The rules are not part of any run's history, so a release or `override` may change them while runs wait.
 
     Args:
         name: Identifies the limit in the cluster: 1 to 100 printable characters.
@@ -58,7 +59,7 @@ class Limit:
     ) -> None:
         _check_declaration(name, total, each_key)
         hold_us = _hold_us(name, hold_at_most, on_expiry)
-        self._name = name
+        super().__init__(name)
         self._rules = Rules(total or Rule(), each_key or Rule(), hold_us, on_expiry == "cancel")
         frame = inspect.currentframe()
         module = "" if frame is None or frame.f_back is None else str(frame.f_back.f_globals.get("__name__"))

@@ -14,13 +14,23 @@ from actorkit._util.unix_time import from_unix_us
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.limits.entity import LimitEntity
-from actorkit.limits.rules import Rule
-from actorkit.limits.tickets import LIMIT_TYPE, Ticket
+from actorkit.limits.overrides import EACH_KEY, KEY, TOTAL, rule_in_force
+from actorkit.limits.rules import Rule, Rules
+from actorkit.limits.tickets import LIMIT_TYPE, LimitState, Ticket
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.state import Phase
 from actorkit.workflow.stored_state import stored_state
 
-__all__ = ["ExpiredPermit", "KeyStatus", "LimitStatus", "PermitStatus", "list_limits", "read_limit"]
+__all__ = [
+    "ExpiredPermit",
+    "KeyStatus",
+    "LimitStatus",
+    "OverriddenRule",
+    "OverrideStatus",
+    "PermitStatus",
+    "list_limits",
+    "read_limit",
+]
 
 _READS_AT_ONCE: Final = 32
 
@@ -60,8 +70,30 @@ class KeyStatus(msgspec.Struct, frozen=True):
     waiting: int
 
 
+class OverrideStatus(msgspec.Struct, frozen=True):
+    """One change of a rule at run time."""
+
+    rule: Rule
+    since: datetime
+    until: datetime | None
+    """``None`` for a lasting override. It lies in the past if no node is running."""
+    by: str
+    """The run or entity that set the override, or else the value ``operator`` of the caller's context."""
+    reason: str
+
+
+class OverriddenRule(msgspec.Struct, frozen=True):
+    """A rule that has overrides."""
+
+    scope: str
+    """``total``, ``each key``, or a text such as ``key acme``."""
+    declared: Rule
+    in_force: Rule
+    overrides: list[OverrideStatus]
+
+
 class LimitStatus(msgspec.Struct, frozen=True):
-    """The rules of a limit as last applied, and who holds and waits. The counts are exact; the lists may be cut."""
+    """The declared rules of a limit, and who holds and waits. The counts are exact; the lists may be cut."""
 
     name: str
     total: Rule
@@ -79,6 +111,10 @@ class LimitStatus(msgspec.Struct, frozen=True):
     """The number of permits of all keys that have ever expired."""
     expiries: list[ExpiredPermit] = []
     """The newest first, out of the last 20."""
+    overridden: list[OverriddenRule] = []
+    """The total and each key first, then single keys by name."""
+    overridden_keys: int = 0
+    """The number of single keys that have overrides."""
 
 
 async def list_limits(store: Store, *, limit: int = 20) -> AsyncIterator[LimitStatus]:
@@ -129,6 +165,8 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         for ticket, at_us in reversed(state.expiries)
         if key in (None, ticket.key)
     ]
+    of_keys = [each for each in state.overrides if each.startswith(KEY) and key in (None, each.removeprefix(KEY))]
+    scopes = [each for each in (TOTAL, EACH_KEY) if each in state.overrides] + nsmallest(limit, of_keys)
     return LimitStatus(
         name,
         rules.total,
@@ -141,7 +179,19 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         hold_at_most=timedelta(microseconds=rules.hold_us) or None,
         expired=state.expired,
         expiries=expiries[: max(limit, 0)],
+        overridden=[_overridden(state, rules, scope) for scope in scopes],
+        overridden_keys=len(of_keys),
     )
+
+
+def _overridden(state: LimitState, rules: Rules, scope: str) -> OverriddenRule:
+    declared, overrides = rules.total if scope == TOTAL else rules.each_key, state.overrides[scope]
+    in_force = state.rule(scope.removeprefix(KEY)) if scope.startswith(KEY) else rule_in_force(declared, overrides)
+    listed: list[OverrideStatus] = []
+    for each in overrides:
+        until = from_unix_us(each.until_us) if each.until_us else None
+        listed.append(OverrideStatus(each.rule, from_unix_us(each.since_us), until, each.by, each.reason))
+    return OverriddenRule(scope, declared, in_force, listed)
 
 
 def _status(ticket: Ticket, phase: str = "", why: str = "", expires: datetime | None = None) -> PermitStatus:

@@ -104,6 +104,14 @@ def rescaled_us(old: Rule, new: Rule, full_us: int, now_us: int) -> int:
     return now_us + min((full_us - now_us) * gap_us(new) // gap_us(old), new.burst * gap_us(new))
 
 
+def carried_over_us(old: Rule, new: Rule, full_us: int, now_us: int) -> int:
+    """The ``full_us`` with which as many tokens are left as under the old rule. So no override refills a bucket."""
+    if old.per_second is None or new.per_second is None:
+        return 0
+    missing_us = max(full_us - now_us, 0) * gap_us(new) // gap_us(old) + (new.burst - old.burst) * gap_us(new)
+    return now_us + min(missing_us, new.burst * gap_us(new)) if missing_us > 0 else 0
+
+
 def gap_us(rule: Rule) -> int:
     """The time in which one token is added; 0 without a rate."""
     return 0 if rule.per_second is None else ceil(1e6 / rule.per_second)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Generator, Iterable
+from contextlib import contextmanager
 from typing import Final
 
 import msgspec
 
-from actorkit.limits.rules import Rules, after_grant_us, rescaled_us
+from actorkit.limits.overrides import EACH_KEY, KEY, TOTAL, Override, changes_rules, rule_in_force
+from actorkit.limits.rules import Rule, Rules, after_grant_us, carried_over_us, rescaled_us
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 
@@ -19,6 +22,7 @@ __all__ = [
     "LimitState",
     "Loaded",
     "Observed",
+    "Overridden",
     "Queued",
     "Released",
     "Swept",
@@ -30,6 +34,7 @@ __all__ = [
 
 LIMIT_TYPE: Final = "actorkit.limit"
 _EXPIRIES_KEPT: Final = 20
+_UNLIMITED: Final = Rules()
 
 
 def signal_name(limit: str) -> str:
@@ -63,10 +68,19 @@ class KeyState(msgspec.Struct, array_like=True, gc=False):
 
 
 # Expiry adds fields and no event classes, so that a node of 0.2.0 can still read the limit.
+# ``Overridden`` needs the journal feature "steering".
 
 
 class Configured(Event):
     rules: Rules
+    at_us: int
+
+
+class Overridden(Event):
+    """An override was set, was reset or has ended. These are all that the scope has now."""
+
+    scope: str
+    overrides: tuple[Override, ...]
     at_us: int
 
 
@@ -128,6 +142,7 @@ class Loaded(Event):
     unobserved: tuple[int, ...] = ()
     keys: tuple[tuple[str, KeyState], ...] = ()
     expiring: tuple[tuple[int, int], ...] = added(default=())
+    overrides: tuple[tuple[str, tuple[Override, ...]], ...] = added(default=())
 
 
 class LimitState(State):
@@ -151,6 +166,17 @@ class LimitState(State):
     expired: int = 0
     resumed_us: int = 0
     """No holding time counts from before this."""
+    overrides: dict[str, tuple[Override, ...]] = field(default_factory=dict[str, tuple[Override, ...]])
+    """By scope."""
+
+    def rule(self, key: str | None = None) -> Rule:
+        """The rule in force for one key, or else for the total."""
+        rules, overrides = self.rules or _UNLIMITED, self.overrides
+        if not overrides:
+            return rules.total if key is None else rules.each_key
+        if key is None:
+            return rule_in_force(rules.total, overrides.get(TOTAL, ()))
+        return rule_in_force(rules.each_key, overrides.get(EACH_KEY, ()) + overrides.get(KEY + key, ()))
 
     @property
     def size(self) -> int:
@@ -163,12 +189,21 @@ class LimitState(State):
 
     @applies(Configured)
     def configure(self, event: Configured) -> None:
-        old, new = self.rules or Rules(), event.rules
-        self.rules = new
-        self.full_us = rescaled_us(old.total, new.total, self.full_us, event.at_us)
-        for key in self.keys.values():
-            key.full_us = rescaled_us(old.each_key, new.each_key, key.full_us, event.at_us)
+        with self._converting_buckets(self.keys, rescaled_us, event.at_us):
+            self.rules = event.rules
         self.sweep(Swept(event.at_us))
+
+    @applies(Overridden)
+    def override(self, event: Overridden) -> None:
+        keys: Iterable[str] = ()
+        if event.scope.startswith(KEY):
+            keys = self.keys.keys() & {event.scope.removeprefix(KEY)}
+        elif event.scope == EACH_KEY and changes_rules(self.overrides.get(EACH_KEY, ()), event.overrides):
+            keys = self.keys
+        with self._converting_buckets(keys, carried_over_us, event.at_us):
+            self.overrides[event.scope] = event.overrides
+            if not event.overrides:
+                del self.overrides[event.scope]
 
     @applies(Queued)
     def queue(self, event: Queued) -> None:
@@ -223,7 +258,7 @@ class LimitState(State):
     @applies(Unloaded)
     def unload(self, event: Unloaded) -> None:
         self.holders, self.waiting, self.unobserved, self.keys, self.expiring = {}, {}, {}, {}, {}
-        self.unloaded_at = event.version
+        self.overrides, self.unloaded_at = {}, event.version
 
     @applies(Loaded)
     def load(self, event: Loaded) -> None:
@@ -232,6 +267,21 @@ class LimitState(State):
         self.unobserved.update(dict.fromkeys(event.unobserved))
         self.keys.update(event.keys)
         self.expiring.update(event.expiring)
+        self.overrides.update(event.overrides)
+
+    @contextmanager
+    def _converting_buckets(
+        self, keys: Iterable[str], convert: Callable[[Rule, Rule, int, int], int], at_us: int
+    ) -> Generator[None]:
+        """Adapt the token buckets of the total and of these keys to the rules that the block sets."""
+        total, old = self.rule(), {name: self.rule(name) for name in keys}
+        yield
+        self.full_us = convert(total, self.rule(), self.full_us, at_us)
+        for name, rule in old.items():
+            key = self.keys[name]
+            key.full_us = convert(rule, self.rule(name), key.full_us, at_us)
+            if not (key.holding or key.waiting or key.full_us):
+                del self.keys[name]
 
     def _note_expiry(self, ticket: Ticket, at_us: int) -> None:
         self.expiries = [*self.expiries[1 - _EXPIRIES_KEPT :], (ticket, at_us)]
@@ -244,10 +294,9 @@ class LimitState(State):
         return key
 
     def _hold(self, ticket: Ticket) -> None:
-        rules, key = self.rules, self._key(ticket.key)
-        assert rules is not None
+        key = self._key(ticket.key)
         self.holders[ticket.id] = ticket
         key.holding += 1
-        key.full_us = after_grant_us(rules.each_key, key.full_us, ticket.since_us)
-        self.full_us = after_grant_us(rules.total, self.full_us, ticket.since_us)
+        key.full_us = after_grant_us(self.rule(ticket.key), key.full_us, ticket.since_us)
+        self.full_us = after_grant_us(self.rule(), self.full_us, ticket.since_us)
         self.active_us = ticket.since_us

@@ -8,7 +8,7 @@ This is an index over a state, and is never stored. Outdated heap entries are dr
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -47,9 +47,9 @@ class Queue(Protocol[T]):
 class Order(Generic[T]):
     """The order of some or all of a state's waiting tickets."""
 
-    def __init__(self, state: Queue[T], each_key: Rule, tickets: Iterable[T]) -> None:
+    def __init__(self, state: Queue[T], rule_of: Callable[[str], Rule], tickets: Iterable[T]) -> None:
         self._state = state
-        self._each_key = each_key
+        self._rule_of = rule_of
         self._lines: dict[str, list[T]] = {}
         """The waiting tickets of each key, as a heap."""
         self._ready: list[tuple[int, int, str]] = []
@@ -76,7 +76,7 @@ class Order(Generic[T]):
         while ready:
             key = ready[0][2]
             if self._entry(key) == ready[0]:
-                at_us = token_at_us(self._each_key, self._state.keys[key].full_us)
+                at_us = token_at_us(self._rule_of(key), self._state.keys[key].full_us)
                 if at_us <= now_us:
                     return self._lines[key][0]
                 heappush(timed, (at_us, key))
@@ -103,15 +103,17 @@ class Order(Generic[T]):
             return None
         state = self._state.keys[key]
         return (
-            (line[0].rank, max(line[0].place, state.served), key) if has_room(self._each_key, state.holding) else None
+            (line[0].rank, max(line[0].place, state.served), key)
+            if has_room(self._rule_of(key), state.holding)
+            else None
         )
 
 
 class Turns(Order[Ticket]):
     """The order of one limit's waiting tickets. ``LimitEntity`` reports each change of a ticket."""
 
-    def __init__(self, state: LimitState, each_key: Rule) -> None:
-        super().__init__(state, each_key, state.waiting.values())
+    def __init__(self, state: LimitState) -> None:
+        super().__init__(state, state.rule, state.waiting.values())
         self._further: dict[int, set[int]] = {}
         """The ids of tickets by seed, except those whose id is the seed. Most executions have only that one."""
         self._changes = 0
@@ -139,9 +141,12 @@ class Turns(Order[Ticket]):
             ids.discard(ticket.id)
             if not ids:
                 del self._further[ticket.seed]
-        if ticket.key in self._lines:
+        self.key_changed(ticket.key)
+
+    def key_changed(self, key: str) -> None:
+        if key in self._lines:
             self._changes += 1
-            self.offer(ticket.key)
+            self.offer(key)
 
     def ids_of(self, seed: int) -> list[int]:
         """The ids that the tickets of one history of a run may have."""

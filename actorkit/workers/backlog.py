@@ -37,7 +37,7 @@ class Backlog:
         by_need: dict[Need, list[StepTicket]] = {}
         for ticket in state.waiting.values():
             by_need.setdefault(need_of(ticket), []).append(ticket)
-        self._orders = {need: Order(state, state.rules.each_key, tickets) for need, tickets in by_need.items()}
+        self._orders = {need: Order(state, state.rule, tickets) for need, tickets in by_need.items()}
         self.counts = {need: len(tickets) for need, tickets in by_need.items()}
 
     def fits(self, state: PoolState) -> bool:
@@ -47,7 +47,7 @@ class Backlog:
     def added(self, ticket: StepTicket) -> None:
         need = need_of(ticket)
         if need not in self._orders:
-            self._orders[need], self.counts[need] = Order(self._state, self._state.rules.each_key, ()), 0
+            self._orders[need], self.counts[need] = Order(self._state, self._state.rule, ()), 0
         self._orders[need].queued(ticket)
         self.counts[need] += 1
 

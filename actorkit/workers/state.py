@@ -7,7 +7,7 @@ import sys
 import msgspec
 from msgspec.structs import force_setattr, replace
 
-from actorkit.limits.rules import Rules, after_grant_us, rescaled_us
+from actorkit.limits.rules import Rule, Rules, after_grant_us, rescaled_us
 from actorkit.limits.tickets import KeyState
 from actorkit.persistence.events import Event, field
 from actorkit.persistence.state import State, applies
@@ -142,6 +142,9 @@ class PoolState(State):
     @property
     def size(self) -> int:
         return max(len(self.placed) + len(self.waiting), len(self.keys))
+
+    def rule(self, _key: str) -> Rule:
+        return self.rules.each_key
 
     @applies(Configured)
     def configure(self, event: Configured) -> None:

@@ -39,6 +39,7 @@ from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.services import RunServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.state import Phase
+from actorkit.workflow.step_region import step_region
 from actorkit.workflow.threads import StepThreads
 from actorkit.workflow.versions import Versions
 from actorkit.workflow.worker_links import WorkerLinks
@@ -96,7 +97,7 @@ class RunHost:
             randomness=randomness,
             settings=settings,
             slots={"task": Slots(settings.functions_max), "thread": Slots(settings.threads_max)},
-            dependencies=Dependencies(overrides, threads, settings.open_timeout_s),
+            dependencies=Dependencies({**overrides, step_region: region}, threads, settings.open_timeout_s),
             threads=threads,
             grace=Grace(self.loop, settings.stop_timeout_s),
             quarantine=Quarantine(self.loop),

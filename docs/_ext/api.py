@@ -46,8 +46,8 @@ def _entry(module: ModuleType, name: str, documented: dict[int, str]) -> str:
     if issubclass(value, BaseException):
         return f".. autoexception:: {name}\n   :members:\n   :show-inheritance:\n"
     entry = f".. autoclass:: {name}\n   :members:\n   :undoc-members:\n"
-    # The store's protocols inherit their methods from the parts, which have no page.
-    if any(base.__module__ == "actorkit.journal.parts" for base in value.__bases__):
+    # The store's protocols and Limit inherit methods from classes that have no page.
+    if any(base.__module__ in ("actorkit.journal.parts", "actorkit.limits.control") for base in value.__bases__):
         entry += "   :inherited-members: Protocol\n"
     return entry
 

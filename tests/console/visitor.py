@@ -26,9 +26,11 @@ class Visitor:
     async def post(self, path, fields=(), headers=None):
         return await self._request("POST", url(path), headers, [("csrf", self.csrf), *dict(fields).items()])
 
-    async def sign_in(self):
+    async def sign_in(self, page_with_form=""):
         await self.post("/sign-in", {"name": "ann", "token": operator_token(self._system.store.secret)})
-        self.csrf = re.search(r'name="csrf" value="(\w+)"', (await self.get(url("/dead-letters"))).html)[1]
+        self.csrf = re.search(
+            r'name="csrf" value="(\w+)"', (await self.get(page_with_form or url("/dead-letters"))).html
+        )[1]
         return self
 
     async def _request(self, method, path, headers, data):

@@ -130,7 +130,8 @@ def test_every_command_and_option_that_a_page_uses_exists():
                 command = f"{command} {word}"
         rest = words[len(command.split()) :]
         if any(name.startswith(f"{command} ") for name in options) and words[: len(command.split())] == command.split():
-            assert not (rest and rest[0][0].islower()), (page, words)
+            takes_name = command == "actorkit limits" and rest[:1] == ["gpu"]  # A limit, in place of a subcommand.
+            assert takes_name or not (rest and rest[0][0].islower()), (page, words)
         assert {word.partition("=")[0] for word in words if word.startswith("--")} <= options[command], (page, words)
 
 

@@ -8,13 +8,16 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from actorkit import ActorSystem, Limit, Rule, RunCancelled, Schedule
+from actorkit import ActorSystem, Cron, Limit, Rule, RunCancelled, Schedule
+from actorkit.errors import CallError
 from actorkit.limits import read_limit
+from actorkit.limits.control import LimitControl
 from actorkit.limits.rules import DECLARED
-from actorkit.schedules import list_schedules
+from actorkit.schedules import list_schedules, read_schedule
 from tests.compatibility.history import unpack_release
 from tests.schedules import released_node
 from tests.schedules.released_node import sched_released, schedules
+from tests.support.waiting import until
 
 
 @asynccontextmanager
@@ -64,3 +67,29 @@ async def test_schedules_and_a_limit_go_through_an_upgrade_and_a_rollback(tmp_pa
         await system.stop()
     async with old_node(release, url, "kept", "dropped"), ActorSystem(url, owns=False) as system:
         await only_these_run(system, "kept", "dropped")
+
+
+@pytest.mark.slow
+async def test_overrides_and_time_limits_wait_until_0_2_0_has_gone(tmp_path):
+    release, url = unpack_release("0.2.0", tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
+    timed = Cron("@yearly", timeout_s=60).runs(sched_released, "timed")
+    system = ActorSystem(url, schedules={"timed": timed})
+    names = [f"released-{n}" for n in range(8)]  # Some are on each node.
+
+    def changes(name):
+        yield LimitControl(name).override(system, at_once=0)
+        yield system.get(Schedule, name).set.options(deadline_s=2)(timed)
+
+    try:
+        async with old_node(release, url):
+            await system.start()
+            await until(lambda: sum(shard.served_tenure is not None for shard in system.region.shards) >= 3)
+            errors = await asyncio.gather(*(call for name in names for call in changes(name)), return_exceptions=True)
+            assert all(isinstance(each, CallError) for each in errors), errors
+            assert [each async for each in list_schedules(system.store)] == []
+            assert "steering" not in await system.store.features()
+        await until(lambda: read_schedule(system.store, "declared:timed"))
+        assert "steering" in await system.store.features()
+        await LimitControl(names[0]).override(system, at_once=0)
+    finally:
+        await system.stop()

@@ -16,6 +16,7 @@ from actorkit.console.rendering import counted, duration, number, url
 from actorkit.console.source import CHECKED_MAX
 from actorkit.errors import EventError, JournalError
 from actorkit.limits import LimitStatus
+from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.operations.activity import SAMPLE_S
 from actorkit.queries.cluster import NodeActivity, Point, percentile
 from actorkit.queries.runs import RunCount
@@ -177,6 +178,11 @@ def _of_schedules(schedules: Sequence[ScheduleStatus]) -> Iterator[Finding]:
 
 def _of_limits(limits: Sequence[LimitStatus]) -> Iterator[Finding]:
     for each in limits:
+        for rule in each.overridden if each.waiting else ():
+            first = rule.overrides[0]
+            if rule.scope in (TOTAL, EACH_KEY) and first.until is None and first.rule.at_once == 0:
+                title, detail = f"An override stops the limit {each.name}", f"{counted(each.waiting, 'run')} waiting."
+                yield Finding("warning", title, detail, url("/limit", name=each.name))
         if each.waiting and any(holder.phase == Phase.HELD for holder in each.holders):
             title, detail = (
                 f"A held run has a permit of the limit {each.name}",
