@@ -108,6 +108,7 @@ DEPENDENCY_TESTS += tests/operations # prometheus-client
 DEPENDENCY_TESTS += tests/journal/test_postgres_failures.py::$(SCRAM_TEST) # scramp
 DEPENDENCY_TESTS += tests/journal/test_postgres_contract.py # asyncpg
 DEPENDENCY_TESTS += tests/projection/test_tables.py tests/projection/test_kafka.py # SQLAlchemy, aiokafka
+DEPENDENCY_TESTS += tests/sql/test_steps.py # SQLAlchemy's sessions
 DEPENDENCY_TESTS += tests/serialization/test_pydantic.py tests/agents/test_agents.py # pydantic, pydantic-ai
 DEPENDENCY_TESTS += tests/otel/test_otel.py --deselect tests/otel/test_otel.py::test_a_fastapi_request # opentelemetry-api
 DEPENDENCY_TESTS += tests/erasure/test_vault.py # cryptography

@@ -242,7 +242,7 @@ class Unanswered(Rejected, code="actorkit.request-unanswered"):
 class StepFailed(Rejected, code="actorkit.step-failed"):
     """A function marked with `@step(attempts=...)` failed on every attempt, or a step raised a final error.
 
-    An attempt may have taken effect even so, and therefore the step's compensation is called.
+    An attempt may have taken effect even so, and therefore the step's compensation is called, unless `rolled_back`.
     """
 
     error_type: str = ""
@@ -250,6 +250,8 @@ class StepFailed(Rejected, code="actorkit.step-failed"):
 
     It is empty if the step's process died instead, or if release 0.2.0 or older stored the failure.
     """
+    rolled_back: bool = False
+    """True if the step has a transaction of `actorkit.sql`. It has then had no effect, and is not compensated."""
 
 
 class Overloaded(CallError):

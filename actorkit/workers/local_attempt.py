@@ -102,6 +102,9 @@ class LocalAttempt:
             trace = _decode_trace(call.trace) if call.trace else NO_TRACE
         except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
             return AttemptEnd("mismatch", error=error_text(error))
+        if (call.claim is None) != (step.transaction is None):
+            return AttemptEnd("mismatch", error=f"{call.step} has a SQL transaction only on the node or on the worker")
+        self.scope.claim = call.claim
         now_us = self._services.clock.wall_us()
         try:
             with nullcontext() if tracer is None else tracer.step(call.run, call.step, call.attempt, trace, now_us):

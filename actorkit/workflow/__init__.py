@@ -37,6 +37,7 @@ Executing the runs of a node:
   ``threads`` and ``django_connections``. ``failures`` classifies errors, and ``texts`` makes them storable. ``grace``
   delays a hand-off for running steps, and ``quarantine`` finds a step that kills its node.
 - ``retries`` has the policy ``Retry``, and ``retry_delays`` times the next attempt.
+- ``transactional`` and ``claims`` connect steps to the transactions of ``actorkit.sql``.
 - ``pooled_steps`` follows the steps that run on workers, through the node's ``worker_links`` and with the messages in
   ``pools``. ``queueing`` checks their keys, and ``step_progress`` has ``progress()``.
 

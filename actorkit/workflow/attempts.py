@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from actorkit._util.spans import tracing
+from actorkit.workflow.claims import prepare_claim
 from actorkit.workflow.failures import mark_permanent
 from actorkit.workflow.invocation import invoke
 from actorkit.workflow.jobs import Job
@@ -19,12 +20,20 @@ __all__ = ["run_attempt"]
 
 
 async def run_attempt(
-    services: RunServices, stream: str, channels: Channels, job: Job, work: FunctionCall, key: Callable[[], str]
+    services: RunServices,
+    stream: str,
+    channels: Channels,
+    job: Job,
+    work: FunctionCall,
+    key: Callable[[], str],
+    history: int,
 ) -> object:
     """Run one attempt and return its result. This sets context variables, so the caller must give it its own task."""
     step, began_s = job.step, services.loop.time()
     attempt = job.current = Attempt(stream, step.name, job.attempt, partial(channels.take_back, step.key))
     attempt.progress, attempt.reason = job.progress, step.reason
+    if work.transaction is not None:
+        attempt.claim = prepare_claim(services, job, history)
     if work.timeout_s is not None:
         attempt.limit = TimeLimit(work.timeout_s, services.settings.open_timeout_s, job.cancel)
     publish = partial(_publish, channels, job, attempt)

@@ -125,7 +125,8 @@ class Compensations:
         """Bind a compensation to its step."""
         compensation.step = step
         # An entity command cannot be cancelled, so its compensation waits for the reply and never overtakes it.
-        step.is_needed = compensation.needs_result or step.is_command
+        # The same holds for the commit of a SQL transaction.
+        step.is_needed = compensation.needs_result or step.is_command or step.transaction is not None
         self.pending[step.key] = compensation.name
         self.changed[step.key] = None
 

@@ -357,6 +357,7 @@ class RunCoordinator:
             self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying
         )
         self._saver.key_scopes = scopes_of(began, rules)
+        self._saver.began_seed = began.seed
         trace = trace_of_run(self._stream, began.cause)
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         if not is_trial:

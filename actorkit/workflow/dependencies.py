@@ -238,6 +238,9 @@ class Dependencies:
             if not holder.opened.cancelled():
                 return holder.opened.result()
 
+    def is_overridden(self, dependency: Dependency[Any]) -> bool:
+        return dependency in self._overrides
+
     def _start(self, dependency: Dependency[Any]) -> _Holder:
         if self._is_closed:
             raise RuntimeError(f"The dependency {dependency.name} is closed, because its ActorSystem has stopped.")

@@ -77,6 +77,8 @@ class Attempts(msgspec.Struct, frozen=True):
     """True if the step holds its run after its last attempt. ``Resumed`` then resets the counts."""
     due_us: int = added(default=0)
     """The earliest time of the next attempt, or 0. ``Resumed`` clears it."""
+    verdict: bytes = added(default=b"")
+    """As ``Job.verdict``."""
 
 
 class Began(Event):

@@ -48,6 +48,7 @@ class Job:
         "tickets",
         "timer",
         "turn",
+        "verdict",
     )
 
     def __init__(self, step: Step[Any], *, is_replayed: bool) -> None:
@@ -86,6 +87,12 @@ class Job:
         """True if the step must not share a slot process any more."""
         self.is_exhausted = False
         """True while the step holds its run, because it has used all its attempts."""
+        self.verdict = b""
+        """The encoded ``StepFailed`` of a step with a transaction, once it has no attempts left.
+
+        An attempt may have committed unnoticed. So further attempts do not call the function, but either find that
+        outcome or store this one. They have no limit.
+        """
         self.is_stopped = False
         """True once the step may start no further attempt."""
         self.is_interrupted = False
@@ -141,6 +148,8 @@ class Job:
             self.tickets, self.turn, self.is_alone = record.tickets, record.turn, record.is_alone
             self.is_exhausted, self.due_us = record.is_exhausted, record.due_us
             self.interrupted = record.interrupted + self.has_crashed_alone
+            if record.verdict and self.step.transaction is not None:
+                self.verdict, self.limit = record.verdict, None
             self.attempt = self.spent + 1
         self.is_recorded = counts or self.interrupted > 0
 
@@ -149,8 +158,8 @@ class Job:
         self.saved_progress = self.newest_progress
         rest = self.error, self.saved_progress, self.tickets, self.turn, self.is_alone, self.is_exhausted, self.due_us
         if running and self.standing and self.limit is None:
-            return Attempts(self.step.key, self.failed, self.interrupted + self.standing, False, *rest)
-        return Attempts(self.step.key, self.failed, self.interrupted, running, *rest)
+            return Attempts(self.step.key, self.failed, self.interrupted + self.standing, False, *rest, self.verdict)
+        return Attempts(self.step.key, self.failed, self.interrupted, running, *rest, self.verdict)
 
     def is_used_up(self, interruptions_max: int) -> bool:
         """Return True if a step on a pool has had all its attempts, or has lost too many processes."""

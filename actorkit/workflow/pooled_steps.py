@@ -17,6 +17,7 @@ import msgspec
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import CallError, JournalError
 from actorkit.serialization.encoding import check_size
+from actorkit.workflow.claims import prepare_claim
 from actorkit.workflow.jobs import Job
 from actorkit.workflow.parts import ChannelBusy, Channels, TooManyParts
 from actorkit.workflow.pools import (
@@ -282,7 +283,8 @@ class PooledStep:
         if not job.is_stopped:
             what = self._run.stream, step.name, arguments, step.digest, self._key, job.attempt
             trace = msgspec.msgpack.encode(step.trace)
-            call = StepCall(*what, trace, job.progress, self._timeout_s, job.is_alone, step.reason)
+            claim = prepare_claim(self._run.services, job, self._run.saver.began_seed)
+            call = StepCall(*what, trace, job.progress, self._timeout_s, job.is_alone, step.reason, claim)
         rejected = tuple(self._rejected.values())
         return Attach(place.worker, place.token, place.round, call, self._parts, rejected, self._run.is_paused)
 

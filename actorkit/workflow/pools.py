@@ -11,6 +11,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.kinds import COMMAND
 from actorkit.serialization.signatures import Signature
+from actorkit.workflow.scope import Claim
 
 __all__ = [
     "POOL_TYPE",
@@ -69,6 +70,7 @@ class StepCall(msgspec.Struct, frozen=True, array_like=True):
     """True if the attempt must not share its process, because an earlier attempt's process has died."""
     reason: bytes = b""
     """As ``Step.reason``."""
+    claim: Claim | None = None
 
 
 EndKind: TypeAlias = Literal[

@@ -65,6 +65,7 @@ class ProgressSaver:
         self._fence = fence
         self._channels = channels
         self.began_at = 0
+        self.began_seed = 0
         self.key_scopes: tuple[str, str] = "", ""
         """The texts that keep the run's idempotency keys unique: one for entity commands, one for step functions."""
         self.rewinds = 0
@@ -110,6 +111,7 @@ class ProgressSaver:
         self._channels.stored = {"": (summary.published, summary.from_function), **summary.channels}
         if parked is not None:
             self.key_scopes, self.trace, self.compensated = parked.key_scopes, parked.trace, parked.compensated
+            self.began_seed = parked.began_seed
             self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
 
     def has_stored(self, summary: HistorySummary) -> bool:

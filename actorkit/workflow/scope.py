@@ -6,15 +6,29 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
 
+import msgspec
+
 from actorkit.workflow.time_limit import TimeLimit
 
-__all__ = ["Attempt", "current_attempt", "publisher", "under_key"]
+__all__ = ["Attempt", "Claim", "current_attempt", "publisher", "under_key"]
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The data that an attempt needs to store its outcome in the user's database."""
+
+    journal: str
+    history: int
+    """The run's ``began_seed``."""
+    now_s: int
+    failure: bytes
+    """As ``Job.verdict``."""
 
 
 class Attempt:
     """One attempt of a step."""
 
     __slots__ = (
+        "claim",
         "is_cancelled",
         "limit",
         "number",
@@ -34,6 +48,7 @@ class Attempt:
         self.take_back_parts = take_back_parts
         """Drops the parts that this attempt has published."""
         self.limit: TimeLimit | None = None
+        self.claim: Claim | None = None
         self.is_cancelled = False
         """True once the attempt's result is unwanted. A step in a thread reads it through ``step_cancelled``."""
         self.progress = b""

@@ -90,6 +90,8 @@ class RunServices:
     parking: Parking = field(default_factory=Parking)
     step_seconds: Histogram = field(default_factory=lambda: Histogram(LONG_BOUNDS_S))
     """The duration of each attempt of a step function."""
+    sweeps_due_s: dict[object, float] = field(default_factory=dict[object, float])
+    """The event loop's time from which the table of each ``StepTransaction`` may be swept again."""
     seen_alive: dict[str, int] = field(default_factory=dict[str, int])
     """Runs that are about to be replayed although no crash has interrupted them, each with its shard's tenure."""
 

@@ -212,6 +212,9 @@ class StepDispatcher:
             return
         if step.is_needed and job not in self._exhausted:
             self._notable[job] = None
+        elif step.is_needed and step.transaction is not None:
+            del self._exhausted[job]
+            self._give_up(job)
         else:
             self._stop(job)
 
@@ -401,7 +404,7 @@ class StepDispatcher:
             job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
 
     def _give_up(self, job: Job, *, is_final: bool = False) -> None:
-        if job.holds and not is_final:
+        if job.holds and not is_final and not job.verdict:
             self._exhausted[job] = None
             if not job.is_exhausted:
                 job.is_exhausted = self._saver.is_wanted = True
@@ -411,7 +414,17 @@ class StepDispatcher:
             return
         why = f"{job.step.name} has failed with the final error {job.error}" if is_final else job.failure
         _log.warning("workflow.step_failed", run=self._stream, step=job.step.key, why=why)
-        self._finish(job, rejection=rejection_as_stored(step_failed(why, job.error)))
+        self._fail(job, step_failed(why, job.error))
+
+    def _fail(self, job: Job, failure: StepFailed) -> None:
+        """End the step with ``failure``. A step with a transaction must first store it there."""
+        if job.step.transaction is None:
+            self._finish(job, rejection=rejection_as_stored(failure))
+            return
+        settings, failure.rolled_back = self._services.settings, True
+        delay_s = backoff_s(job.failed, settings.retry_first_s, settings.retry_max_s) if job.verdict else 0.0
+        job.verdict, job.limit = job.verdict or rejection_as_stored(failure), None
+        job.timer = self._services.loop.call_later(delay_s, self._start_again, job)
 
     def _stop(self, job: Job) -> None:
         if job.is_stopped:
@@ -607,7 +620,8 @@ class StepDispatcher:
         try:
             if isinstance(work, FunctionCall):
                 key = partial(self._key_of, job.step)
-                job.reply = (await run_attempt(self._services, self._stream, self._channels, job, work, key),)
+                seed = self._saver.began_seed
+                job.reply = (await run_attempt(self._services, self._stream, self._channels, job, work, key, seed),)
             elif isinstance(work, PartForwarding):
                 await self._forward_parts(job, work)
                 job.reply = (None,)

@@ -28,6 +28,7 @@ from actorkit.workflow.reference import RunReference
 from actorkit.workflow.retries import Retry
 from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
 from actorkit.workflow.threads import in_thread
+from actorkit.workflow.transactional import StepTransaction, transaction_of
 from actorkit.workflow.work import FunctionCall, Pooled, Slot, check_limits
 
 __all__ = ["StepFunction", "publish", "step", "step_cancelled", "step_key"]
@@ -96,6 +97,7 @@ class StepFunction(Generic[P, R]):
         self._is_local = current_execution() is not None
         self._slot: Slot = "task" if is_async else "thread"
         self._needs = injected_parameters(function)
+        self._transaction = transaction_of(self.name, self._needs, is_async=is_async)
         stored = _without(function, set(self._needs)) if self._needs else function
         self.signature = Signature(function.__module__, stored, visible_names(function), bound=False)
         update_wrapper(self, self.function)
@@ -122,6 +124,14 @@ class StepFunction(Generic[P, R]):
             with _DECLARING_JOB:
                 self._job = self._job or cast("Workflow[P, R]", declare_job(self))
         return self._job
+
+    @property
+    def transaction(self) -> StepTransaction[Any] | None:
+        """The transaction that the function injects. A test's fake has one only if it injects it too. Internal."""
+        if self._transaction is None or self.function is self.declared:
+            return self._transaction
+        is_async = inspect.iscoroutinefunction(self.function)
+        return transaction_of(self.name, injected_parameters(self.function), is_async=is_async)
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
@@ -181,7 +191,8 @@ class StepFunction(Generic[P, R]):
         if captures is not None and captures.variables:
             begin = partial(guarded, execution, begin, captures.variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
-        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry)
+        transaction = self._transaction and self.transaction
+        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry, transaction)
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
         if captures is not None:
             begun.request = captures.request()
@@ -233,7 +244,10 @@ class StepFunction(Generic[P, R]):
                 if name not in given:
                     if limit is not None:
                         limit.wait_for(each.name)
-                    kwargs[name] = await each.get()
+                    if attempt is not None and attempt.claim is not None and isinstance(each, StepTransaction):
+                        function = await each.apply(function, name, attempt, self.signature.reply)
+                    else:
+                        kwargs[name] = await each.get()
             if limit is not None:
                 limit.start()
         if self._slot == "task" or inspect.iscoroutinefunction(function):

@@ -17,6 +17,7 @@ from actorkit.workflow.answers import Receipt
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_rejection
 from actorkit.workflow.retries import Retry
 from actorkit.workflow.step_names import transaction_label
+from actorkit.workflow.transactional import StepTransaction
 
 __all__ = [
     "AnswerWait",
@@ -81,6 +82,7 @@ class FunctionCall(msgspec.Struct, frozen=True):
     holds: bool = False
     """True if the run is held after the last attempt, instead of getting ``StepFailed``."""
     retry: Retry | None = None
+    transaction: StepTransaction[Any] | None = None
 
 
 def check_limits(name: str, attempts: int | None, timeout_s: float | None, retry: object = None) -> None:
@@ -251,14 +253,16 @@ class Step(Generic[T]):
         return isinstance(self.work, Call) and self.work.handler.kind.writes
 
     @property
+    def transaction(self) -> StepTransaction[Any] | None:
+        return self.work.transaction if isinstance(self.work, FunctionCall) else None
+
+    @property
     def surely_rejected(self) -> bool:
-        """True if the step was rejected, and so had no effect. False after ``StepFailed``, which may have had one."""
-        outcome = self.outcome
-        return (
-            outcome is not None
-            and bool(outcome.rejection)
-            and not isinstance(decode_rejection(outcome.rejection), StepFailed)
-        )
+        """True if the step was rejected, and so had no effect. After ``StepFailed`` only a transaction is sure."""
+        if self.outcome is None or not self.outcome.rejection:
+            return False
+        rejection = decode_rejection(self.outcome.rejection)
+        return not isinstance(rejection, StepFailed) or rejection.rolled_back
 
     def is_repeatable(self, outcome: StepOutcome) -> bool:
         """Return True if starting the step again would give the same outcome."""

@@ -51,6 +51,7 @@ PUBLIC_MODULES = (
     "actorkit.readmodel",
     "actorkit.remoting",
     "actorkit.schedules",
+    "actorkit.sql",
     "actorkit.testing",
     "actorkit.testing.checkers",
     "actorkit.testing.journal_crash_spec",

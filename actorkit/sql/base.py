@@ -1,0 +1,92 @@
+"""The part of a step's transaction that is the same for all libraries."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from datetime import timedelta
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from actorkit.errors import DeclarationError, Rejected
+from actorkit.journal.identity import journal_id
+from actorkit.journal.protocols import Store
+from actorkit.serialization.encoding import Encoding
+from actorkit.sql.once import Once
+from actorkit.sql.table import Entry, NoTable, Outcome, Table
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.scope import Attempt
+from actorkit.workflow.steps import step_key
+from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.transactional import StepTransaction
+
+__all__ = ["KEEP", "SqlTransaction", "run_blocking"]
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+KEEP: Final = timedelta(days=30)
+_BATCH_ROWS: Final = 500
+
+
+class SqlTransaction(StepTransaction[T]):
+    """The base of the transactions that a step can inject."""
+
+    def __init__(self, database: str, keep: timedelta) -> None:
+        super().__init__(f"{type(self).__name__}({database})")
+        if not isinstance(keep, timedelta) or keep < timedelta(days=1):
+            raise DeclarationError(f"{self.name} has keep={keep!r}. Pass a timedelta of at least one day.")
+        self._keep_s = int(keep.total_seconds())
+
+    @abstractmethod
+    async def _with_table(self, action: Callable[[Table], R]) -> R:
+        """Call ``action`` in a transaction of its own."""
+
+    def _once(self, attempt: Attempt, reply: Encoding) -> Once:
+        claim = attempt.claim
+        assert claim is not None
+        entry = Entry(claim.journal, step_key(), attempt.run, claim.history, self._keep_s, claim.now_s)
+        return Once(entry, attempt, reply, claim.failure)
+
+    async def sweep(self, store: Store, now_s: int) -> None:
+        """Remove the rows whose history had ended at two checks that are ``keep`` apart. Internal.
+
+        Age alone removes nothing, because a held or paused run may repeat its step at any time.
+        """
+        journal = journal_id(store)
+        with suppress(NoTable):
+            while rows := await self._with_table(lambda table: table.take_due(journal, now_s, _BATCH_ROWS)):
+                current = {run: await _open_history(store, run) for run in dict.fromkeys(row[1] for row in rows)}
+                if ended := [key for key, run, history in rows if history != current[run]]:
+                    await self._with_table(partial(Table.retire, journal=journal, now_s=now_s, keys=ended))
+
+
+async def _open_history(store: Store, run: str) -> int | None:
+    state = await stored_state(store, RunEntity, run)
+    return state.began_seed if state.phase and not state.is_over else None
+
+
+def run_blocking(
+    once: Once,
+    begin: Callable[[], AbstractContextManager[tuple[Any, Table]]],
+    call: Callable[..., object],
+    /,
+    *args: Any,
+    **kwargs: Any,
+) -> object:
+    """Run an attempt. ``begin`` opens a transaction, and ``call`` calls the step's function with its connection."""
+
+    def attempt() -> Outcome:
+        try:
+            with begin() as (connection, table):
+                return once.begin(table) or once.returned(table, call(connection, *args, **kwargs))
+        except Rejected as rejection:
+            with begin() as (_, table):
+                return once.rejected(table, rejection)
+
+    with suppress(NoTable):
+        return once.deliver(attempt())
+    with begin() as (_, table):
+        table.create()
+    return once.deliver(attempt())

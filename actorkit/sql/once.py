@@ -1,0 +1,94 @@
+"""One attempt of a step in a transaction.
+
+An attempt inserts the step's row before it calls the function, and reports only an outcome that is committed in that
+row. So the first attempt to commit decides for all others, whether it stores a result, a rejection or the failure.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from actorkit.errors import HoldRun, Rejected
+from actorkit.serialization.encoding import Encoding
+from actorkit.sql.table import Entry, Outcome, Table
+from actorkit.workflow.outcomes import decode_rejection, encode_checked_rejection
+from actorkit.workflow.scope import Attempt
+
+__all__ = ["Once"]
+
+_ENDS_TRANSACTION: Final = re.compile(r"\s*(COMMIT|END|ABORT|ROLLBACK(?!(\s+\w+)?\s+TO\b))\b", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class Once:
+    """The operations of one attempt on the table."""
+
+    entry: Entry
+    attempt: Attempt
+    reply: Encoding
+    failure: bytes
+    """The encoded ``StepFailed`` if the step has no attempts left."""
+
+    def begin(self, table: Table) -> Outcome | None:
+        """Return the step's outcome, or ``None`` if the function must run in this transaction."""
+        return self._reject(table, self.failure) if self.failure else table.claim(self.entry)
+
+    def returned(self, table: Table, result: object) -> Outcome:
+        """Store the result in the transaction of ``begin``."""
+        try:
+            outcome = Outcome(self.reply.store(result, "the result")[0])
+        except Exception as error:
+            raise self._unstorable(error) from error
+        return self._store(table, outcome)
+
+    def rejected(self, table: Table, rejection: Rejected) -> Outcome:
+        """Store the rejection in a new transaction, unless another attempt has stored an outcome since the rollback."""
+        try:
+            encoded = encode_checked_rejection(rejection)
+        except TypeError as error:
+            raise self._unstorable(error) from error
+        return self._reject(table, encoded)
+
+    def deliver(self, outcome: Outcome) -> object:
+        """Return or raise a committed outcome."""
+        if outcome.rejection is not None:
+            raise decode_rejection(outcome.rejection)
+        if outcome.result is None:
+            raise HoldRun(
+                f"Step {self.attempt.step!r} has committed a part of its work by itself. Undo that part, delete "
+                f"step_key {self.entry.key!r} from actorkit_step_outcomes, and then resume the run."
+            )
+        try:
+            return self.reply.decode(outcome.result)
+        except Exception as error:
+            raise HoldRun(
+                f"Step {self.attempt.step!r} has committed a result that does not match its return type: {error}. "
+                "Deploy a type that can read it."
+            ) from error
+
+    def check_statement(self, statement: object) -> None:
+        """Catch a plain ``COMMIT`` or ``ROLLBACK`` of the step before it is sent."""
+        if isinstance(statement, str) and _ENDS_TRANSACTION.match(statement):
+            raise self.ended_early()
+
+    def ended_early(self) -> HoldRun:
+        return HoldRun(
+            f"Step {self.attempt.step!r} ends its connection's transaction by itself. Return to commit, and raise to "
+            "roll back."
+        )
+
+    def _reject(self, table: Table, rejection: bytes) -> Outcome:
+        return table.claim(self.entry) or self._store(table, Outcome(rejection=rejection))
+
+    def _store(self, table: Table, outcome: Outcome) -> Outcome:
+        if self.attempt.is_cancelled:
+            # The function may have stopped halfway.
+            raise TimeoutError("The attempt was cancelled, so its transaction is rolled back.")
+        if not table.store(self.entry, outcome):
+            raise self.ended_early()
+        return outcome
+
+    def _unstorable(self, error: Exception) -> HoldRun:
+        return HoldRun(f"Step {self.attempt.step!r} was rolled back, because its outcome cannot be stored: {error}")

@@ -1,0 +1,206 @@
+"""Steps in a transaction of SQLAlchemy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from actorkit.errors import DeclarationError, HoldRun, Rejected
+from actorkit.serialization.encoding import Encoding
+from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
+from actorkit.sql.once import Once
+from actorkit.sql.table import NoTable, Outcome, Table
+from actorkit.workflow.dependencies import Dependency
+from actorkit.workflow.scope import Attempt
+from actorkit.workflow.threads import in_thread
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection, Engine
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession  # noqa: F401 - named in a base class
+    from sqlalchemy.orm import Session  # noqa: F401
+
+__all__ = ["AsyncTransaction", "Transaction"]
+
+R = TypeVar("R")
+
+_SESSION: Final[dict[str, Any]] = {"join_transaction_mode": "create_savepoint", "expire_on_commit": False}
+"""The session's ``commit`` and ``rollback`` act on a savepoint, so they cannot separate the effects from the row."""
+
+
+class Transaction(SqlTransaction["Session"]):
+    """Gives a plain `def` step a SQLAlchemy `Session` whose changes take effect exactly once.
+
+    ::
+
+        db = Transaction(engine)
+
+        @step
+        def pay(cents: int, session: Session = inject(db)) -> None:
+            session.add(Payment(cents=cents))
+
+    The transaction commits with the step's result when the function returns, and rolls back when it raises.
+
+    Args:
+        engine: A `@dependency` that provides an `Engine` for PostgreSQL or SQLite.
+        keep: How long a step's outcome stays in the database after its run has ended. It must exceed the age of any
+            backup of the journal that you may restore.
+
+    Raises:
+        DeclarationError: `engine` is not a dependency, or `keep` is less than a day.
+    """
+
+    def __init__(self, engine: Dependency[Engine], *, keep: timedelta = KEEP) -> None:
+        super().__init__(_name_of(engine), keep)
+        self._engine = engine
+
+    async def _surround(
+        self, function: Callable[..., Any], parameter: str, attempt: Attempt, reply: Encoding
+    ) -> Callable[..., Any]:
+        once = self._once(attempt, reply)
+
+        def call(connection: Connection, /, *args: Any, **kwargs: Any) -> object:
+            from sqlalchemy.orm import Session
+
+            with _guarded(connection, once), Session(connection, **_SESSION) as session:
+                result = function(*args, **kwargs, **{parameter: session})
+                session.commit()
+                return result
+
+        return partial(run_blocking, once, partial(_begin, await _open(self._engine, is_async=False)), call)
+
+    async def _with_table(self, action: Callable[[Table], R]) -> R:
+        engine = await _open(self._engine, is_async=False)
+
+        def run() -> R:
+            with _begin(engine) as (_, table):
+                return action(table)
+
+        return await in_thread(run)
+
+
+class AsyncTransaction(SqlTransaction["AsyncSession"]):
+    """Gives an `async def` step a SQLAlchemy `AsyncSession` whose changes take effect exactly once.
+
+    Args:
+        engine: A `@dependency` that provides an `AsyncEngine` for PostgreSQL or SQLite.
+        keep: As for `Transaction`.
+
+    Raises:
+        DeclarationError: `engine` is not a dependency, or `keep` is less than a day.
+    """
+
+    is_async = True
+
+    def __init__(self, engine: Dependency[AsyncEngine], *, keep: timedelta = KEEP) -> None:
+        super().__init__(_name_of(engine), keep)
+        self._engine = engine
+
+    async def _surround(
+        self, function: Callable[..., Any], parameter: str, attempt: Attempt, reply: Encoding
+    ) -> Callable[..., Any]:
+        from sqlalchemy.ext.asyncio import AsyncSession
+
+        once, engine = self._once(attempt, reply), await _open(self._engine, is_async=True)
+
+        async def transact(*args: Any, **kwargs: Any) -> Outcome:
+            try:
+                async with engine.begin() as connection:
+                    table = await connection.run_sync(_table)
+                    if outcome := await connection.run_sync(lambda _: once.begin(table)):
+                        return outcome
+                    assert connection.sync_connection is not None
+                    with _guarded(connection.sync_connection, once):
+                        async with AsyncSession(connection, **_SESSION) as session:
+                            result = await function(*args, **kwargs, **{parameter: session})
+                            await session.commit()
+                    return await connection.run_sync(lambda _: once.returned(table, result))
+            except Rejected as rejection:
+                return await self._with_table(partial(once.rejected, rejection=rejection))
+
+        async def run(*args: Any, **kwargs: Any) -> object:
+            with suppress(NoTable):
+                return once.deliver(await transact(*args, **kwargs))
+            await self._with_table(Table.create)
+            return once.deliver(await transact(*args, **kwargs))
+
+        return run
+
+    async def _with_table(self, action: Callable[[Table], R]) -> R:
+        async with (await _open(self._engine, is_async=True)).begin() as connection:
+            return await connection.run_sync(lambda blocking: action(_table(blocking)))
+
+
+def _name_of(engine: object) -> str:
+    if not isinstance(engine, Dependency):
+        raise DeclarationError(
+            f"A transaction takes a function marked with @dependency that provides an engine, not {type(engine)}."
+        )
+    return engine.name
+
+
+async def _open(dependency: Dependency[R], *, is_async: bool) -> R:
+    from sqlalchemy import Engine, SingletonThreadPool, StaticPool
+
+    engine = await dependency.get()
+    blocking = getattr(engine, "sync_engine", None) if is_async else engine
+    if not isinstance(blocking, Engine):
+        raise HoldRun(
+            f"The dependency {dependency.name} provides {type(engine)}. Give Transaction an Engine, and "
+            "AsyncTransaction an AsyncEngine."
+        )
+    if isinstance(blocking.pool, StaticPool | SingletonThreadPool):
+        raise HoldRun(
+            f"The engine {dependency.name} has a {type(blocking.pool).__name__}, so transactions would share a "
+            "connection. Use the default pool, and for SQLite a file."
+        )
+    return engine
+
+
+@contextmanager
+def _begin(engine: Engine) -> Generator[tuple[Connection, Table]]:
+    with engine.begin() as connection:
+        yield connection, _table(connection)
+
+
+def _table(connection: Connection) -> Table:
+    """Make sure that the driver has really begun a transaction, and return the table in it."""
+    from sqlalchemy import text
+
+    def execute(statement: str, values: Mapping[str, object]) -> Any:
+        result = connection.execute(text(statement), values)
+        return result.all() if result.returns_rows else ()
+
+    pooled: Any = connection.connection
+    if any(getattr(each, "autocommit", None) is True for each in (pooled.dbapi_connection, pooled.driver_connection)):
+        raise HoldRun("A step's engine is in autocommit mode, so it has no transactions. Give it an isolation level.")
+    if connection.dialect.name == "sqlite" and not pooled.driver_connection.in_transaction:
+        # Depending on its settings, the sqlite3 module begins late or never.
+        connection.exec_driver_sql("BEGIN IMMEDIATE")
+    return Table(connection.dialect.name, execute)
+
+
+@contextmanager
+def _guarded(connection: Connection, once: Once) -> Generator[None]:
+    """Keep the step's function from ending the transaction behind its session."""
+    from sqlalchemy import event
+
+    is_in_function = True
+
+    def refuse(_: Connection) -> None:
+        if is_in_function:
+            connection.invalidate()  # This rolls back, even if the function catches the error.
+            raise once.ended_early()
+
+    def check(_connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+        once.check_statement(statement)
+
+    event.listen(connection, "commit", refuse)
+    event.listen(connection, "rollback", refuse)
+    event.listen(connection, "before_cursor_execute", check)
+    try:
+        yield
+    finally:
+        is_in_function = False
