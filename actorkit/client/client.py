@@ -330,6 +330,11 @@ class _Target(Follower):
     async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
         return await self.system.runner.ends.answer(pid, receipt)
 
+    async def fork(
+        self, pid: PersistenceId, *, id: str | None, step: str | None, force: bool, key: str | None
+    ) -> PersistenceId:
+        return await self.system.runner.ends.fork(pid, id=id, step=step, force=force, key=key)
+
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
         return await self.system.runner.ends.rewind(pid, step, force=force)
 

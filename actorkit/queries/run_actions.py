@@ -21,7 +21,7 @@ from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.state import OPEN_PHASES, Phase
 from actorkit.workflow.texts import storable
 
-__all__ = ["Action", "Outcome", "act_on", "cancel", "encode_signal", "retry", "rewind", "signal", "terminate"]
+__all__ = ["Action", "Outcome", "act_on", "cancel", "encode_signal", "fork", "retry", "rewind", "signal", "terminate"]
 
 _CALLS_AT_ONCE: Final = 100
 _BUILT_IN: Final[dict[str, type]] = {cls.__name__: cls for cls in (str, int, float, bool, list, dict)}
@@ -74,10 +74,27 @@ async def cancel(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
     return ()
 
 
-async def terminate(runner: RunHost, pid: PersistenceId, *, reason: str) -> Sequence[str]:
-    """Ends a run without running its code."""
-    pending = await run_call(runner.region, pid, RunEntity.terminate, storable(reason))
-    return [f"not compensated: {each}" for each in pending]
+async def terminate(
+    runner: RunHost, pid: PersistenceId, *, reason: str, descendants: bool = False, key: str | None = None
+) -> Sequence[str]:
+    """Ends a run without running its code. The nodes end its ``descendants`` afterwards."""
+    method = RunEntity.terminate_tree if descendants else RunEntity.terminate
+    call = run_call(runner.region, pid, method, storable(reason))
+    call.key = key
+    return [f"not compensated: {each}" for each in await call]
+
+
+async def fork(
+    runner: RunHost,
+    pid: PersistenceId,
+    *,
+    id: str | None = None,
+    step: str | None = None,
+    force: bool = False,
+    key: str | None = None,
+) -> Sequence[str]:
+    """Runs a run again under a new id. One ``key`` can serve many runs."""
+    return [f"forked as {await runner.ends.fork(pid, id=id, step=step, force=force, key=key)}"]
 
 
 async def rewind(runner: RunHost, pid: PersistenceId, *, step: str, force: bool) -> Sequence[str]:

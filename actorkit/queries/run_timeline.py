@@ -24,7 +24,7 @@ from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.workflow import events as run_events
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.identity import scopes_of, step_key
-from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, decode_rejection
+from actorkit.workflow.outcomes import FORKED, StepOutcome, decode_outcomes, decode_rejection
 from actorkit.workflow.state import RunState
 from actorkit.workflow.step_names import is_transaction
 
@@ -292,6 +292,8 @@ def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Conta
         return TimelineEntry("timer", "Timer", time, "fired")
     if outcome.is_cancel:
         return TimelineEntry("run", "Cancellation", time, "received", "warning")
+    if outcome.is_rewind and outcome.number == FORKED:
+        return TimelineEntry("run", "Fork", time, "began", note="The steps before this point are copies.")
     if outcome.is_rewind:
         return TimelineEntry("run", "Permits", time, "returned")
     entry = TimelineEntry("step", name, time, "completed", "ok", key=outcome.key)

@@ -35,8 +35,9 @@ from actorkit.workflow.dependencies import Override
 from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import Began, Progressed
 from actorkit.workflow.execution import FunctionExecution, NonDeterminismError, Returned
+from actorkit.workflow.fork_points import new_run
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
-from actorkit.workflow.run_context import Run, digest_of
+from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.work import Step, Work
 
 __all__ = ["replay_as_asked", "replayed_everywhere"]
@@ -180,9 +181,7 @@ def _replay(workflow: Workflow[Any, Any], run: str, events: Sequence[tuple[str, 
     places: list[_Place] = []
     for began, outcomes in _histories(events):
         execution = _Traced(run, began.now_us)
-        coroutine = workflow.body(
-            Run(execution, PersistenceId.parse(run).id, began.version, began.seed), began.arguments
-        )
+        coroutine = workflow.body(new_run(execution, PersistenceId.parse(run), began), began.arguments)
         never_began = bool(outcomes) and outcomes[0].is_cancel and not outcomes[0].number
         execution.run(coroutine, cancelled=never_began)
         places.append(execution.place(""))

@@ -47,4 +47,5 @@ Reading and operating runs:
 - ``answer_watcher`` waits for the answer to a request. ``pause_list`` and ``pauses`` pause whole workflows.
 - ``listing`` and ``stored_state`` read the journal without activating a run.
 - ``rewinding`` plans a rewind, and ``rewound`` continues after one. ``retention`` and ``trimming`` remove old records.
+- ``forking`` plans a fork, and ``fork_points`` replays its copied outcomes. ``descendants`` terminates a tree of runs.
 """

@@ -67,5 +67,9 @@ class Child:
                 return
             # A child that has ended or has called ``run.commit()`` rejects the cancellation.
             with suppress(Rejected):
-                await run_call(self._execution, self._pid, run_entity().cancel)
+                if not self._execution.is_forked:
+                    await run_call(self._execution, self._pid, run_entity().cancel)
+                elif not await run_call(self._execution, self._pid, run_entity().cancel_child):
+                    # The child belongs to the fork's original.
+                    return
         self._ending = await self._execution.follow(self._pid, has_ended=False)

@@ -135,6 +135,13 @@ class Compensations:
         if step is not None and self.pending.pop(step.key, None) is not None:
             self.changed[step.key] = None
 
+    def disown_finished(self) -> None:
+        """Never compensate the steps that have finished. A fork leaves them to its original."""
+        for compensation in self.stack:
+            if compensation.step is not None and compensation.step.outcome is not None:
+                self.needless(compensation.step)
+                compensation.step = None
+
     def keep_taken(self) -> None:
         """Drop the compensations of all steps whose result the workflow function has received."""
         for compensation in self.stack:

@@ -180,6 +180,7 @@ class RunCoordinator:
         # A signal may have been accepted while the beginning was being stored.
         if (
             began is None
+            or began.segments
             or entity is None
             or entity.state is None
             or entity.state.signals
@@ -270,7 +271,8 @@ class RunCoordinator:
             if execution is not None and not self._closed:
                 self._saver.compare_compensations(execution, reader.compensations)
                 self._replayed.is_replaying, self._replayed.dropped = False, reader.dropped
-                self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if summary.rewinds else None
+                is_cut = summary.rewinds or reader.began.segments
+                self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if is_cut else None
                 self._go_live(execution, execution.asked(), reader.attempts)
 
     def _resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:

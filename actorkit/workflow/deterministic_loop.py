@@ -119,6 +119,18 @@ class DeterministicLoop(BareLoop):
 
     # ------------------------------------------------------------------------------------------ called by the execution
 
+    def begin_as(self, name: str, now_us: int) -> None:
+        """Take the start time and the order of tasks of another run, to replay its outcomes."""
+        self.now_us, self._number = now_us, crc32(name.encode()) << 24
+
+    def skip_to(self, now_us: int) -> None:
+        """Move the clock forward. Each timer keeps its remaining time."""
+        skipped_us = max(now_us - self.now_us, 0)
+        self.now_us += skipped_us
+        for _, _, call in self._timers:
+            call.when_us = min(call.when_us + skipped_us, NEVER_US)
+        self._timers = sorted((call.when_us, number, call) for _, number, call in self._timers)
+
     def run_until_waiting(self) -> None:
         """Run all ready callbacks. Raises ``RuntimeError`` for a busy loop that never waits."""
         ready = self._ready

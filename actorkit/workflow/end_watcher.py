@@ -27,6 +27,7 @@ from actorkit.workflow.answers import Receipt
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.execution import Follower
+from actorkit.workflow.forking import fork
 from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.rewinding import rewind
 
@@ -112,6 +113,12 @@ class EndWatcher(Follower):
 
     async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
         return await self.answers.answer(pid, receipt)
+
+    async def fork(
+        self, pid: PersistenceId, *, id: str | None, step: str | None, force: bool, key: str | None
+    ) -> PersistenceId:
+        """Fork a run, and return the id of the fork. See ``RunReference.fork``."""
+        return await fork(self._region, self._journal, pid, id=id, step=step, force=force, key=key)
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
         """Rewind a held run to the point before ``step``, and return the dropped steps. See ``RunReference.rewind``."""

@@ -34,7 +34,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.entity import entity_of
 from actorkit.persistence.housekeeping import delete_if_possible
 from actorkit.workflow.answers import Receipt, closing_answers, request_id, with_id
-from actorkit.workflow.attributes import PARENT
+from actorkit.workflow.attributes import FORK_OF, PARENT
 from actorkit.workflow.beginnings import Beginning, earlier_beginnings, has_digest
 from actorkit.workflow.causes import encode_cause
 from actorkit.workflow.environment import LiveRun, RunAttributes, RunEnvironment, RunRow
@@ -61,7 +61,9 @@ from actorkit.workflow.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTIN
 from actorkit.workflow.identity import first_seed, key_scope, next_seed
 from actorkit.workflow.messages import (
     TOO_LONG,
+    Activity,
     Expiry,
+    ForkPlan,
     HistorySummary,
     RunProgress,
     RunStatus,
@@ -70,7 +72,14 @@ from actorkit.workflow.messages import (
     summary_of,
 )
 from actorkit.workflow.observing import run_continues, run_ended
-from actorkit.workflow.outcomes import GIVEN_MAX_BYTES, REWOUND, StepOutcome, encode_outcomes, rejection_as_stored
+from actorkit.workflow.outcomes import (
+    FORKED,
+    GIVEN_MAX_BYTES,
+    REWOUND,
+    StepOutcome,
+    encode_outcomes,
+    rejection_as_stored,
+)
 from actorkit.workflow.parts import Cut
 from actorkit.workflow.pools import Place, leave_messages
 from actorkit.workflow.progress_events import check_signals, has_cancel, store_progress
@@ -96,6 +105,7 @@ The same limit applies separately to the schedules and limits that observe the r
 """
 _NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING, EXHAUSTED)
 _LISTED_MAX: Final = 1_000
+_SWEEP_AGAIN: Final = timedelta(seconds=20)
 _STEP_MAX_CHARS: Final = 256
 _CHECKPOINTS_PER_KEEP: Final = 16
 """The most checkpoints that a restarting run writes per ``keep`` period.
@@ -289,17 +299,66 @@ class RunEntity(
         self._check_under_way()
         live = self._live()
         pending = list((self.state.compensations if live is None else live.compensations()).items())[::-1]
-        for step, compensation in pending[:_LISTED_MAX]:
-            self.emit(NotCompensated(step, f"{compensation} did not run"))
+        if step := "" if live is None else live.activity().step[:_STEP_MAX_CHARS]:
+            # A fork can then name the step.
+            self.emit(Waits((), False, (), step))
+        for key, compensation in pending[:_LISTED_MAX]:
+            self.emit(NotCompensated(key, f"{compensation} did not run"))
         why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
         self._wake_watchers()
         self._return_tickets(self.state.tickets + (() if live is None else live.tickets()))
         self._close_requests((), "was terminated")
         self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True))
-        step = "" if live is None else live.activity().step[:_STEP_MAX_CHARS]
         current_decision().attach(RunRow(RunNote(self.state.phase, False, step, 0, storable(self.state.why))))
         listed = [f"{compensation} for {step}" for step, compensation in pending[:_LISTED_MAX]]
         return listed if len(pending) <= _LISTED_MAX else [*listed, f"and {len(pending) - _LISTED_MAX} more"]
+
+    @command
+    def terminate_tree(self, reason: str) -> list[str]:
+        """Do ``terminate`` unless the run has ended, and have its descendants terminated. See ``descendants``."""
+        self._check_exists()
+        require_steering(self)
+        pending: list[str] = []
+        if self.state.is_over:
+            self.emit(SignalConsumed(0))  # changes nothing, but the journal feature needs an event
+        else:
+            pending = RunEntity.terminate.function(self, reason)
+        self.remind(f"sweep {self.version}", self.sweep(reason, self.version), after=timedelta())
+        return pending
+
+    @command
+    def sweep(self, reason: str, number: int) -> None:
+        """Make sure that this node is terminating the run's descendants, until ``swept``."""
+        self.remind(f"sweep {number}", self.sweep(reason, number), after=_SWEEP_AGAIN)
+        self._environment.sweep(self._entity.pid, reason, number)
+
+    @command
+    def swept(self, number: int) -> None:
+        self.forget(f"sweep {number}")
+        self._delete_if_removed()
+
+    @command
+    def fork(self, plan: ForkPlan) -> None:
+        """Begin as a fork of another run, as the module ``forking`` has planned."""
+        if self.state.phase:
+            if self.state.attributes.get(FORK_OF) != plan.attributes[FORK_OF]:
+                raise Rejected(f"Run {self._entity.pid} already exists. Give the fork another id.")
+            return
+        require_steering(self)
+        self._begin(plan.beginning, attributes=plan.attributes, fork=plan)
+        if plan.segments:
+            count, commit = plan.segments[-1].until, plan.committed_after
+            copy = RunProgress(0, b"", Phase.RUNNING, Activity(), count, plan.outcomes, committed_after=commit)
+            store_progress(self.state, copy, self.emit)
+            self._add_seed(self.state.seed, FORKED)
+
+    @command
+    def cancel_child(self) -> bool:
+        """Do ``cancel`` if the calling run has started this one. Otherwise return False."""
+        is_child = self.state.attributes.get(PARENT) == current_decision().call.trace.causation
+        if is_child:
+            RunEntity.cancel.function(self)
+        return is_child
 
     @command
     def rewind(
@@ -523,8 +582,8 @@ class RunEntity(
         self._void_tickets()
         return self._random_seed()
 
-    def _add_seed(self, seed: int) -> None:
-        outcome = StepOutcome(REWOUND, 0, b"", current_decision().time_us, msgspec.msgpack.encode(seed))
+    def _add_seed(self, seed: int, number: int = 0) -> None:
+        outcome = StepOutcome(REWOUND, number, b"", current_decision().time_us, msgspec.msgpack.encode(seed))
         self.emit(Progressed(1, encode_outcomes([outcome]), RULES))
 
     def _close_requests(self, kept: Iterable[PendingSignal], cause: str) -> None:
@@ -589,6 +648,7 @@ class RunEntity(
         *,
         first_digest: bytes = b"",
         attributes: dict[str, str] | None = None,
+        fork: ForkPlan | None = None,
     ) -> None:
         decision, entity, state = current_decision(), entity_of(self), self.state
         cause = encode_cause(decision.caused()) if cause is None else cause
@@ -619,7 +679,12 @@ class RunEntity(
         if scope and self._environment.has_old_owners():
             scope = ""
         start = version, arguments, first_digest or digest, seed, at, now_us
-        self.emit(Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes))
+        began = Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes)
+        if fork is not None:
+            began = msgspec.structs.replace(
+                began, version=beginning.version, rules=fork.rules, sent_digest=fork.sent_digest, segments=fork.segments
+            )
+        self.emit(began)
         self._wake()
 
     def _void_tickets(self) -> None:

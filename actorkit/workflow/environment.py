@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, RunNote, Store
 from actorkit.journal.removed_ids import removal_counts
 from actorkit.logs import get_logger
@@ -86,6 +87,8 @@ class RunEnvironment:
     read_pauses: Callable[[], None]
     """Makes the node read the list of paused workflows."""
     requests_max: int
+    sweep: Callable[[PersistenceId, str, int], None]
+    """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""
     _has_warned: bool = False
 
     async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:

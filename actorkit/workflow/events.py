@@ -33,6 +33,7 @@ __all__ = [
     "Resumed",
     "Rewound",
     "RunHeld",
+    "Segment",
     "SignalConsumed",
     "Signalled",
     "Superseded",
@@ -81,6 +82,19 @@ class Attempts(msgspec.Struct, frozen=True):
     """As ``Job.verdict``."""
 
 
+class Segment(msgspec.Struct, frozen=True):
+    """A run whose outcomes a fork has copied."""
+
+    id: str
+    seed: int
+    began_us: int
+    until: int
+    """The number of outcomes up to the end of this segment."""
+    hands_over: bool
+    """True if the next run takes over the compensations of the finished steps."""
+    is_fork: bool
+
+
 class Began(Event):
     """A new history of the run has begun: at its start, after ``run.again``, or after ``replace``."""
 
@@ -115,6 +129,8 @@ class Began(Event):
     """
     attributes: dict[str, str] | None = added(default=None)
     """The attributes with which the history begins. ``None`` keeps those that the run has."""
+    segments: tuple[Segment, ...] = added(default=())
+    """In a fork, the runs that produced the copied outcomes, oldest first."""
 
 
 class Progressed(Event, name="Told"):

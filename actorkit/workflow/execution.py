@@ -136,6 +136,11 @@ class Again(BaseException):
 class FunctionExecution(Follower):
     """One call of a workflow function, which receives outcomes one at a time."""
 
+    fork_points: dict[int, Callable[[], None]] | None = None
+    """In a fork, the callbacks that change the run's identity, by the number of outcomes. See ``fork_points``."""
+    is_forked = False
+    """True while the function has the identity of a fork, which may share children with its original."""
+
     def __init__(
         self,
         name: str,
@@ -279,6 +284,8 @@ class FunctionExecution(Follower):
                 raise self.mismatch(difference)
             repeatable = step.is_repeatable(outcome)
             self._complete(step, outcome)
+        if self.fork_points:
+            self.fork_points.pop(self.outcome_count, _nothing)()
         if not main.done():
             self.last_step = step or next(reversed(self.open.values()), self.last_step)
         if not repeatable or self._waits_for_more():
@@ -314,7 +321,7 @@ class FunctionExecution(Follower):
         for collection in (self.open, self.waits, self.started, self.attached, self._asked, self._abandoned):
             collection.clear()
         self.on_rewind, self.suspended, self.permits = [], set(), set()
-        self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = None
+        self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = self.fork_points = None
 
     def _waits_for_more(self) -> bool:
         """Return True if another step or a timer is pending. Its outcome could then have come before the newest one."""

@@ -26,10 +26,11 @@ from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.coordinator import AGAIN_S, RunCoordinator
 from actorkit.workflow.dependencies import Dependencies, Dependency
+from actorkit.workflow.descendants import Sweeper
 from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.environment import RunEnvironment
-from actorkit.workflow.events import Answered, Began, Ended, PauseRequested, Resumed, Rewound, Signalled, Superseded
+from actorkit.workflow.events import Answered, Began, Ended, PauseRequested, Resumed, Rewound, Superseded
 from actorkit.workflow.grace import Grace
 from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.parts import Channels, Tail
@@ -131,6 +132,7 @@ class RunHost:
                 workers.problem,
                 self.pauses.read,
                 settings.requests_max,
+                Sweeper(region, self._begin_task, settings.call_deadline_s).begin,
             )
         )
         region.provide(workers)
@@ -250,7 +252,7 @@ class RunHost:
         for each in append.events if Answered.event_name in events else ():
             if each.type == Answered.event_name:
                 self.ends.answers.stored(_decoded(each))
-        if Began.event_name in events and (append.expected or self._is_full or Signalled.event_name in events):
+        if Began.event_name in events and (append.expected or self._is_full or len(events) > 1):
             # The run will be replayed from the journal, although none of its steps can have begun.
             self.services.note_alive(stream, self.region.shards[append.shard].tenure)
         if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:

@@ -11,8 +11,9 @@ import msgspec
 
 from actorkit.errors import Rejected
 from actorkit.workflow.beginnings import Beginning
-from actorkit.workflow.events import Answered, Attempts, PendingSignal
+from actorkit.workflow.events import Answered, Attempts, PendingSignal, Segment
 from actorkit.workflow.parts import ChannelParts, Cut
+from actorkit.workflow.replay_rules import RULES
 from actorkit.workflow.state import Phase, RunState
 
 __all__ = [
@@ -20,6 +21,7 @@ __all__ = [
     "Activity",
     "CancelledBefore",
     "Expiry",
+    "ForkPlan",
     "HistorySummary",
     "RunProgress",
     "RunStatus",
@@ -96,6 +98,18 @@ class RunProgress(msgspec.Struct, frozen=True):
     """As in ``Progressed``."""
     leaves_limits: bool = False
     """True if a run that is being paused holds no permit, and so can give up its places in the queues of limits."""
+
+
+class ForkPlan(msgspec.Struct, frozen=True):
+    """All that a fork takes from its original."""
+
+    beginning: Beginning
+    sent_digest: bytes
+    attributes: dict[str, str]
+    segments: tuple[Segment, ...] = ()
+    outcomes: bytes = b""
+    rules: int = RULES
+    committed_after: int | None = None
 
 
 class HistorySummary(msgspec.Struct, frozen=True):

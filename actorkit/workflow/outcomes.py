@@ -15,6 +15,7 @@ from actorkit.serialization.encoding import CONTENT_MAX_BYTES, check_size
 
 __all__ = [
     "CANCELLED",
+    "FORKED",
     "GIVEN_MAX_BYTES",
     "OVERTAKING",
     "REWOUND",
@@ -42,6 +43,8 @@ REWOUND: Final = "rewound"
 
 The outcome holds the history's new random seed.
 """
+FORKED: Final = 1
+"""The ``number`` of the ``REWOUND`` outcome that follows the copied outcomes of a fork."""
 GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
 """The size limit of a run's arguments, signals, result and rejection. It leaves room for the event's other fields."""
 

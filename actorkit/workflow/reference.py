@@ -48,7 +48,11 @@ class Listener(Protocol):
 
 @runtime_checkable
 class Rewinder(Protocol):
-    """The interface through which a run reference rewinds its run. Nodes and clients implement it."""
+    """The interface through which a run reference rewinds or forks its run. Nodes and clients implement it."""
+
+    async def fork(
+        self, pid: PersistenceId, *, id: str | None, step: str | None, force: bool, key: str | None
+    ) -> PersistenceId: ...
 
     async def rewind(self, pid: PersistenceId, step: str, *, force: bool) -> list[str]: ...
 
@@ -335,22 +339,55 @@ class RunReference(Generic[P, R]):
         """
         return RunCommand(self._method(run_entity().cancel), tuple)
 
-    def terminate(self, reason: str = "") -> Coroutine[Any, Any, list[str]]:
+    def terminate(
+        self, reason: str = "", *, descendants: bool = False, idempotency_key: str | None = None
+    ) -> Coroutine[Any, Any, list[str]]:
         """End the run at once, in any phase, without running its code. Callers that wait get `RunTerminated`.
 
-        Running steps are cancelled. Child runs continue.
+        Running steps are cancelled.
 
         Args:
             reason: Stored with the run, and included in the error.
+            descendants: Also terminate the runs that this run has started, and theirs, even if this run has finished.
+                The nodes do that after the call has returned, and continue after a crash.
+            idempotency_key: Makes a repeated call take effect once.
 
         Returns:
             The compensations that were not run, newest first, such as `refund for charge#1`. If there are any, the run
             ends in the phase `stuck`.
 
         Raises:
-            Rejected: The run has already finished.
+            Rejected: The run was never started, or has already finished and `descendants` is not set.
         """
-        return self._call(run_entity().terminate, storable(reason))
+        method = self._method(run_entity().terminate_tree if descendants else run_entity().terminate)
+        return method.options(idempotency_key=idempotency_key)(storable(reason))
+
+    async def fork(
+        self, id: str | None = None, *, step: str | None = None, force: bool = False, idempotency_key: str | None = None
+    ) -> RunReference[P, R]:
+        """Run this run again under a new id, with the same arguments. This run stays as it is.
+
+        Args:
+            id: The id of the fork. If this run already has a fork with that id, the call returns it.
+            step: The first step to run again, named as for `rewind`, or the step at which the run has stopped. The
+                fork copies the outcomes before it, at most 8 MiB. By default it copies none.
+            force: Fork although this run is still open, or has compensated steps that the fork copies.
+            idempotency_key: Determines the id if none is given, so a repeated call makes no second fork.
+
+        Returns:
+            A reference to the fork, which has started.
+
+        Raises:
+            Rejected: The run or the step does not exist, the id is taken, the fork cannot work, or it needs `force`.
+            TypeError: Called inside an entity or a workflow.
+        """
+        target = self._target
+        if not isinstance(target, Rewinder):
+            raise TypeError(
+                f"fork() of {self!r} cannot be used in an entity or a workflow. Use a reference from system.get()."
+            )
+        pid = await target.fork(self._pid, id=id, step=step, force=force, key=idempotency_key)
+        return RunReference[P, R](self._target, pid, self._beginning, self._reply)
 
     async def rewind(self, step: str, *, force: bool = False) -> list[str]:
         """Rewind a held run to the point before a step, and resume it.

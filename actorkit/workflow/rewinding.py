@@ -18,7 +18,7 @@ from actorkit.workflow.state import Phase
 from actorkit.workflow.step_names import called, is_transaction, stored_label
 from actorkit.workflow.stored_parts import planned_cuts
 
-__all__ = ["rewind"]
+__all__ = ["listed", "place_of", "rewind"]
 
 _SHOWN_MAX: Final = 10
 _SIGNAL: Final = "signal "
@@ -39,7 +39,9 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
     summary = await run_call(region, pid, RunEntity.summary)
     reader = HistoryReader(journal, str(pid), summary)
     outcomes = [outcome async for outcome in reader.outcomes()]
-    keep = _place_of(step, outcomes)
+    keep = place_of(step, outcomes)
+    if any(keep < segment.until for segment in reader.began.segments):
+        raise Rejected(f"The run has copied {outcomes[keep].key} from its original. Fork from that step instead.")
     committed_after = reader.committed_after
     if committed_after is not None and not 0 <= committed_after <= keep:
         raise Rejected(
@@ -49,7 +51,7 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
     acted = [each.key for each in dropped if each.key in reader.compensations or _is_command(region, each)]
     if acted and not force:
         raise Rejected(
-            f"Rewinding would drop entity commands or steps with a compensation ({_listed(acted)}), whose effects "
+            f"Rewinding would drop entity commands or steps with a compensation ({listed(acted)}), whose effects "
             "would remain. Rewind to a later step, or use force."
         )
     if summary.answered_after > keep and not force:
@@ -84,7 +86,7 @@ async def _check_forwarding(region: Region, dropped: list[StepOutcome]) -> None:
             )
 
 
-def _place_of(step: str, outcomes: list[StepOutcome]) -> int:
+def place_of(step: str, outcomes: list[StepOutcome]) -> int:
     """Return the index of the last outcome whose key, name or label is ``step``.
 
     Raises ``Rejected`` if there is none.
@@ -95,7 +97,7 @@ def _place_of(step: str, outcomes: list[StepOutcome]) -> int:
     for place, outcome in reversed(steps):
         if step in (outcome.key, outcome.name, stored_label(outcome)) and step:
             return place
-    newest = _listed([outcome.key for _, outcome in reversed(steps) if _is_step(outcome)]) or "none"
+    newest = listed([outcome.key for _, outcome in reversed(steps) if _is_step(outcome)]) or "none"
     raise Rejected(f"The run has no finished step {step!r}. Its newest steps are: {newest}")
 
 
@@ -119,5 +121,5 @@ def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
     return None
 
 
-def _listed(steps: list[str]) -> str:
+def listed(steps: list[str]) -> str:
     return ", ".join(steps[:_SHOWN_MAX]) + (", ..." if len(steps) > _SHOWN_MAX else "")

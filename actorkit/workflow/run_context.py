@@ -67,17 +67,24 @@ class Run:
     `asyncio.gather` work as usual, and survive restarts.
     """
 
-    __slots__ = ("_execution", "_random", "_seed", "id", "version")
+    __slots__ = ("_execution", "_random", "_seed", "id", "original_id", "version")
 
     def __init__(self, execution: FunctionExecution, id: str, version: int, seed: int) -> None:
         self.id: Final = id
-        """The id of the run."""
+        """The id of the run. In a fork, it is the original's id until the function reaches the fork point."""
+        self.original_id: Final = id
+        """The value of `id` when the function began. It differs only in a fork that has copied steps."""
         self.version: Final = version
         """The `@workflow(version=...)` with which the run started. Branch on it where the code has changed."""
         self._execution = execution
         self._seed = seed
         self._random: Random | None = None
         execution.handle, execution.seed = self, seed
+
+    def __reseed__(self, seed: int) -> None:
+        self._seed = seed
+        if self._random is not None:
+            self._random.seed(seed)
 
     @property
     def now(self) -> datetime:
