@@ -741,7 +741,8 @@ class RunCoordinator:
         activity = Activity()
         try:
             if isinstance(ending, FunctionRejected):
-                more["rejection"], activity = encode_checked_rejection(ending.rejection), Activity(self._last_step())
+                more["rejection"], last = encode_checked_rejection(ending.rejection), execution.last_step
+                activity = Activity(self._last_step(), attempt=int(last is not None and last.outcome is None))
             elif isinstance(ending, Replaced):
                 more["again"] = ending.again
             else:

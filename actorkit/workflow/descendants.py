@@ -79,7 +79,7 @@ class Sweeper:
         before = from_unix_us(state.began_us) if state.began_at > number else None
         parents, seen, ended = [str(root)], {str(root)}, list[bool]()
         while parents:
-            listing = RunListing(store, RunFilter(parent=parents.pop(), started_before=before))
+            listing = RunListing(store, RunFilter(parent=parents.pop(), started_before=before), newest_first=True)
             before = after = None
             while True:
                 page = await listing.page(after=after)

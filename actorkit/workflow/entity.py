@@ -519,7 +519,11 @@ class RunEntity(
         if progress.phase == Phase.PAUSED:
             return self._end_pausing(progress)
         continues = progress.phase == Phase.RUNNING and state.phase in (Phase.HELD, Phase.PAUSED)
-        if progress.waits != state.waits or is_waiting or continues:
+        if progress.rejection:
+            if now.attempt:
+                # The step has no outcome by which a fork could name it.
+                self.emit(Waits((), False, (), step))
+        elif progress.waits != state.waits or is_waiting or continues:
             failure = (now.attempt, now.error) if is_waiting and now.error else None
             self.emit(
                 Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us, progress.tickets, failure)

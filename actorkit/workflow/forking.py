@@ -21,15 +21,14 @@ from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.events import Began, Ended, Paused, RunHeld, Segment, Waits
 from actorkit.workflow.messages import ForkPlan
-from actorkit.workflow.outcomes import StepOutcome, decode_rejection, encode_outcomes
+from actorkit.workflow.outcomes import GIVEN_MAX_BYTES, StepOutcome, decode_rejection, encode_outcomes
 from actorkit.workflow.replay import HistoryReader
-from actorkit.workflow.rewinding import listed, place_of
+from actorkit.workflow.rewinding import is_step, listed, place_of
 from actorkit.workflow.state import Phase
 from actorkit.workflow.step_names import called, stored_label
 
 __all__ = ["fork"]
 
-_COPY_MAX_BYTES: Final = 8 << 20
 _PREFIX_MAX_BYTES: Final = 160
 _STARTS: Final = ("start", "start_with", "replace")
 
@@ -52,8 +51,10 @@ class _Original(HistoryReader):
         super()._note(event)
         if isinstance(event, Ended):
             self.ended = event
-        # Without an attempt, a hold names the last finished step.
-        elif isinstance(event, Waits | Paused) or (isinstance(event, RunHeld) and event.attempt):
+        elif isinstance(event, RunHeld):
+            # Without an attempt, a hold names the last finished step.
+            self.open_step = event.step if event.attempt else ""
+        elif isinstance(event, Waits | Paused):
             self.open_step = event.step or self.open_step
 
 
@@ -98,8 +99,9 @@ async def _plan(region: Region, journal: Journal, pid: PersistenceId, step: str 
     plan = ForkPlan(Beginning(began.version, began.arguments, began.digest), began.sent_digest, attributes)
     if step is None or not (keep := _fork_point(pid, step, original, outcomes)):
         return plan
-    if len(copy := encode_outcomes(outcomes[:keep])) > _COPY_MAX_BYTES:
-        raise Rejected(f"The results of run {pid} before {step} exceed 8 MiB. Fork from an earlier step, or the start.")
+    # The plan must fit into one message between nodes.
+    if len(copy := encode_outcomes(outcomes[:keep])) + len(began.arguments) > GIVEN_MAX_BYTES:
+        raise Rejected(f"The arguments of run {pid} and its results before {step} exceed {GIVEN_MAX_BYTES:,} bytes. Fork from " "an earlier step or the start.")
     if (compensated := _compensated(original, outcomes, keep)) and not force:
         raise Rejected(
             f"Run {pid} may have compensated steps that its fork would take as done ({listed(compensated)}). Fork "
@@ -130,20 +132,25 @@ def _fork_point(pid: PersistenceId, step: str, original: _Original, outcomes: li
     # To run a child again, the fork must start it again.
     starts = {f"{name.removesuffix(' ends')}.{start}" for start in _STARTS}
     keep = max((place for place, each in enumerate(outcomes[:keep]) if each.name in starts), default=keep)
-    keep = min(keep, _winds_up_at(original.ended, outcomes))
+    keep = _before_winding_up(original.ended, outcomes, keep)
     # The function requested the step before these outcomes, and must do so under the fork's id.
     while keep and outcomes[keep - 1].is_rewind:
         keep -= 1
     return keep
 
 
-def _winds_up_at(ended: Ended | None, outcomes: list[StepOutcome]) -> int:
-    """Return the index of the cancellation, the timeout or the compensation with which the run began to end."""
-    end = next((place for place, each in enumerate(outcomes) if each.is_cancel or each.compensates), len(outcomes))
-    is_cut_short = ended is not None and ended.refusal and isinstance(decode_rejection(ended.refusal), RunCancelled)
-    if is_cut_short and ended is not None and not ended.terminated and not any(each.is_cancel for each in outcomes):
-        return max((place for place, each in enumerate(outcomes[:end]) if each.is_time), default=end)
-    return end
+def _before_winding_up(ended: Ended | None, outcomes: list[StepOutcome], keep: int) -> int:
+    """Lower ``keep`` to leave out the cancellation, the timeout or the compensation with which the run began to end."""
+    keep = next((place for place, each in enumerate(outcomes[:keep]) if each.is_cancel or each.compensates), keep)
+    if ended is None or ended.terminated or not ended.refusal:
+        return keep
+    # A cancellation and the timeout of a child end a run with the same class of error.
+    has_other_cause = any(each.is_cancel or ended.refusal in each.reply for each in outcomes)
+    if has_other_cause or not isinstance(decode_rejection(ended.refusal), RunCancelled):
+        return keep
+    timer = max((place for place, each in enumerate(outcomes) if each.is_time), default=keep)
+    # A step that has succeeded since must not run again unasked, so such a timer stays.
+    return keep if any(is_step(each) and not each.rejection for each in outcomes[timer:keep]) else min(keep, timer)
 
 
 def _compensated(original: _Original, outcomes: list[StepOutcome], keep: int) -> list[str]:

@@ -370,7 +370,7 @@ class RunReference(Generic[P, R]):
         Args:
             id: The id of the fork. If this run already has a fork with that id, the call returns it.
             step: The first step to run again, named as for `rewind`, or the step at which the run has stopped. The
-                fork copies the outcomes before it, at most 8 MiB. By default it copies none.
+                fork copies the outcomes before it, at most 1 MB. By default it copies none.
             force: Fork although this run is still open, or has compensated steps that the fork copies.
             idempotency_key: Determines the id if none is given, so a repeated call makes no second fork.
 

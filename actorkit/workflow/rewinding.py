@@ -18,7 +18,7 @@ from actorkit.workflow.state import Phase
 from actorkit.workflow.step_names import called, is_transaction, stored_label
 from actorkit.workflow.stored_parts import planned_cuts
 
-__all__ = ["listed", "place_of", "rewind"]
+__all__ = ["is_step", "listed", "place_of", "rewind"]
 
 _SHOWN_MAX: Final = 10
 _SIGNAL: Final = "signal "
@@ -47,7 +47,7 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
         raise Rejected(
             f"The run has committed, so it cannot go back to {outcomes[keep].key}. Fix its code, or terminate it."
         )
-    dropped = list(filter(_is_step, outcomes[keep:]))
+    dropped = list(filter(is_step, outcomes[keep:]))
     acted = [each.key for each in dropped if each.key in reader.compensations or _is_command(region, each)]
     if acted and not force:
         raise Rejected(
@@ -70,7 +70,7 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
     return [outcome.key for outcome in dropped]
 
 
-def _is_step(outcome: StepOutcome) -> bool:
+def is_step(outcome: StepOutcome) -> bool:
     """Return True for the outcome of a user's step, and False for a timer, a cancellation, a rewind or a permit."""
     return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(_OF_LIMITS))
 
@@ -97,7 +97,7 @@ def place_of(step: str, outcomes: list[StepOutcome]) -> int:
     for place, outcome in reversed(steps):
         if step in (outcome.key, outcome.name, stored_label(outcome)) and step:
             return place
-    newest = listed([outcome.key for _, outcome in reversed(steps) if _is_step(outcome)]) or "none"
+    newest = listed([outcome.key for _, outcome in reversed(steps) if is_step(outcome)]) or "none"
     raise Rejected(f"The run has no finished step {step!r}. Its newest steps are: {newest}")
 
 
@@ -116,7 +116,7 @@ def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
         return PendingSignal(0, "", b"", b"", outcome.at_us)
     # A step function may have such a name too, but it also has a digest.
     is_request = outcome.name.startswith(REQUEST) and not outcome.digest
-    if is_request or (outcome.name.startswith(_SIGNAL) and _is_step(outcome)):
+    if is_request or (outcome.name.startswith(_SIGNAL) and is_step(outcome)):
         return PendingSignal(0, outcome.name.removeprefix(_SIGNAL), outcome.reply, outcome.digest, outcome.at_us)
     return None
 

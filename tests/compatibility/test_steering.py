@@ -1,6 +1,7 @@
-"""Requests, pauses and attributes in a cluster with a real node of release 0.2.0."""
+"""Requests, pauses, forks and attributes in a cluster with a real node of release 0.2.0."""
 
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 
@@ -30,7 +31,9 @@ async def test_steering_fails_clearly_beside_an_old_node_and_then_keeps_it_out(r
         assert (await status_by(node, new_id))["phase"] == "running"
         begun = system.runner.begun
         for run in (on_old, on_new):
-            for action in (run.pause, run.resume, lambda run=run: run.ask(Ping())):
+            forks = [partial(run.fork, f'fork-{suffix}', force=True) for suffix in "abc"]
+            with_descendants = partial(run.terminate, descendants=True)
+            for action in (run.pause, run.resume, partial(run.ask, Ping()), with_descendants, *forks):
                 with pytest.raises(CallError, match="old"):
                     await action()
         with pytest.raises(ConfigurationError, match="old#"):
