@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from typing import Final
-from uuid import uuid4
 
 from msgspec.structs import replace
 
@@ -69,15 +68,15 @@ async def fork(
     key: str | None,
 ) -> PersistenceId:
     """Create a fork of the run ``pid`` unless that fork exists, and return its id. Raises ``Rejected``."""
-    new = PersistenceId.checked(pid.type, _derived_id(pid, key) if id is None else id)
+    new = PersistenceId.checked(pid.type, _derived_id(pid, key or region.services.new_id()) if id is None else id)
     # A repeated call succeeds even if the original has changed or is gone.
     if (await run_call(region, new, RunEntity.status)).fork_of != str(pid):
         await run_call(region, new, RunEntity.fork, await _plan(region, journal, pid, step, force=force))
     return new
 
 
-def _derived_id(pid: PersistenceId, key: str | None) -> str:
-    unique = blake2b(ascii((pid.id, key or uuid4().hex)).encode(), digest_size=8).hexdigest()
+def _derived_id(pid: PersistenceId, key: str) -> str:
+    unique = blake2b(ascii((pid.id, key)).encode(), digest_size=8).hexdigest()
     return f"{pid.id.encode()[:_PREFIX_MAX_BYTES].decode(errors='ignore')}-fork-{unique}"
 
 
@@ -101,7 +100,10 @@ async def _plan(region: Region, journal: Journal, pid: PersistenceId, step: str 
         return plan
     # The plan must fit into one message between nodes.
     if len(copy := encode_outcomes(outcomes[:keep])) + len(began.arguments) > GIVEN_MAX_BYTES:
-        raise Rejected(f"The arguments of run {pid} and its results before {step} exceed {GIVEN_MAX_BYTES:,} bytes. Fork from " "an earlier step or the start.")
+        raise Rejected(
+            f"The arguments of run {pid} and its results before {step} exceed {GIVEN_MAX_BYTES:,} bytes. Fork from "
+            "an earlier step or the start."
+        )
     if (compensated := _compensated(original, outcomes, keep)) and not force:
         raise Rejected(
             f"Run {pid} may have compensated steps that its fork would take as done ({listed(compensated)}). Fork "

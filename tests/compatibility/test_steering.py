@@ -31,7 +31,7 @@ async def test_steering_fails_clearly_beside_an_old_node_and_then_keeps_it_out(r
         assert (await status_by(node, new_id))["phase"] == "running"
         begun = system.runner.begun
         for run in (on_old, on_new):
-            forks = [partial(run.fork, f'fork-{suffix}', force=True) for suffix in "abc"]
+            forks = [partial(run.fork, f"fork-{suffix}", force=True) for suffix in "abc"]
             with_descendants = partial(run.terminate, descendants=True)
             for action in (run.pause, run.resume, partial(run.ask, Ping()), with_descendants, *forks):
                 with pytest.raises(CallError, match="old"):
