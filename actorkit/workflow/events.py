@@ -129,7 +129,7 @@ class Began(Event):
     """
     attributes: dict[str, str] | None = added(default=None)
     """The attributes with which the history begins. ``None`` keeps those that the run has."""
-    segments: tuple[Segment, ...] = added(default=())
+    segments: tuple[Segment, ...] | None = added(default=None)
     """In a fork, the runs that produced the copied outcomes, oldest first."""
 
 

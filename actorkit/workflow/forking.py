@@ -180,7 +180,7 @@ async def _check_children(region: Region, pid: PersistenceId, outcomes: list[Ste
 def _segments(id: str, began: Began, keep: int, *, hands_over: bool) -> tuple[Segment, ...]:
     """Return the runs that produced the first ``keep`` outcomes. The original may be a fork itself."""
     segments = (
-        *began.segments,
+        *(began.segments or ()),
         Segment(id, began.seed, began.now_us, keep, hands_over, FORK_OF in (began.attributes or {})),
     )
     whole = [each for each in segments if each.until < keep]

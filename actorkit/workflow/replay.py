@@ -19,6 +19,7 @@ from actorkit.workflow.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.fork_points import new_run
 from actorkit.workflow.messages import HistorySummary
 from actorkit.workflow.outcomes import OVERTAKING, StepOutcome, decode_outcomes
+from actorkit.workflow.run_context import Run
 
 __all__ = ["HistoryReader", "prepare", "replay"]
 
@@ -118,7 +119,8 @@ def prepare(
     execution = FunctionExecution(str(pid), began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
     execution.function, execution.began_attributes = workflow.function, began.attributes
     try:
-        run = new_run(execution, pid, began)
+        # A fork always has an attribute, so most runs save the call.
+        run = new_run(execution, pid, began) if began.attributes else Run(execution, pid.id, began.version, began.seed)
         digest = began.sent_digest if workflow.has_versions else began.digest
         return execution, workflow.body(run, began.arguments, digest)
     except TypeError as error:

@@ -40,7 +40,7 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
     reader = HistoryReader(journal, str(pid), summary)
     outcomes = [outcome async for outcome in reader.outcomes()]
     keep = place_of(step, outcomes)
-    if any(keep < segment.until for segment in reader.began.segments):
+    if any(keep < segment.until for segment in reader.began.segments or ()):
         raise Rejected(f"The run has copied {outcomes[keep].key} from its original. Fork from that step instead.")
     committed_after = reader.committed_after
     if committed_after is not None and not 0 <= committed_after <= keep:
