@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from actorkit._compat.modules import OldModuleFinder as _OldModuleFinder
 from actorkit._util import deprecation as _deprecation
 from actorkit._util.gc_tuning import tune_gc
+from actorkit._util.version import __version__ as __version__
 from actorkit.actor.actor import Actor
 from actorkit.actor.ref import ActorRef
 from actorkit.call_context import context, current_context
@@ -110,7 +111,6 @@ else:
 
 _sys.meta_path.append(_OldModuleFinder())
 
-__version__ = "0.3.0"
 
 __all__ = [
     "Actor",

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import getpass
+import os
+import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
@@ -16,6 +19,7 @@ from rich.table import Column, Table
 from actorkit import logs
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
+from actorkit.call_context import context
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
@@ -37,6 +41,7 @@ __all__ = [
     "with_store",
 ]
 
+_OPERATOR_MAX_CHARS = 100
 _ESTIMATED_BY_S = 600.0
 """The period over which the speed is averaged to estimate the remaining time. A few seconds would be erratic."""
 
@@ -105,7 +110,7 @@ async def migrate_sqlite(store: object) -> None:
 
 
 def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
-    """Run ``work`` with a store that is not open yet."""
+    """Run ``work`` with a store that is not open yet. All its calls carry the operator's name."""
 
     async def run() -> None:
         store = store_of(url)
@@ -115,7 +120,17 @@ def with_store(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None:
             await store.close()
 
     logs.configure(level="WARNING")
-    asyncio.run(run())
+    with context(operator=f"{_operator()} (cli)"):
+        asyncio.run(run())
+
+
+def _operator() -> str:
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        user = "unknown"
+    name = os.environ.get("ACTORKIT_OPERATOR") or f"{user}@{socket.gethostname()}"
+    return printable(name.encode(errors="replace").decode())[:_OPERATOR_MAX_CHARS]
 
 
 def store_of(url: str) -> KeptStore:

@@ -1,12 +1,13 @@
-"""``actorkit runs``: lists and shows the runs of workflows, and retries, cancels, terminates or rewinds them."""
+"""``actorkit runs``: lists and shows the runs of workflows, and acts on one run or on all that match."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple
+from zlib import crc32
 
 import click
 import msgspec
@@ -20,20 +21,41 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
 from actorkit.queries import run_actions
-from actorkit.queries.run_actions import Action
-from actorkit.queries.run_activity import SLOT_WANTED, stored_activity
+from actorkit.queries.entities import workflow_names
+from actorkit.queries.operators import described_pauses
+from actorkit.queries.run_actions import KEY_MAX_CHARS, RESUMABLE, Action, Outcome
+from actorkit.queries.run_activity import SLOT_WANTED, shown_phases, stored_activity
 from actorkit.queries.run_timeline import read_run
-from actorkit.queries.runs import RunFilter, matching_runs
+from actorkit.queries.runs import RunFilter, matching_runs, newest_runs
 from actorkit.workers import PoolStatus, list_pools
+from actorkit.workflow.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.listing import PHASES, ListedRun
-from actorkit.workflow.state import Phase
+from actorkit.workflow.pause_list import paused_workflows
+from actorkit.workflow.state import OPEN_PHASES, Phase
 
 __all__ = ["runs"]
 
 _SHOWN_MAX: Final = 1_000
 _OLDER_MAX_H: Final = 24 * 365 * 50
+_ACTIONS_SHOWN_MAX: Final = 50
+_PROGRESS_MIN_RUNS: Final = 200
+_PROGRESS_MAX_RUNS: Final = 5_000
+
+
+def _checked_key(context: click.Context, _: click.Parameter, key: str | None) -> str | None:
+    """One key, such as a ticket's number, can serve both ``pause`` and ``resume``."""
+    if key is not None and not (0 < len(key) <= KEY_MAX_CHARS and key.isprintable()):
+        raise click.BadParameter(f"Give 1 to {KEY_MAX_CHARS} printable characters.")
+    return key and f"{context.command.name} {key}"
+
 
 _names = click.argument("names", metavar="[RUN]...", nargs=-1)
+_key = click.option(
+    "--key", callback=_checked_key, help="An idempotency key: repeating the command acts on no run a second time."
+)
+_whole = click.option(
+    "--whole-workflow", "whole", metavar="NAME", help="Act on this workflow itself, including runs that start later."
+)
 
 
 class _Filter(NamedTuple):
@@ -53,6 +75,12 @@ class _Filter(NamedTuple):
 @click.option("--held", is_flag=True, help="Short for --phase held.")
 @click.option("--failed", is_flag=True, help="Short for --phase refused --phase stuck.")
 @click.option("--step", help="Select runs at this step, such as Wallet.hold.")
+@click.option(
+    "--attribute", "pairs", metavar="NAME=VALUE", multiple=True, help="Select runs by an attribute. May be repeated."
+)
+@click.option("--parent", metavar="RUN", help="Select the children of this run.")
+@click.option("--fork-of", metavar="RUN", help="Select the forks of this run.")
+@click.option("--since", type=Duration(), help="Select runs that started at most this long ago: 90s, 2h, 30d.")
 @click.option("--older-than", type=Duration(), help="Select runs that started at least this long ago: 90s, 12h, 30d.")
 @click.option("--older", type=float, metavar="HOURS", hidden=True, help="Deprecated: use --older-than.")
 @as_json
@@ -65,16 +93,20 @@ def runs(
     held: bool,
     failed: bool,
     step: str | None,
+    pairs: tuple[str, ...],
+    parent: str | None,
+    fork_of: str | None,
+    since: timedelta | None,
     older_than: timedelta | None,
     older: float | None,
     as_json: bool,
 ) -> None:
     """List and manage workflow runs.
 
-    Without options it counts all runs by workflow and phase.
+    Without options it counts all runs by workflow and phase, and names the paused workflows.
 
     The subcommands act on the runs that you name, such as transfer/t-17, or on all that match the options. All but
-    `show` need a running node.
+    `show` need a running node. They store USER@HOST, or ACTORKIT_OPERATOR, as the operator's name.
     """
     if older is not None and not 0 <= older <= _OLDER_MAX_H:
         raise click.BadParameter(f"Give a number of hours from 0 to {_OLDER_MAX_H:,}.", param_hint="--older")
@@ -84,7 +116,19 @@ def runs(
         older = older_than / timedelta(hours=1)
     phases += ((Phase.HELD,) if held else ()) + ((Phase.REFUSED, Phase.STUCK) if failed else ())
     before = None if older is None else datetime.now(UTC) - timedelta(hours=older)
-    wanted = RunFilter(workflow=workflow, phases=phases, step=step, started_before=before)
+    attributes = {name: value for name, equals, value in (pair.partition("=") for pair in pairs) if name and equals}
+    if len(attributes) < len(pairs):
+        raise click.BadParameter("Give NAME=VALUE, as in customer=acme, and each name once.", param_hint="--attribute")
+    wanted = RunFilter(
+        workflow=workflow,
+        phases=phases,
+        step=step,
+        started_since=None if since is None else datetime.now(UTC) - since,
+        started_before=before,
+        attributes=attributes,
+        parent=None if parent is None else str(_pid_of(parent)),
+        fork_of=None if fork_of is None else str(_pid_of(fork_of)),
+    )
     context.obj = _Filter(journal, wanted, as_json)
     if context.invoked_subcommand is None:
         with_journal(journal, partial(_list, wanted, as_json) if wanted.is_set else partial(_count, as_json))
@@ -95,7 +139,7 @@ def runs(
 @as_json
 @click.pass_obj
 def show_run(wanted: _Filter, name: str, as_json: bool) -> None:
-    """Show the progress of a RUN's steps, and why it waits.
+    """Show a RUN's attributes, its progress, why it waits, and who has acted on it.
 
     This reads the journal. A step's progress is stored about every 5 seconds, and less often in a very long step.
     """
@@ -107,44 +151,94 @@ def show_run(wanted: _Filter, name: str, as_json: bool) -> None:
         if (timeline := await read_run(store, run)) is None:
             raise click.ClickException(f"There is no run {run}. It was never started, or retention has removed it.")
         now = await stored_activity(timeline, partial(_pools, store))
+        stored = timeline.state.attributes
+        attributes, parent, fork_of = without_links(stored), stored.get(PARENT, ""), stored.get(FORK_OF, "")
+        actions = [
+            {"at": f"{each.time:%Y-%m-%dT%H:%M:%SZ}", "action": f"{each.title} {each.status}".strip(), "operator": by}
+            for each in timeline.entries
+            if (by := each.operator)
+        ]
         if as_json or wanted.as_json:
-            click.echo(json.dumps({"run": run, **msgspec.to_builtins(now)}))
+            more = {"attributes": attributes, "parent": parent, "fork_of": fork_of, "actions": actions}
+            click.echo(json.dumps({"run": run, **msgspec.to_builtins(now), **more}))
             return
-        facts = {"run": run, "phase": now.phase, "step": now.step, "waits for": ", ".join(now.waiting_for)}
-        progress = {f"progress of {step}": json.dumps(each, ensure_ascii=False) for step, each in now.progress.items()}
-        for label, text in {**facts, "reason": now.why, **progress}.items():
+        facts = [
+            ("run", run),
+            ("phase", ", ".join(shown_phases(now.phase, now.why))),
+            ("step", now.step),
+            ("waits for", ", ".join(now.waiting_for)),
+            ("reason", now.why),
+            ("attributes", _pairs(attributes)),
+            ("parent", parent),
+            ("fork of", fork_of),
+            *((f"progress of {step}", json.dumps(each, ensure_ascii=False)) for step, each in now.progress.items()),
+            ("earlier actions", "see --json" * (len(actions) > _ACTIONS_SHOWN_MAX)),
+            *((each["at"], f"{each['action']} by {each['operator']}") for each in actions[-_ACTIONS_SHOWN_MAX:]),
+        ]
+        for label, text in facts:
             if text:
                 click.echo(printable(f"{label}: {text}"))
+        await _print_pauses(store, [run.partition("/")[0]])
 
     with_journal(wanted.journal, show)
 
 
+@runs.command("pause")
+@_names
+@click.option("--reason", default="", help="A reason to show in the status of each run.")
+@_whole
+@_key
+@click.pass_obj
+def pause_runs(wanted: _Filter, names: tuple[str, ...], reason: str, whole: str | None, key: str | None) -> None:
+    """Pause runs. Attempts in flight finish, and no others start."""
+    if whole is None:
+        _act_on(wanted, names, key, partial(run_actions.pause, reason=reason), "paused")
+    else:
+        _pause_workflow(wanted, names, key, whole, reason)
+
+
+@runs.command("resume")
+@_names
+@_whole
+@_key
+@click.pass_obj
+def resume_runs(wanted: _Filter, names: tuple[str, ...], whole: str | None, key: str | None) -> None:
+    """Resume paused and held runs."""
+    if whole is None:
+        _act_on(wanted, names, key, run_actions.resume, "resumed", phases=RESUMABLE)
+    else:
+        _pause_workflow(wanted, names, key, whole, None)
+
+
 @runs.command("retry")
 @_names
+@_key
 @click.pass_obj
-def retry_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
+def retry_runs(wanted: _Filter, names: tuple[str, ...], key: str | None) -> None:
     """Retry held runs, as in `actorkit runs --held retry`."""
-    _act_on(wanted, names, run_actions.retry, "queued for retry")
+    _act_on(wanted, names, key, run_actions.retry, "queued for retry")
 
 
 @runs.command("cancel")
 @_names
+@_key
 @click.pass_obj
-def cancel_runs(wanted: _Filter, names: tuple[str, ...]) -> None:
+def cancel_runs(wanted: _Filter, names: tuple[str, ...], key: str | None) -> None:
     """Cancel runs and compensate their steps."""
-    _act_on(wanted, names, run_actions.cancel, "cancelled", notes_to_stderr=True)
+    _act_on(wanted, names, key, run_actions.cancel, "cancelled", notes_to_stderr=True)
 
 
 @runs.command("terminate")
 @_names
 @click.option("--reason", default="", help="A reason to store with each run. Callers see it in the error.")
+@_key
 @click.pass_obj
-def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str) -> None:
+def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str, key: str | None) -> None:
     """End runs without running their code.
 
     Lists the compensations that were not run. A run that has any ends in the phase "stuck".
     """
-    _act_on(wanted, names, partial(run_actions.terminate, reason=reason), "terminated")
+    _act_on(wanted, names, key, partial(run_actions.terminate, reason=reason), "terminated")
 
 
 @runs.command("rewind")
@@ -157,13 +251,14 @@ def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str) -> None
     help="The step to go back to, such as charge, charge#2 or Wallet.hold.",
 )
 @click.option("--force", is_flag=True, help="Also drop entity commands and steps that have a compensation.")
+@_key
 @click.pass_obj
-def rewind_runs(wanted: _Filter, names: tuple[str, ...], step: str, force: bool) -> None:
+def rewind_runs(wanted: _Filter, names: tuple[str, ...], step: str, force: bool, key: str | None) -> None:
     """Rewind held runs to a step.
 
     The recorded outcomes from that step on are dropped and listed, and the run continues with the current code.
     """
-    _act_on(wanted, names, partial(run_actions.rewind, step=step, force=force), "rewound")
+    _act_on(wanted, names, key, partial(run_actions.rewind, step=step, force=force), "rewound", phases=(Phase.HELD,))
 
 
 async def _count(as_json: bool, store: Store) -> None:
@@ -176,28 +271,33 @@ async def _count(as_json: bool, store: Store) -> None:
     for (workflow, phase), count in counts:
         table.add_row(workflow, phase, str(count))
     print_table(table)
+    await _print_pauses(store)
 
 
 async def _list(wanted: RunFilter, as_json: bool, store: Store) -> None:
     if as_json:
         click.echo("[", nl=False)
         separator = ""
-        async for run in _matching(wanted, store):
+        # Scripts may rely on the order that the options of earlier releases have.
+        async for run in _matching(wanted, store, newest_first=wanted.started_since is not None):
             click.echo(separator + json.dumps(msgspec.to_builtins(run)), nl=False)
             separator = ",\n "
         click.echo("]")
         return
-    table = table_of("run", "phase", "step", "attempts", "started", "reason")
-    waits_for_pool = False
-    async for run in _matching(wanted, store):
-        if table.row_count == _SHOWN_MAX:
-            table.caption = f"More than {_SHOWN_MAX:,} runs match. Narrow the selection, or use --json to get all."
-            break
-        begun = f"{run.started_at:%Y-%m-%d %H:%M:%S}Z"
-        table.add_row(f"{run.workflow}/{run.id}", run.phase, run.step, str(run.tries or ""), begun, run.why)
-        waits_for_pool |= SLOT_WANTED in run.why
+    found = await newest_runs(store, wanted, limit=_SHOWN_MAX + 1)
+    if not found:
+        await _check_has_runs(store, wanted.workflow)
+    more = ["attributes"] if any(run.attributes for run in found) else []
+    table = table_of("run", "phase", "step", "attempts", "started", "reason", *more)
+    if len(found) > _SHOWN_MAX:
+        table.caption = f"More than {_SHOWN_MAX:,} runs match. Narrow the selection, or use --json to get all."
+    for run in found[:_SHOWN_MAX]:
+        phase, begun = ", ".join(shown_phases(run.phase, run.why)), f"{run.started_at:%Y-%m-%d %H:%M:%S}Z"
+        cells = f"{run.workflow}/{run.id}", phase, run.step, str(run.tries or ""), begun, run.why
+        table.add_row(*cells, *[_pairs(run.attributes)] * len(more))
     print_table(table)
-    if waits_for_pool:
+    await _print_pauses(store, {run.workflow for run in found})
+    if any(SLOT_WANTED in run.why for run in found):
         for why in dict.fromkeys(each.why for pool in await _pools(store) for each in pool.unserved):
             click.echo(printable(why))
 
@@ -206,19 +306,69 @@ async def _pools(store: Store) -> list[PoolStatus]:
     return [pool async for pool in list_pools(store, limit=0)]
 
 
-async def _matching(wanted: RunFilter, store: Store) -> AsyncIterator[ListedRun]:
-    workflows = sorted({workflow for workflow, _ in await store.count_runs()})
-    if wanted.workflow is not None and wanted.workflow not in workflows:
-        known = ", ".join(workflows) or "none"
-        raise click.ClickException(printable(f"Workflow {wanted.workflow!r} has no runs. Workflows with runs: {known}"))
-    async for run in matching_runs(store, wanted):
+def _pairs(attributes: dict[str, str]) -> str:
+    return ", ".join(f"{name}={value}" for name, value in sorted(attributes.items()))
+
+
+async def _print_pauses(store: Store, workflows: Container[str] | None = None) -> None:
+    for name, text in (await described_pauses(store)).items():
+        if workflows is None or name in workflows:
+            click.echo(printable(text))
+            click.echo(printable(f"To end that pause, run `actorkit runs resume --whole-workflow {name}`."))
+
+
+async def _matching(wanted: RunFilter, store: Store, *, newest_first: bool) -> AsyncIterator[ListedRun]:
+    run = None
+    async for run in matching_runs(store, wanted, newest_first=newest_first):
         yield run
+    if run is None:
+        await _check_has_runs(store, wanted.workflow)
+
+
+async def _check_has_runs(store: Store, workflow: str | None) -> None:
+    if workflow is not None and workflow not in (workflows := {name for name, _ in await store.count_runs()}):
+        known = ", ".join(sorted(workflows)) or "none"
+        raise click.ClickException(printable(f"Workflow {workflow!r} has no runs. Workflows with runs: {known}"))
+
+
+def _pause_workflow(wanted: _Filter, names: tuple[str, ...], key: str | None, name: str, reason: str | None) -> None:
+    """Pauses a workflow, or resumes it if ``reason`` is ``None``."""
+    if names or wanted.runs.is_set:
+        raise click.UsageError("--whole-workflow takes no run names, and no options that select runs.")
+
+    async def work(store: Store) -> None:
+        if name not in (known := {*await workflow_names(store), *await paused_workflows(store)}):
+            raise click.ClickException(
+                f"The journal knows no workflow {name!r}. Workflows: {', '.join(sorted(known)) or 'none'}"
+            )
+        async with _client(wanted.journal) as system:
+            # One entity stores the pauses of all workflows.
+            await system.runner.pauses.change(name, reason, key and f"{key} {crc32(name.encode()):08x}")
+        click.echo(printable(f"workflow {name} {'resumed' if reason is None else 'paused'}"))
+
+    with_journal(wanted.journal, work)
+
+
+def _client(journal: str) -> ActorSystem:
+    # The log lines of this short-lived node are of no interest.
+    logs.configure(level="ERROR")
+    return ActorSystem(journal, owns=False)
 
 
 def _act_on(
-    wanted: _Filter, names: tuple[str, ...], action: Action, done: str, *, notes_to_stderr: bool = False
+    wanted: _Filter,
+    names: tuple[str, ...],
+    key: str | None,
+    action: Action,
+    done: str,
+    *,
+    phases: tuple[str, ...] = OPEN_PHASES,
+    notes_to_stderr: bool = False,
 ) -> None:
-    """Acts on the named runs or on the matching ones. Exits with status 1 and lists the runs for which that failed."""
+    """Acts on the named runs or on the matching ones. Exits with status 1 and lists the runs for which that failed.
+
+    ``phases`` apply if the options name none.
+    """
     if bool(names) == wanted.runs.is_set:
         raise click.UsageError(
             "Either name runs, such as transfer/t-17, or select them with options, as in `actorkit runs --held retry`."
@@ -226,21 +376,33 @@ def _act_on(
     named = [_pid_of(name) for name in dict.fromkeys(names)]
 
     async def work(store: Store) -> None:
-        pids = named or [PersistenceId(run.workflow, run.id) async for run in _matching(wanted.runs, store)]
+        selected = msgspec.structs.replace(wanted.runs, phases=wanted.runs.phases or phases)
+        # The list is complete before the first action. Only this order has each run once, while runs change phases.
+        found = [] if named else [run async for run in _matching(selected, store, newest_first=True)]
+        pids = named or [PersistenceId(run.workflow, run.id) for run in reversed(found)]
         failures: list[str] = []
-        # The log lines of this short-lived node are of no interest.
-        logs.configure(level="ERROR")
-        async with ActorSystem(wanted.journal, owns=False) as system:
-            async for outcome in run_actions.act_on(system.runner, pids, action):
+        async with _client(wanted.journal) as system:
+            async for outcome in _with_progress(run_actions.act_on(system.runner, pids, action, key=key), len(pids)):
                 if outcome.error:
                     failures.append(printable(f"{outcome.run}: {outcome.error}"))
                 for note in outcome.notes:
                     click.echo(printable(f"{outcome.run}: {note}"), err=notes_to_stderr)
         click.echo(f"{len(pids) - len(failures)} {done}")
+        await _print_pauses(store, {pid.type for pid in pids})
         if failures:
             raise click.ClickException("\n".join(["The command failed for these runs:", *failures]))
 
     with_journal(wanted.journal, work)
+
+
+async def _with_progress(outcomes: AsyncIterator[Outcome], total: int) -> AsyncIterator[Outcome]:
+    """Prints lines and no bar, because notes come between them, and a log file shows no bar."""
+    count, every = 0, min(max(total // 20, _PROGRESS_MIN_RUNS), _PROGRESS_MAX_RUNS)
+    async for outcome in outcomes:
+        yield outcome
+        count += 1
+        if count % every == 0:
+            click.echo(f"{count:,} of {total:,} runs", err=True)
 
 
 def _pid_of(name: str) -> PersistenceId:

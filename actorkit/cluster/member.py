@@ -68,6 +68,8 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """Whether the member is a client. A client stays `JOINING`, so that other members need not be able to reach it."""
     lacks: tuple[str, ...] = ()
     """The journal features that the node's custom store lacks, such as `actorkit.lacks.transactions`."""
+    release: str = ""
+    """The node's version of actorkit; empty for 0.2.0 and earlier."""
 
     def __str__(self) -> str:
         state = "client" if self.client else self.status.name.lower()

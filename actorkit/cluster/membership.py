@@ -41,6 +41,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from actorkit._util.version import __version__
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
@@ -144,6 +145,7 @@ class Membership:
             protocol=PROTOCOL_VERSIONS[1],
             client=client,
             lacks=lacks,
+            release=__version__,
         )
         self._shards: dict[int, int] = {}
         self.facts: dict[str, str] = {}

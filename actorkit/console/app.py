@@ -10,7 +10,8 @@ from urllib.parse import parse_qs
 import structlog
 from aiohttp import web
 
-from actorkit.console.page import Page, PageError, Route
+from actorkit.call_context import context
+from actorkit.console.page import HEADERS, Page, PageError, Route
 from actorkit.console.pages import ROUTES
 from actorkit.console.rendering import ROOT
 from actorkit.console.source import Host, Source
@@ -24,15 +25,6 @@ __all__ = ["Console"]
 
 _log = structlog.get_logger("actorkit.console")
 
-_HEADERS: Final = {
-    "Content-Security-Policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
-        "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
-    ),
-    "X-Content-Type-Options": "nosniff",
-    "Referrer-Policy": "same-origin",
-    "Cross-Origin-Resource-Policy": "same-origin",
-}
 _STATIC: Final = {"console.css": "text/css", "console.js": "text/javascript", "logo.svg": "image/svg+xml"}
 _FORM_MAX_BYTES: Final = 16 << 20
 _SIGN_IN_MAX_BYTES: Final = 1 << 15
@@ -51,11 +43,11 @@ class Console:
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         if request.path in self._static:
-            response = self._file(request)
+            response: web.StreamResponse = self._file(request)
         else:
             response = await self._page(request)
             response.headers["Cache-Control"] = "no-store"
-        response.headers.update(_HEADERS)
+        response.headers.update(HEADERS)
         return response
 
     def _file(self, request: web.Request) -> web.Response:
@@ -65,7 +57,7 @@ class Console:
             return web.Response(status=304, headers=headers)
         return web.Response(body=body, content_type=kind, charset="utf-8", headers=headers)
 
-    async def _page(self, request: web.Request) -> web.Response:
+    async def _page(self, request: web.Request) -> web.StreamResponse:
         visitor = request[VISITOR]
         page = Page(request, self._source, visitor.signer, visitor.session, visitor.may_view, {})
         try:
@@ -85,7 +77,7 @@ class Console:
             problem = PageError(500, "The page failed", "The log of this process has the details under console.failed.")
         return page.render("error.html", status=problem.status, error=problem)
 
-    async def _dispatch(self, page: Page) -> web.Response:
+    async def _dispatch(self, page: Page) -> web.StreamResponse:
         request = page.request
         method = "GET" if request.method == "HEAD" else request.method
         route = self._routes.get((method, request.path.rstrip("/")))
@@ -107,7 +99,8 @@ class Console:
         if page.session is None or not page.signer.is_csrf_token(page.session, page.text("csrf")):
             raise PageError(403, "The form has expired", "Nothing was changed. Go back, reload the page and try again.")
         try:
-            return await route.handler(page)
+            with context(operator=f"{page.session.name} (console)"):
+                return await route.handler(page)
         finally:
             self._source.changed()
 

@@ -17,10 +17,20 @@ from actorkit.console.source import Source
 from actorkit.errors import InvalidId
 from actorkit.ids import PersistenceId
 from actorkit.operations.sessions import Session, Signer
+from actorkit.queries.run_actions import KEY_MAX_CHARS
 
-__all__ = ["Page", "PageError", "Route", "json_response", "redirect"]
+__all__ = ["HEADERS", "Page", "PageError", "Route", "json_response", "redirect"]
 
 _log = structlog.get_logger("actorkit.console")
+HEADERS: Final = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+    ),
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+}
 _NUMBER_MAX_DIGITS: Final = 18
 _LOGGED_AT_ONCE: Final = 100
 _HTML_MAX_CHARS: Final = 4 << 20
@@ -57,7 +67,7 @@ class Route(NamedTuple):
 
     method: Literal["GET", "POST"]
     path: str
-    handler: Callable[[Page], Awaitable[web.Response]]
+    handler: Callable[[Page], Awaitable[web.StreamResponse]]
     access: Literal["open", "view", "act"] = "view"
 
 
@@ -118,6 +128,12 @@ class Page:
         except (ValueError, OverflowError):
             detail = f"{name} must be a time such as 2026-01-31T14:03, not {given!r:.60}."
             raise PageError(400, "Invalid parameter", detail) from None
+
+    def idempotency_key(self) -> str | None:
+        """The key that ``ui.key`` has put into the form, so that sending the form twice acts once."""
+        if len(key := self.text("key")) > KEY_MAX_CHARS or not key.isprintable():
+            raise PageError(400, "Invalid parameter", f"key must have at most {KEY_MAX_CHARS} printable characters.")
+        return key or None
 
     def names(self) -> list[PersistenceId]:
         """The entities or runs in ``id``, and in ``ref``, which forms use because it is percent-encoded."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import cache
+from secrets import token_hex
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
@@ -16,6 +17,7 @@ from actorkit._util.terminal import printable
 from actorkit.console.charts import sparkline
 from actorkit.console.tree import brief, excerpt_of, path_text, shortened
 from actorkit.ids import link_time_us
+from actorkit.queries.run_activity import shown_phases
 from actorkit.transactions.history import EXPLANATIONS
 
 __all__ = ["ROOT", "counted", "duration", "number", "templates", "url"]
@@ -131,4 +133,5 @@ def templates() -> jinja2.Environment:
         whole=_whole,
     )
     tables.globals.update(url=url, link_time_us=link_time_us, UNSET=msgspec.UNSET, EXPLANATIONS=EXPLANATIONS)
+    tables.globals.update(shown_phases=shown_phases, token_hex=token_hex)
     return environment

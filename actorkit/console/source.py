@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from actorkit.cluster.member import Member
 from actorkit.console.caching import Cached
 from actorkit.console.lag import LagWatch
+from actorkit.errors import EventError, JournalError
 from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Store
 from actorkit.limits import list_limits
@@ -20,10 +21,12 @@ from actorkit.persistence.calls import CallTarget
 from actorkit.persistence.declaration import EntityType
 from actorkit.queries.cluster import ClusterActivity
 from actorkit.queries.entities import count_entities
+from actorkit.queries.operators import described_pauses
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.runs import count_runs
 from actorkit.schedules import list_schedules
 from actorkit.workers import list_pools
+from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.host import RunHost
 
 if TYPE_CHECKING:
@@ -52,6 +55,14 @@ async def first_of(items: AsyncIterator[T], most: int) -> list[T]:
     return taken
 
 
+async def _pauses(store: Store) -> dict[str, str]:
+    """The list of paused workflows may be in an archive that is away. The error then has an empty name."""
+    try:
+        return await described_pauses(store)
+    except (JournalError, EventError) as error:
+        return {"": f"The paused workflows cannot be read: {error}"}
+
+
 class Client(Protocol):
     """The parts of an ``ActorSystem`` that actions need."""
 
@@ -78,6 +89,11 @@ class Host:
     node: CallTarget | None = None
     """Takes queries to runs, if the process is a node."""
 
+    def workflow(self, name: str) -> Workflow[Any, Any] | None:
+        """The workflow's code, if this process has imported it."""
+        runs = self.entity_type(name)
+        return None if runs is None else getattr(runs.cls, "workflow", None)
+
 
 class Source:
     """The queries whose results all viewers share."""
@@ -91,6 +107,7 @@ class Source:
         self.activity = Cached(self._read_activity, reuse_max_s=2.0)
         self.entity_counts = Cached(lambda: count_entities(store))
         self.run_counts = Cached(lambda: count_runs(store))
+        self.pauses = Cached(lambda: _pauses(store), reuse_max_s=2.0)
         self.backlog = Cached(lambda: browser_of(store).backlog(time.time_ns() // 1000))
         self.schedules = Cached(lambda: first_of(list_schedules(store), CHECKED_MAX + 1))
         self.limits = Cached(lambda: first_of(list_limits(store), CHECKED_MAX + 1), reuse_max_s=30.0)
@@ -100,7 +117,7 @@ class Source:
     def changed(self) -> None:
         """Drops the results that an action may have outdated."""
         listings = self.schedules, self.limits, self.pools, self.projections
-        for cached in (self.activity, self.run_counts, self.backlog, *listings):
+        for cached in (self.activity, self.run_counts, self.pauses, self.backlog, *listings):
             cached.clear()
 
     async def _read_activity(self) -> ClusterActivity:

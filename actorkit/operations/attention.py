@@ -1,4 +1,4 @@
-"""Counts the items in the journal that need an operator: held and stuck runs, and dead-lettered messages.
+"""Counts the items in the journal that need an operator: held, paused and stuck runs, and dead-lettered messages.
 
 These outlive the process that caused them, so no counter can show them. Each scrape reports the result of the previous
 read of the journal, and starts the next one. A node that is never scraped reads nothing.
@@ -44,6 +44,7 @@ class Waiting(NamedTuple):
     held_runs: int
     newly_stuck_runs: int
     dead_letters: int
+    paused_runs: int
 
 
 class Attention:
@@ -92,7 +93,8 @@ async def _count(store: Store, now_us: int) -> Waiting:
     browser = browser_of(store)
     held = await browser.newest_runs(RunSearch(phases=(Phase.HELD,)), limit=_RUNS_MAX)
     stuck = await browser.newest_runs(RunSearch(phases=(Phase.STUCK,)), limit=_RUNS_MAX)
+    paused = await browser.newest_runs(RunSearch(phases=(Phase.PAUSED,)), limit=_RUNS_MAX)
     letters = after = 0
     while letters < _MESSAGES_MAX and (page := await store.read_refused(after=after, limit=_MESSAGES_AT_ONCE)):
         letters, after = letters + len(page), page[-1].id
-    return Waiting(len(held), sum(run.changed_us > now_us - _NEWLY_STUCK_US for run in stuck), letters)
+    return Waiting(len(held), sum(run.changed_us > now_us - _NEWLY_STUCK_US for run in stuck), letters, len(paused))

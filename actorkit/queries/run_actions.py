@@ -1,32 +1,84 @@
-"""An operator's actions on workflow runs. They go through a running node, which need not know the workflow."""
+"""An operator's actions on workflow runs. They go through a running node, which need not know the workflow.
+
+Each action stores the caller's ``actorkit.context``, whose key ``operator`` says who took it.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
-from inspect import isclass
-from typing import Any, Final, TypeAlias
+from secrets import token_hex
+from typing import Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 import msgspec
 
-from actorkit.errors import ConfigurationError, Rejected
+from actorkit.call_context import capture
+from actorkit.errors import IdempotencyKeyReused, Rejected
 from actorkit.ids import PersistenceId
-from actorkit.serialization.encoding import Encoding, check_size
-from actorkit.serialization.models import validated
+from actorkit.persistence.commands import HandlerDeclaration
+from actorkit.workflow import rewinding
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.failures import EXHAUSTED
 from actorkit.workflow.host import RunHost
-from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
+from actorkit.workflow.messages import RunStatus
 from actorkit.workflow.state import OPEN_PHASES, Phase
+from actorkit.workflow.status import paused_text
 from actorkit.workflow.texts import storable
 
-__all__ = ["Action", "Outcome", "act_on", "cancel", "encode_signal", "fork", "retry", "rewind", "signal", "terminate"]
+__all__ = [
+    "KEY_MAX_CHARS",
+    "RESUMABLE",
+    "Action",
+    "Outcome",
+    "Target",
+    "act_on",
+    "cancel",
+    "pause",
+    "resume",
+    "retry",
+    "rewind",
+    "signal",
+    "terminate",
+]
 
-_CALLS_AT_ONCE: Final = 100
-_BUILT_IN: Final[dict[str, type]] = {cls.__name__: cls for cls in (str, int, float, bool, list, dict)}
+P = ParamSpec("P")
+R = TypeVar("R")
 
-Action: TypeAlias = Callable[[RunHost, PersistenceId], Awaitable[Sequence[str]]]
+KEY_MAX_CHARS: Final = 200
+RESUMABLE: Final = (Phase.PAUSED, Phase.HELD, Phase.RUNNING)
+"""A run that was paused stays ``running`` until its attempts in flight have ended."""
+_CALLS_AT_ONCE: Final = 200
+
+
+class Target(NamedTuple):
+    """One run of an action, with the action's idempotency key."""
+
+    runner: RunHost
+    pid: PersistenceId
+    key: str | None
+
+    async def command(self, method: HandlerDeclaration[RunEntity, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        call = run_call(self.runner.region, self.pid, method, *args, **kwargs)
+        call.key, call.trace = self.key, capture.trace()
+        return await call
+
+    async def status(self, phases: Collection[str], otherwise: str = "has already finished (phase: {})") -> RunStatus:
+        """Raises ``Rejected`` unless the run is in one of the ``phases``, or this very action has moved it on."""
+        status = await run_call(self.runner.region, self.pid, RunEntity.status)
+        if not status.phase:
+            raise Rejected("There is no run of this id.")
+        if status.phase not in phases and not await self.is_repeated():
+            raise Rejected(f"The run {otherwise.format(status.phase)}.")
+        return status
+
+    async def is_repeated(self) -> bool:
+        store, settings = self.runner.region.services.store, self.runner.region.services.settings
+        since_us = self.runner.services.clock.wall_us() - int(settings.keys_window_s * 1e6)
+        return self.key is not None and await store.find_key(str(self.pid), self.key, since_us=since_us) is not None
+
+
+Action: TypeAlias = Callable[[Target], Awaitable[Sequence[str]]]
 """Acts on one run, and returns notes for the operator."""
 
 
@@ -40,14 +92,15 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 async def act_on(
-    runner: RunHost, runs: Sequence[PersistenceId], action: Action, *, phases: Collection[str] = ()
+    runner: RunHost, runs: Sequence[PersistenceId], action: Action, *, key: str | None, phases: Collection[str] = ()
 ) -> AsyncIterator[Outcome]:
     """Acts on exactly these runs, and yields an outcome for each. With ``phases``, a run in another phase fails."""
 
     async def act(pid: PersistenceId) -> Sequence[str]:
-        if phases and (phase := await _phase(runner, pid)) not in phases:
-            raise Rejected(f"The run is now {phase}, so it no longer matches the filter and was left alone.")
-        return await action(runner, pid)
+        run = Target(runner, pid, key)
+        if phases:
+            await run.status(phases, "is now {}, so it no longer matches the filter and was left alone")
+        return await action(run)
 
     for begin in range(0, len(runs), _CALLS_AT_ONCE):
         batch = runs[begin : begin + _CALLS_AT_ONCE]
@@ -58,95 +111,59 @@ async def act_on(
                 yield Outcome(str(pid), answer)
 
 
-async def retry(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
-    """Resumes a held run with the current code."""
-    await _open_phase(runner, pid)
-    await run_call(runner.region, pid, RunEntity.resume)
-    return ()
-
-
-async def cancel(runner: RunHost, pid: PersistenceId) -> Sequence[str]:
-    """Cancels a run, which compensates its steps."""
-    phase = await _open_phase(runner, pid)
-    await run_call(runner.region, pid, RunEntity.cancel)
-    if phase == Phase.HELD:
-        return ["The run is held, so it will be cancelled once its code is fixed. To end it now, use `terminate`."]
-    return ()
-
-
-async def terminate(
-    runner: RunHost, pid: PersistenceId, *, reason: str, descendants: bool = False, key: str | None = None
-) -> Sequence[str]:
-    """Ends a run without running its code. The nodes end its ``descendants`` afterwards."""
-    method = RunEntity.terminate_tree if descendants else RunEntity.terminate
-    call = run_call(runner.region, pid, method, storable(reason))
-    call.key = key
-    return [f"not compensated: {each}" for each in await call]
-
-
-async def fork(
-    runner: RunHost,
-    pid: PersistenceId,
-    *,
-    id: str | None = None,
-    step: str | None = None,
-    force: bool = False,
-    key: str | None = None,
-) -> Sequence[str]:
-    """Runs a run again under a new id. One ``key`` can serve many runs."""
-    return [f"forked as {await runner.ends.fork(pid, id=id, step=step, force=force, key=key)}"]
-
-
-async def rewind(runner: RunHost, pid: PersistenceId, *, step: str, force: bool) -> Sequence[str]:
-    """Takes a held run back to the point before a step."""
-    return [f"dropped {each}" for each in await runner.ends.rewind(pid, step, force=force)]
-
-
-async def signal(runner: RunHost, pid: PersistenceId, *, name: str, value: bytes, about: bytes) -> Sequence[str]:
-    """Sends a value that ``encode_signal`` has made. ``about`` is the digest from the run's wait, or empty."""
-    await run_call(runner.region, pid, RunEntity.signal, name, value, about)
-    return ()
-
-
-def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:
-    """Checks JSON against the signal's class and encodes it: a run that consumed an invalid signal would be held.
-
-    The class is looked up in the module of ``workflow``, then in all imported modules. Raises ``ConfigurationError``.
-    """
-    cls = _signal_class(name, workflow)
+async def retry(run: Target) -> Sequence[str]:
+    """Resumes a held run with the current code. Unlike ``resume``, it ends no pause, and old nodes support it."""
+    status = await run.status(OPEN_PHASES)
+    # Only a key makes the journal record a retry, and so its operator.
+    run = run._replace(key=run.key or token_hex(16))
+    is_paused = status.phase == Phase.PAUSED or f"; {paused_text('the run', '')}" in status.why
+    is_exhausted = status.why.startswith(EXHAUSTED) and not is_paused
     try:
-        value, _ = Encoding(cls, f"{name} cannot be a signal").store(
-            msgspec.json.decode(json, type=cls, dec_hook=validated), name
-        )
-        check_size(name, value, GIVEN_MAX_BYTES)
-    except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
-        raise ConfigurationError(f"This value is not valid for the signal {name}: {error}.") from None
-    return value
+        await run.command(RunEntity.unpause if is_exhausted else RunEntity.resume)
+    except IdempotencyKeyReused:
+        # The first call with this key found the run in another state.
+        await run.command(RunEntity.resume if is_exhausted else RunEntity.unpause)
+    return ["The run stays paused. To continue it, use `resume`."] if is_paused else ()
 
 
-def _signal_class(name: str, workflow: Any) -> type:
-    near = getattr(getattr(workflow, "function", None), "__globals__", {}).get(name, _BUILT_IN.get(name))
-    if isclass(near) and near.__name__ == name:
-        return near
-    anywhere = (getattr(module, "__dict__", {}).get(name) for module in list(sys.modules.values()))
-    found = {each for each in anywhere if isclass(each) and each.__name__ == name}
-    if len(found) != 1:
-        problem = "Several imported classes are" if found else "No imported class is"
-        raise ConfigurationError(
-            f"{problem} named {name!r}, so the signal cannot be checked. Use the console of a node that runs the "
-            "workflow, or pass the workflow's module to `actorkit console --app`."
-        )
-    return found.pop()
+async def pause(run: Target, *, reason: str) -> Sequence[str]:
+    """Lets a run start no further attempt."""
+    await run.command(RunEntity.pause, storable(reason))
+    return ()
 
 
-async def _phase(runner: RunHost, pid: PersistenceId) -> str:
-    phase = (await run_call(runner.region, pid, RunEntity.status)).phase
-    if not phase:
-        raise Rejected("There is no run of this id.")
-    return phase
+async def resume(run: Target) -> Sequence[str]:
+    """Continues a paused or held run."""
+    await run.command(RunEntity.unpause)
+    return ()
 
 
-async def _open_phase(runner: RunHost, pid: PersistenceId) -> str:
-    if (phase := await _phase(runner, pid)) not in OPEN_PHASES:
-        raise Rejected(f"The run has already finished (phase: {phase}).")
-    return phase
+async def cancel(run: Target) -> Sequence[str]:
+    """Cancels a run, which compensates its steps."""
+    status = await run.status(OPEN_PHASES)
+    await run.command(RunEntity.cancel)
+    if status.phase not in (Phase.HELD, Phase.PAUSED) or status.why.startswith(EXHAUSTED):
+        return ()
+    once = "its code is fixed" if status.phase == Phase.HELD else "it is resumed"
+    return [f"The run is {status.phase}, so it will be cancelled once {once}. To end it now, use `terminate`."]
+
+
+async def terminate(run: Target, *, reason: str) -> Sequence[str]:
+    """Ends a run without running its code."""
+    return [f"not compensated: {each}" for each in await run.command(RunEntity.terminate, storable(reason))]
+
+
+async def rewind(run: Target, *, step: str, force: bool) -> Sequence[str]:
+    """Takes a held run back to the point before a step."""
+    # A second plan would differ from the first, so the run's entity would not recognize the repetition.
+    if await run.is_repeated():
+        return ["A rewind with this key was already sent, so this one changed nothing."]
+    region = run.runner.region
+    dropped = await rewinding.rewind(region, region.services.store, run.pid, step, force=force, key=run.key)
+    return [f"dropped {each}" for each in dropped]
+
+
+async def signal(run: Target, *, name: str, value: bytes, about: bytes) -> Sequence[str]:
+    """Sends a value that ``encode_signal`` has made. ``about`` is the digest from the run's wait, or empty."""
+    await run.command(RunEntity.signal, name, value, about)
+    return ()

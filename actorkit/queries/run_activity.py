@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
@@ -21,11 +22,19 @@ from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.pools import slot_wanted
 from actorkit.workflow.state import Phase
 
-__all__ = ["SLOT_WANTED", "RunActivity", "live_activity", "stored_activity"]
+__all__ = ["SLOT_WANTED", "RunActivity", "live_activity", "shown_phases", "stored_activity"]
 
 SLOT_WANTED: Final = slot_wanted("\0", "").partition("\0")[0]
 """The words with which the wait for any pool begins."""
 _LIVE_MAX_S: Final = 2.0
+_STOPPED: Final = re.compile(r"the run was (cancelled|terminated)($|[:;] )")
+"""The messages of ``RunCancelled`` and ``RunTerminated``. A run's row has only their text."""
+
+
+def shown_phases(phase: str, why: str) -> list[str]:
+    """Return a run's phase in an operator's words. ``stuck`` stays beside "cancelled", because it needs a person."""
+    stopped = _STOPPED.match(why) if phase in (Phase.REFUSED, Phase.STUCK) else None
+    return [phase] if stopped is None else [stopped[1], phase] if phase == Phase.STUCK else [stopped[1]]
 
 
 class RunActivity(msgspec.Struct, frozen=True):

@@ -12,16 +12,18 @@ from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
-from actorkit.errors import ConfigurationError, StepFailed
+from actorkit.errors import ConfigurationError, RunCancelled, StepFailed
 from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.persistence.recovery import recover
 from actorkit.queries.entities import stream_types, workflow_names
+from actorkit.queries.operators import operator_of
 from actorkit.queries.values import decoded, microseconds_of, time_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.workflow import events as run_events
+from actorkit.workflow.answers import REQUEST
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.identity import scopes_of, step_key
 from actorkit.workflow.outcomes import FORKED, StepOutcome, decode_outcomes, decode_rejection
@@ -33,14 +35,17 @@ __all__ = ["RunTimeline", "TimelineEntry", "find_transaction", "read_run"]
 _PAGE_EVENTS: Final = 1_000
 _TURN_BYTES: Final = 4 << 20
 """After decoding this much, other tasks get a turn."""
+_KEYS_MAX: Final = 100
 _SEARCHED_PAGES_MAX: Final = 20
 _CLOCK_SKEW_US: Final = 1_000_000
 _RUNS: Final = entity_type_of(RunEntity)
 _SIGNAL: Final = "signal "
 _CHILD_END: Final = " ends"
 _RELAYED: Final = " relayed"
+_ANSWERS: Final = " answers"
+_decode_request: Final = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
-Kind = Literal["run", "step", "compensation", "child", "signal", "timer", "attempt", "wait", "output"]
+Kind = Literal["run", "step", "compensation", "child", "signal", "request", "timer", "attempt", "wait", "output"]
 Tone = Literal["", "ok", "warning", "error"]
 
 
@@ -80,6 +85,13 @@ class TimelineEntry(msgspec.Struct):
     """True if a rewind has dropped the step or the output."""
     transaction: TransactionStep | None = None
     """Set if the step is a transaction that took effect."""
+    digest: bytes = b""
+    """The hash of a step's arguments."""
+
+    @property
+    def operator(self) -> str:
+        """The person who caused the entry in the console or on the command line, if any."""
+        return operator_of(self.metadata)
 
     @property
     def value(self) -> Any:
@@ -130,8 +142,20 @@ async def read_run(store: Store, run: str, *, until: int | None = None) -> RunTi
                 await asyncio.sleep(0)
         after = page[-1].sequence
         await asyncio.sleep(0)
+    if held := next((entry for entry in builder.entries if (entry.kind, entry.title) == ("run", "Held")), None):
+        retries, end = await _retries(store, run, held.time), builder.entries[-1].time
+        builder.entries += [each for each in retries if until is None or each.time <= end]
     entries = sorted(builder.entries, key=lambda entry: entry.time)
     return RunTimeline(state, entries, recovery.sequence, builder.has_old_steps, builder.progress)
+
+
+async def _retries(store: Store, run: str, since: datetime) -> list[TimelineEntry]:
+    """A retry has no event. The journal has only the record of its idempotency key."""
+    return [
+        TimelineEntry("run", "Retried", time_of(record.time_us), metadata=metadata)
+        for record in await store.recent_keys(run, since_us=microseconds_of(since), limit=_KEYS_MAX)
+        if (metadata := decode_metadata(record.metadata)).handler == RunEntity.resume.stored_name
+    ]
 
 
 async def find_transaction(store: Store, entry: TimelineEntry) -> Recorded | None:
@@ -173,6 +197,8 @@ class _Builder:
         self._newest_compensations: tuple[str, dict[str, str]] = ("", {})
         """A command's id, and the compensations that it stored."""
         self._wait: TimelineEntry | None = None
+        self._requests: dict[str, TimelineEntry] = {}
+        """The open requests that were sent in this history, by id."""
         self._outputs: dict[str, list[tuple[int, int, TimelineEntry]]] = {}
         """For each channel, the entries that a rewind can still cut, with their first offset and the one after them."""
 
@@ -181,7 +207,15 @@ class _Builder:
         if isinstance(event, run_events.Progressed):
             self._progress(event, time, metadata)
             return
-        if isinstance(event, run_events.Waits | run_events.RunHeld | run_events.Ended):
+        if isinstance(event, run_events.Signalled) and event.name.startswith(REQUEST):
+            self._add_request(event, time, metadata)
+            return
+        if isinstance(event, run_events.Answered):
+            self._add_answer(event, time)
+            return
+        if isinstance(
+            event, run_events.Waits | run_events.RunHeld | run_events.Paused | run_events.Resumed | run_events.Ended
+        ):
             self._end_wait(time)
         if isinstance(event, run_events.Rewound):
             self._rewind(event)
@@ -198,6 +232,21 @@ class _Builder:
             elif isinstance(event, run_events.PartsPublished):
                 end = event.first + len(event.parts or event.channel_parts)
                 self._outputs.setdefault(event.channel, []).append((event.first, end, entry))
+
+    def _add_request(self, event: run_events.Signalled, time: datetime, metadata: Metadata) -> None:
+        (id, value), title = _decode_request(event.value), event.name.removeprefix(REQUEST)
+        self._requests[id] = TimelineEntry("request", title, time, "sent", stored=bytes(value), metadata=metadata)
+        self.entries.append(self._requests[id])
+
+    def _add_answer(self, event: run_events.Answered, time: datetime) -> None:
+        entry = TimelineEntry("request", "From an earlier history", time, "answered", "ok", stored=event.reply or None)
+        if (sent := self._requests.pop(event.id, None)) is not None:
+            entry.title, entry.since, entry.took = sent.title, sent.time, max(time - sent.time, timedelta())
+            # Several requests of one class may be open at once.
+            entry.note = sent.note = f"Id {event.id[-8:]}."
+        if event.rejection:
+            entry.status, entry.tone, entry.error = "rejected", "error", str(decode_rejection(event.rejection))
+        self.entries.append(entry)
 
     def _rewind(self, event: run_events.Rewound) -> None:
         for dropped, _ in self._outcomes[event.keep :]:
@@ -296,18 +345,20 @@ def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Conta
         return TimelineEntry("run", "Fork", time, "began", note="The steps before this point are copies.")
     if outcome.is_rewind:
         return TimelineEntry("run", "Permits", time, "returned")
-    entry = TimelineEntry("step", name, time, "completed", "ok", key=outcome.key)
+    entry = TimelineEntry("step", name, time, "completed", "ok", key=outcome.key, digest=outcome.digest)
     reply, refusal = outcome.reply, outcome.rejection
     type, slash, id = name.partition("/")
     is_of_run = bool(slash) and type in workflows
     if name.startswith(_SIGNAL) and outcome.took_us is None:
         entry.kind, entry.title, entry.status = "signal", name.removeprefix(_SIGNAL), "consumed"
+    elif name.startswith(REQUEST) and not outcome.digest:
+        entry.kind, entry.title, entry.status, reply = "request", name.removeprefix(REQUEST), "received", b""
     elif is_of_run and name.endswith(_RELAYED):
         entry.kind, entry.status, reply = "child", "relayed", b""
         entry.title = entry.target = name.removesuffix(_RELAYED)
-    elif is_of_run and name.endswith(_CHILD_END):
-        entry.kind = "child"
-        entry.title = entry.target = name.removesuffix(_CHILD_END)
+    elif is_of_run and name.endswith((_CHILD_END, _ANSWERS)):
+        entry.kind, entry.status = ("child", "completed") if name.endswith(_CHILD_END) else ("request", "answered")
+        entry.title = entry.target = name.rpartition(" ")[0]
         if not refusal:
             try:
                 reply, refusal = msgspec.msgpack.decode(reply, type=tuple[bytes, bytes])
@@ -315,8 +366,10 @@ def _outcome_entry(outcome: StepOutcome, workflows: Container[str], types: Conta
                 pass
     elif "." in id and (type in types or type.startswith("actorkit.")):
         entry.target, _, handler = name.rpartition(".")
-        if handler == "start" and is_of_run:
+        if handler in ("start", "start_with") and is_of_run:
             entry.kind, entry.title, entry.status, reply = "child", entry.target, "started", b""
+        elif handler == "request" and is_of_run:
+            entry.kind, entry.title, entry.status, reply = "request", entry.target, "sent", b""
     if refusal:
         rejection = decode_rejection(refusal)
         # Unlike a rejected step, a failed one may have had its effect.
@@ -351,15 +404,22 @@ def _entry_of(event: object, time: datetime, metadata: Metadata) -> TimelineEntr
         case run_events.RunHeld():
             error = event.why if event.error in event.why else f"{event.why}\n{event.error}"
             return TimelineEntry("run", "Held", time, event.step, "error", error=error)
+        case run_events.PauseRequested():
+            return TimelineEntry("run", "Pause", time, "requested", "warning", note=event.reason, metadata=metadata)
+        case run_events.Paused():
+            return TimelineEntry("wait", "Paused", time, tone="warning", note=event.why)
+        case run_events.Resumed():
+            return TimelineEntry("run", "Resumed", time, metadata=metadata)
         case run_events.Rewound():
             return TimelineEntry("run", "Rewound", time, tone="warning", metadata=metadata)
         case run_events.NotCompensated():
             return TimelineEntry("compensation", event.step, time, "not compensated", "error", error=event.why)
         case run_events.Ended() if event.refusal:
-            title, caller = ("Terminated", metadata) if event.terminated else ("Rejected", None)
-            return TimelineEntry(
-                "run", title, time, tone="error", error=str(decode_rejection(event.refusal)), metadata=caller
-            )
+            rejection = decode_rejection(event.refusal)
+            if event.terminated:
+                return TimelineEntry("run", "Terminated", time, tone="error", error=str(rejection), metadata=metadata)
+            title = "Cancelled" if type(rejection) is RunCancelled else "Rejected"
+            return TimelineEntry("run", title, time, tone="error", error=str(rejection))
         case run_events.Ended():
             return TimelineEntry("run", "Completed", time, tone="ok", stored=event.result)
         case _:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from actorkit.call_context import capture
 from actorkit.errors import ConfigurationError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
@@ -27,7 +28,9 @@ _OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
 _RELAYED: Final = " relayed"
 
 
-async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str, *, force: bool) -> list[str]:
+async def rewind(
+    region: Region, journal: Journal, pid: PersistenceId, step: str, *, force: bool, key: str | None = None
+) -> list[str]:
     """Drop the outcome of ``step`` and all later ones, and return the dropped steps. Raises ``Rejected``."""
     status = await run_call(region, pid, RunEntity.status)
     if status.phase != Phase.HELD:
@@ -66,7 +69,9 @@ async def rewind(region: Region, journal: Journal, pid: PersistenceId, step: str
     # An earlier rewind that has returned permits counts too: the history must not go back to a seed that is void.
     returns_permits = any(outcome.is_rewind or outcome.name.startswith(_OF_LIMITS) for outcome in outcomes)
     plan = summary.began_at, summary.chain, keep, signals, cuts, returns_permits
-    await run_call(region, pid, RunEntity.rewind, *plan)
+    call = run_call(region, pid, RunEntity.rewind, *plan)
+    call.key, call.trace = key, capture.trace()
+    await call
     return [outcome.key for outcome in dropped]
 
 

@@ -13,6 +13,7 @@ from actorkit.errors import DeclarationError, StepFailed
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.signatures import Signature
 from actorkit.workflow.answers import Receipt
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_rejection
 from actorkit.workflow.retries import Retry
@@ -83,6 +84,8 @@ class FunctionCall(msgspec.Struct, frozen=True):
     """True if the run is held after the last attempt, instead of getting ``StepFailed``."""
     retry: Retry | None = None
     transaction: StepTransaction[Any] | None = None
+    given: tuple[Signature, tuple[Any, ...] | bytes] | None = None
+    """The signature of a ``@step`` function and the call's arguments, bound or encoded. Only for display."""
 
 
 def check_limits(name: str, attempts: int | None, timeout_s: float | None, retry: object = None) -> None:

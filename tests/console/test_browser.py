@@ -221,7 +221,7 @@ async def one_run_is_signalled_cancelled_terminated_and_rewound(bank, page):
     await button.click()
     await expect(page.get_by_role("table")).to_contain_text("not compensated: con-account/shop.deposit")
     await page.get_by_role("link", name="con_order/o-2").click()
-    await expect(page.locator("#phase")).to_have_text("stuck")
+    await expect(page.locator("#phase")).to_have_text("terminated stuck")
     await expect(page.locator(".callout")).to_contain_text("fraud")
 
     (bank.directory / "fix").touch()

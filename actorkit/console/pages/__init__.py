@@ -17,6 +17,7 @@ from actorkit.console.pages import (
     trace,
     what_if,
     workers,
+    workflow_pauses,
 )
 
 __all__ = ["ROUTES"]
@@ -29,6 +30,7 @@ ROUTES: Final = [
     *trace.ROUTES,
     *runs.ROUTES,
     *run_actions.ROUTES,
+    *workflow_pauses.ROUTES,
     *projections.ROUTES,
     *schedules.ROUTES,
     *limits.ROUTES,

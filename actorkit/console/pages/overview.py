@@ -52,6 +52,7 @@ async def overview(page: Page) -> web.Response:
     findings = [
         *_of_nodes(nodes, points),
         *_of_blocked_entities(nodes),
+        *_of_pauses(await source.pauses.get()),
         *_of_runs(counts),
         *_of_messages(rejected, backlog.failing_channels),
         *_of_projections(databases),
@@ -148,9 +149,16 @@ def _of_blocked_entities(nodes: Sequence[NodeActivity]) -> Iterator[Finding]:
             yield Finding("error", title, "The node's log names them.", url("/cluster"))
 
 
+def _of_pauses(pauses: dict[str, str]) -> Iterator[Finding]:
+    for name, text in pauses.items():
+        title = f"Workflow {name} is paused" if name else "Workflows may be paused"
+        yield Finding("warning", title, text, url("/runs", workflow=name))
+
+
 def _of_runs(counts: Sequence[RunCount]) -> Iterator[Finding]:
     advice: dict[str, str] = {
-        Phase.HELD: "The workflow's code failed. Fix it, then retry or rewind.",
+        Phase.HELD: "The workflow's code or a step failed. Fix the cause, then retry or rewind.",
+        Phase.PAUSED: "A paused run starts no step until it is resumed.",
         Phase.STUCK: "A step was not compensated. Undo its effect by hand.",
     }
     for count in counts:

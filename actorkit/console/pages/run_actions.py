@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -11,16 +12,18 @@ from urllib.parse import quote, unquote
 import msgspec
 from aiohttp import web
 
-from actorkit.console.page import Page, PageError, Route, redirect
+from actorkit.console.page import HEADERS, Page, PageError, Route, redirect
 from actorkit.console.pages.runs import filter_of, query_of
 from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
 from actorkit.queries import run_actions
+from actorkit.queries.run_signals import AwaitedSignal, awaited_signals, encode_signal
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import newest_runs
-from actorkit.workflow.host import RunHost
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.state import OPEN_PHASES, Phase
+from actorkit.workflow.stored_state import stored_state
 
 __all__ = ["ROUTES"]
 
@@ -29,6 +32,8 @@ _NAMES_MAX_CHARS: Final = 1 << 19
 """Runs with very long ids are listed in smaller portions."""
 _STEPS_MAX: Final = 500
 _OUTCOMES_MAX: Final = 500
+_PROGRESS_RUNS: Final = 200
+_PROGRESS_PLACE: Final = "<!-- progress -->"
 
 
 class Kind(NamedTuple):
@@ -45,16 +50,21 @@ _KINDS: Final = {
     "signal": Kind(
         OPEN_PHASES, "signalled", "The run consumes the signal now, or when it next waits for one of this type."
     ),
+    "pause": Kind(OPEN_PHASES, "paused", "Attempts in flight finish, and no others start. Child runs continue."),
+    "resume": Kind(
+        run_actions.RESUMABLE, "resumed", "A paused or held run continues, unless its whole workflow is paused."
+    ),
     "cancel": Kind(OPEN_PHASES, "cancelled", "The run stops and compensates its steps. This cannot be undone."),
     "terminate": Kind(OPEN_PHASES, "terminated", "The run ends at once, without compensation. This cannot be undone."),
     "rewind": Kind((Phase.HELD,), "rewound", "A held run drops the step and all later ones, and runs them again."),
 }
 
 
-class Target(NamedTuple):
+class Row(NamedTuple):
     name: str
     phase: str
     step: str
+    why: str
 
 
 async def preview(page: Page) -> web.Response:
@@ -63,23 +73,24 @@ async def preview(page: Page) -> web.Response:
         raise PageError(403, "Actions are turned off", page.actions_problem)
     if page.session is None:
         return redirect(page.sign_in_url())
-    store, steps, waits = page.source.store, list[str](), dict[str, str]()
+    store, steps, waits = page.source.store, list[str](), list[AwaitedSignal]()
     if page.names():
         name = str(page.name())
         if (timeline := await read_run(store, name)) is None:
             raise PageError(404, f"There is no run {name}", "Retention may have removed it. Ids are case-sensitive.")
         state, phases, back = timeline.state, kind.phases, url("/run", id=name)
-        targets = [Target(name, state.phase, state.step)] if state.phase in phases else []
+        targets = [Row(name, state.phase, state.step, state.why)] if state.phase in phases else []
         steps = [entry.key for entry in reversed(timeline.entries) if entry.key and not entry.is_dropped]
-        described = [each for each in state.waiting_for if each.startswith("signal ")]
-        for place, (signal, about) in enumerate(state.waits):
-            waits[f"{signal} {about.hex()}"] = described[place] if place < len(described) else f"signal {signal}"
     else:
         wanted, back = filter_of(page), url("/runs", **query_of(page))
         phases = tuple(phase for phase in kind.phases if phase in (wanted.phases or kind.phases))
         wanted = msgspec.structs.replace(wanted, phases=phases)
         found = await newest_runs(store, wanted, limit=_RUNS_MAX + 1) if phases else []
-        targets = [Target(f"{run.workflow}/{run.id}", run.phase, run.step) for run in found]
+        targets = [Row(f"{run.workflow}/{run.id}", run.phase, run.step, run.why) for run in found]
+    if action == "signal" and targets:
+        first = next((target for target in targets if target.phase == Phase.WAITING), targets[0]).name
+        workflow = page.source.host.workflow(first.partition("/")[0])
+        waits = awaited_signals(await stored_state(store, RunEntity, first), workflow)
     sizes = accumulate(len(quote(target.name)) + len(target.step) for target in targets[:_RUNS_MAX])
     most = sum(size <= _NAMES_MAX_CHARS for size in sizes)
     return page.render(
@@ -97,8 +108,8 @@ async def preview(page: Page) -> web.Response:
     )
 
 
-async def perform(page: Page) -> web.Response:
-    (action, kind), pids = _kind(page), page.names()
+async def perform(page: Page) -> web.StreamResponse:
+    (action, kind), pids, key = _kind(page), page.names(), page.idempotency_key()
     if not 0 < len(pids) <= _RUNS_MAX:
         raise PageError(400, "No run is selected", f"Go back and select 1 to {_RUNS_MAX:,} runs.")
     try:
@@ -107,9 +118,42 @@ async def perform(page: Page) -> web.Response:
         raise PageError(400, "Nothing was changed", f"{error} Go back to correct the form.") from None
     async with page.source.host.client() as client:
         page.log_action(f"run.{action}", pids, **details)
-        outcomes = [each async for each in run_actions.act_on(client.runner, pids, act, phases=page.texts("phase"))]
+        acting = run_actions.act_on(client.runner, pids, act, key=key, phases=page.texts("phase"))
+        if len(pids) > _PROGRESS_RUNS:
+            return await _with_progress(page, kind, acting, len(pids))
+        outcomes = [each async for each in acting]
     if len(outcomes) == 1 and not outcomes[0].error and not outcomes[0].notes:
         return redirect(url("/run", id=outcomes[0].run, done=action))
+    return _results(page, kind, outcomes)
+
+
+async def _with_progress(
+    page: Page, kind: Kind, acting: AsyncIterator[run_actions.Outcome], total: int
+) -> web.StreamResponse:
+    """Sends the page in pieces: its top, progress bars of which only the last is displayed, and then the results."""
+    response = web.StreamResponse(headers={**HEADERS, "Cache-Control": "no-store", "X-Accel-Buffering": "no"})
+    response.content_type, response.charset = "text/html", "utf-8"
+    outcomes: list[run_actions.Outcome] = []
+
+    async def send(html: str) -> None:
+        with suppress(ConnectionError):  # the action is completed even if the browser has gone
+            await response.prepare(page.request)
+            await response.write(html.encode())
+
+    def bar() -> str:
+        meter = f'<progress max="{total}" value="{len(outcomes)}"></progress>'
+        return f'<label class="progress">{len(outcomes):,} of {total:,} runs{meter}</label>'
+
+    await send(str(_results(page, kind, []).text).partition(_PROGRESS_PLACE)[0] + bar())
+    async for outcome in acting:
+        outcomes.append(outcome)
+        if len(outcomes) % _PROGRESS_RUNS == 0:
+            await send(bar())
+    await send(str(_results(page, kind, outcomes).text).partition(_PROGRESS_PLACE)[2])
+    return response
+
+
+def _results(page: Page, kind: Kind, outcomes: list[run_actions.Outcome]) -> web.Response:
     outcomes.sort(key=lambda outcome: (not outcome.error, not outcome.notes))
     return page.render("run_outcomes.html", kind=kind, outcomes=outcomes, most=_OUTCOMES_MAX)
 
@@ -124,6 +168,8 @@ def _action(page: Page, action: str, pids: Sequence[PersistenceId]) -> tuple[run
     """The action with the form's arguments, and those of them that are logged."""
     if action == "terminate":
         return partial(run_actions.terminate, reason=page.text("reason")), {"reason": page.text("reason")}
+    if action == "pause":
+        return partial(run_actions.pause, reason=page.text("reason")), {"reason": page.text("reason")}
     if action == "rewind":
         step, force = unquote(page.text("step_ref")) or page.text("step").strip(), bool(page.text("force"))
         return partial(run_actions.rewind, step=step, force=force), {"step": step, "force": force}
@@ -135,20 +181,15 @@ def _action(page: Page, action: str, pids: Sequence[PersistenceId]) -> tuple[run
             raise ConfigurationError("A signal's name is the name of its class, without spaces.") from None
         # Two workflows may each have their own class of this name.
         values = {
-            type: run_actions.encode_signal(name, page.text("value"), workflow=_workflow(page, type))
+            type: encode_signal(name, page.text("value"), workflow=page.source.host.workflow(type))
             for type in {pid.type for pid in pids}
         }
 
-        def send(runner: RunHost, pid: PersistenceId) -> Awaitable[Sequence[str]]:
-            return run_actions.signal(runner, pid, name=name, value=values[pid.type], about=digest)
+        def send(run: run_actions.Target) -> Awaitable[Sequence[str]]:
+            return run_actions.signal(run, name=name, value=values[run.pid.type], about=digest)
 
         return send, {"signal": name}
-    return (run_actions.retry if action == "retry" else run_actions.cancel), {}
-
-
-def _workflow(page: Page, name: str) -> object:
-    runs = page.source.host.entity_type(name)
-    return None if runs is None else getattr(runs.cls, "workflow", None)
+    return {"retry": run_actions.retry, "resume": run_actions.resume, "cancel": run_actions.cancel}[action], {}
 
 
 ROUTES: Final = [Route("GET", "/runs/action", preview), Route("POST", "/runs/action", perform, "act")]

@@ -12,30 +12,56 @@ from aiohttp import web
 
 from actorkit.console.page import Page, PageError, Route, json_response, redirect
 from actorkit.console.rendering import url
+from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.queries.messages import pending_calls
 from actorkit.queries.run_activity import live_activity, stored_activity
 from actorkit.queries.run_timeline import TimelineEntry, find_transaction, read_run
 from actorkit.queries.runs import RunFilter, newest_runs
+from actorkit.queries.step_arguments import StepArguments, step_arguments
 from actorkit.queries.values import decoded, microseconds_of
 from actorkit.transactions.history import read_transaction
-from actorkit.workflow.listing import PHASES
+from actorkit.workflow.attributes import FORK_OF, PARENT, without_links
+from actorkit.workflow.failures import EXHAUSTED
+from actorkit.workflow.listing import PHASES, ListedRun
+from actorkit.workflow.state import OPEN_PHASES, Phase, RunState
 
-__all__ = ["ROUTES", "filter_of", "query_of"]
+__all__ = ["ROUTES", "by_attributes", "filter_of", "query_of"]
 
 _ROWS: Final = 50
 _ENTRIES: Final = 200
+_RELATED_MAX: Final = 10
+_ATTRIBUTES_MAX: Final = 16
 _PENDING_MAX: Final = 50
 _DECODED_MAX_BYTES: Final = 2 << 20
 """After this much, a page gives only the sizes of large values."""
 _SMALL_BYTES: Final = 4_096
+_NO_CODE: Final = (
+    "They come from a replay, and this console lacks the workflow's code. Use the console of a node that runs the "
+    "workflow, or pass its module to `actorkit console --app`."
+)
+
+
+def by_attributes(terms: Sequence[str]) -> RunFilter:
+    """Each term is ``name=value``, or a value under any name."""
+    given: dict[str, str] = {}
+    for term in terms:
+        name, equals, value = term.partition("=")
+        name, value = (name, value) if equals and name.isidentifier() else ("", term)
+        if given.setdefault(name, value) != value or len(given) > _ATTRIBUTES_MAX:
+            detail = f"Give up to {_ATTRIBUTES_MAX} attributes as name=value, and each name once."
+            raise PageError(400, "Invalid parameter", detail)
+    return RunFilter(attribute_value=given.pop("", None), attributes=given)
 
 
 def filter_of(page: Page) -> RunFilter:
     phases = tuple(page.texts("phase"))
     if unknown := set(phases).difference(PHASES):
         raise PageError(400, "Invalid parameter", f"{min(unknown)!r:.40} is not a phase. Use {', '.join(PHASES)}.")
-    return RunFilter(
+    return msgspec.structs.replace(
+        by_attributes(page.texts("attribute")),
+        parent=page.text("parent") or None,
+        fork_of=page.text("fork_of") or None,
         workflow=page.text("workflow") or None,
         phases=phases,
         step=page.text("step") or None,
@@ -47,7 +73,8 @@ def filter_of(page: Page) -> RunFilter:
 
 def query_of(page: Page) -> dict[str, Any]:
     """The filter's parameters, for links that keep it."""
-    return {"phase": page.texts("phase")} | {key: page.text(key) for key in ("workflow", "step", "q", "since", "until")}
+    single = {key: page.text(key) for key in ("workflow", "step", "q", "since", "until", "parent", "fork_of")}
+    return {"phase": page.texts("phase"), "attribute": page.texts("attribute"), **single}
 
 
 async def runs(page: Page) -> web.Response:
@@ -67,15 +94,14 @@ async def runs(page: Page) -> web.Response:
     steps = [
         count
         for count in counts
-        if count.step
-        and wanted.workflow in (None, count.workflow)
-        and count.phase in (wanted.phases or ("running", "waiting", "held"))
+        if count.step and wanted.workflow in (None, count.workflow) and count.phase in (wanted.phases or OPEN_PHASES)
     ]
     return page.render(
         "runs.html",
         wanted=wanted,
         query=query,
         phases=PHASES,
+        pauses=await page.source.pauses.get(),
         by_workflow=by_workflow,
         steps=sorted(steps, key=lambda count: -count.runs),
         rows=rows[:_ROWS],
@@ -109,8 +135,22 @@ async def run(page: Page) -> web.Response:
     activity = await stored_activity(timeline, page.source.pools.get if is_open else None)
     if is_open and (node := page.source.host.node) is not None:
         activity = await live_activity(node, pid, activity)
+    if (workflow := page.source.host.workflow(pid.type)) is None:
+        arguments = StepArguments(problem=_NO_CODE)
+    else:
+        with_open = is_open and offset + _ENTRIES >= len(entries)
+        arguments = await step_arguments(store, workflow, pid, timeline, shown, with_open=with_open)
+    attributes = timeline.state.attributes
     return page.render(
         "run.html",
+        actions=_actions(timeline.state) if is_open else [],
+        arguments=arguments,
+        attributes=without_links(attributes),
+        links={"Parent": attributes.get(PARENT), "Fork of": attributes.get(FORK_OF)},
+        children=await _related(store, RunFilter(parent=str(pid))),
+        forks=await _related(store, RunFilter(fork_of=str(pid))),
+        related_most=_RELATED_MAX,
+        workflow_pause=(await page.source.pauses.get()).get(pid.type) if is_open else None,
         pid=pid,
         name=str(pid),
         until=until,
@@ -132,6 +172,19 @@ async def run(page: Page) -> web.Response:
         pending=await pending_calls(store, str(pid), limit=_PENDING_MAX) if is_open else [],
         most=_PENDING_MAX,
     )
+
+
+def _actions(state: RunState) -> list[str]:
+    """The buttons of an open run."""
+    held = ["resume" if state.why.startswith(EXHAUSTED) else "retry", "rewind"] if state.phase == Phase.HELD else []
+    return list(dict.fromkeys([*held, "pause" if state.pause is None else "resume", "signal", "cancel", "terminate"]))
+
+
+async def _related(store: Store, wanted: RunFilter) -> list[ListedRun]:
+    try:
+        return await newest_runs(store, wanted, limit=_RELATED_MAX + 1)
+    except ConfigurationError:  # the journal has no table of attributes, but the timeline still links the children
+        return []
 
 
 async def _open_transaction(store: Store, entry: TimelineEntry | None) -> web.Response:

@@ -1,4 +1,4 @@
-"""The search box: finds entities and runs by a part of their id, and events and requests by their whole id."""
+"""The search box: finds entities and runs by a part of their id, runs by attribute, and events and requests by id."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 from aiohttp import web
 
 from actorkit.console.page import Page, Route, redirect
+from actorkit.console.pages.runs import by_attributes
 from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
 from actorkit.queries.entities import find_entities, stream_types, version_at, workflow_names
@@ -25,26 +26,43 @@ async def search(page: Page) -> web.Response:
     if not text:
         return redirect(url("/entities"))
     notes: list[str] = []
+    try:
+        attributed = await newest_runs(store, by_attributes([text]), limit=_SHOWN_MAX)
+    except ConfigurationError as error:  # the journal may lack the table of attributes
+        attributed, notes = [], [str(error)]
+    trace = ""
     for exact in dict.fromkeys((given, text)):
         if "/" in exact and await version_at(store, exact):
             return redirect(url("/entity", id=exact))
         try:
             if await read_lineage(store, exact, limit=1) is not None:
-                return redirect(url("/trace", of=exact))
+                trace = url("/trace", of=exact)
+                break
         except ConfigurationError as error:  # a PostgreSQL journal may lack the index of lineage
-            notes = [f"Requests were not searched. {error}"]
+            notes = list(dict.fromkeys([*notes, f"Requests were not searched. {error}"]))
+    if trace and not attributed:
+        return redirect(trace)
     # The counts may be older than the first entity of a type.
     known = await stream_types(store) | {each.type for each in await page.source.entity_counts.get()}
     types = sorted(type for type in known - await workflow_names(store) if not type.startswith("actorkit."))
     type, slash, id = text.partition("/")
-    if slash and type in types:
+    if slash and type in types and not attributed:
         return redirect(url("/entities", type=type, q=id))
     entities = {type: await find_entities(store, type, containing=text, limit=_SHOWN_MAX) for type in types}
     runs = await newest_runs(store, RunFilter(id_contains=text), limit=_SHOWN_MAX)
     found = {type: rows for type, rows in entities.items() if rows}
-    if not found and not runs:
+    if not found and not runs and not attributed:
         notes += await why_not_found(store)
-    return page.render("search.html", text=text, notes=notes, entities=found, runs=runs, most=_SHOWN_MAX)
+    return page.render(
+        "search.html",
+        text=text,
+        notes=notes,
+        entities=found,
+        runs=runs,
+        attributed=attributed,
+        trace=trace,
+        most=_SHOWN_MAX,
+    )
 
 
 ROUTES: Final = [Route("GET", "/search", search)]

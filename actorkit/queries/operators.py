@@ -1,0 +1,41 @@
+"""Who took an action. The name is what the person has claimed: nothing verifies it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actorkit.journal.protocols import Store
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.records import Metadata, decode_metadata
+from actorkit.queries.entities import version_at
+from actorkit.queries.values import time_of
+from actorkit.workflow.pause_list import PAUSE_LIST, PauseList, WorkflowPaused, paused_workflows
+
+__all__ = ["described_pauses", "operator_of"]
+
+_EVENTS_MAX: Final = 1_000
+
+
+def operator_of(metadata: Metadata | None) -> str:
+    """Return the operator who sent a command, or "". A run or a message that only inherited the name does not count."""
+    if metadata is None or metadata.origin is None or metadata.origin.parent or metadata.causation:
+        return ""
+    return metadata.context.get("operator", "")
+
+
+async def described_pauses(store: Store) -> dict[str, str]:
+    """Return a sentence for each paused workflow. It has the time and the operator while the journal keeps them."""
+    if not (paused := await paused_workflows(store)):
+        return {}
+    stream, details = str(PAUSE_LIST), dict[str, str]()
+    after = max(await version_at(store, stream) - _EVENTS_MAX, 0)
+    for record in await store.read_stream(stream, after=after, limit=_EVENTS_MAX):
+        if record.type == WorkflowPaused.event_name:
+            event = entity_type_of(PauseList).codec.decode(record.type, record.version, record.payload)
+            assert isinstance(event, WorkflowPaused)
+            by = operator_of(decode_metadata(record.metadata))
+            details[event.workflow] = f"{by and ' by '}{by} at {time_of(record.time_us):%Y-%m-%d %H:%M:%S}Z"
+    return {
+        name: f"Workflow {name} was paused{details.get(name, '')}{': ' if reason else '.'}{reason}"
+        for name, reason in sorted(paused.items())
+    }
