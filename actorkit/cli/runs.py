@@ -23,7 +23,7 @@ from actorkit.node import ActorSystem
 from actorkit.queries import run_actions
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.operators import described_pauses
-from actorkit.queries.run_actions import KEY_MAX_CHARS, RESUMABLE, Action, Outcome
+from actorkit.queries.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
 from actorkit.queries.run_activity import SLOT_WANTED, shown_phases, stored_activity
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import RunFilter, matching_runs, newest_runs
@@ -51,7 +51,11 @@ def _checked_key(context: click.Context, _: click.Parameter, key: str | None) ->
 
 _names = click.argument("names", metavar="[RUN]...", nargs=-1)
 _key = click.option(
-    "--key", callback=_checked_key, help="An idempotency key: repeating the command acts on no run a second time."
+    "--key",
+    "--idempotency-key",
+    "key",
+    callback=_checked_key,
+    help="An idempotency key: repeating the command acts on no run a second time.",
 )
 _whole = click.option(
     "--whole-workflow", "whole", metavar="NAME", help="Act on this workflow itself, including runs that start later."
@@ -231,14 +235,35 @@ def cancel_runs(wanted: _Filter, names: tuple[str, ...], key: str | None) -> Non
 @runs.command("terminate")
 @_names
 @click.option("--reason", default="", help="A reason to store with each run. Callers see it in the error.")
+@click.option("--descendants", is_flag=True, help="Also end the runs that each run has started, and theirs.")
 @_key
 @click.pass_obj
-def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str, key: str | None) -> None:
+def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str, descendants: bool, key: str | None) -> None:
     """End runs without running their code.
 
-    Lists the compensations that were not run. A run that has any ends in the phase "stuck".
+    Lists the compensations that were not run. A run that has any ends in the phase "stuck". The nodes end the
+    descendants in the background.
     """
-    _act_on(wanted, names, key, partial(run_actions.terminate, reason=reason), "terminated")
+    _act_on(wanted, names, key, partial(run_actions.terminate, reason=reason, descendants=descendants), "terminated")
+
+
+@runs.command("fork")
+@_names
+@click.option("--id", help="The id of the fork, if you name one run.")
+@click.option("--from-step", "step", metavar="STEP", help="The first step to run again. By default, all run again.")
+@click.option("--force", is_flag=True, help="Also fork an open run, and copy steps that were compensated.")
+@_key
+@click.pass_obj
+def fork_runs(
+    wanted: _Filter, names: tuple[str, ...], id: str | None, step: str | None, force: bool, key: str | None
+) -> None:
+    """Run runs again under new ids. The originals stay.
+
+    Give --key when you fork many. The same command then completes an interrupted one, and forks no run twice.
+    """
+    if id is not None and len(names) != 1:
+        raise click.UsageError("--id needs exactly one named run, as in `actorkit runs fork order/o-17 --id o-17b`.")
+    _act_on(wanted, names, key, partial(run_actions.fork, id=id, step=step, force=force), "forked", phases=FINISHED)
 
 
 @runs.command("rewind")
@@ -377,9 +402,7 @@ def _act_on(
 
     async def work(store: Store) -> None:
         selected = msgspec.structs.replace(wanted.runs, phases=wanted.runs.phases or phases)
-        # The list is complete before the first action. Only this order has each run once, while runs change phases.
-        found = [] if named else [run async for run in _matching(selected, store, newest_first=True)]
-        pids = named or [PersistenceId(run.workflow, run.id) for run in reversed(found)]
+        pids = named or await _selection(store, selected, key)
         failures: list[str] = []
         async with _client(wanted.journal) as system:
             async for outcome in _with_progress(run_actions.act_on(system.runner, pids, action, key=key), len(pids)):
@@ -393,6 +416,15 @@ def _act_on(
             raise click.ClickException("\n".join(["The command failed for these runs:", *failures]))
 
     with_journal(wanted.journal, work)
+
+
+async def _selection(store: Store, wanted: RunFilter, key: str | None) -> list[PersistenceId]:
+    """The matching runs, oldest first. The list is complete before the first action, which may add or change runs."""
+    # Only this order has each run once, while runs change their phases.
+    found = _matching(wanted, store, newest_first=True)
+    return [PersistenceId(run.workflow, run.id) async for run in found if not run_actions.is_forked_with(run, key)][
+        ::-1
+    ]
 
 
 async def _with_progress(outcomes: AsyncIterator[Outcome], total: int) -> AsyncIterator[Outcome]:

@@ -41,6 +41,7 @@ _NOTICES: Final = {
     "cancel": "The run is being cancelled.",
     "terminate": "The run was terminated.",
     "rewind": "The run was rewound.",
+    "fork": "This is the new fork.",
     "drain": "The node is handing over its shards, and will then exit.",
     "retried": "The selected dead letters are being retried.",
     "dropped": "The selected dead letters were dropped.",

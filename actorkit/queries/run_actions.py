@@ -20,13 +20,17 @@ from actorkit.workflow import rewinding
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.failures import EXHAUSTED
+from actorkit.workflow.forking import derived_id
 from actorkit.workflow.host import RunHost
+from actorkit.workflow.listing import ListedRun
 from actorkit.workflow.messages import RunStatus
 from actorkit.workflow.state import OPEN_PHASES, Phase
 from actorkit.workflow.status import paused_text
 from actorkit.workflow.texts import storable
 
 __all__ = [
+    "FINISHED",
+    "FORKED_AS",
     "KEY_MAX_CHARS",
     "RESUMABLE",
     "Action",
@@ -34,6 +38,8 @@ __all__ = [
     "Target",
     "act_on",
     "cancel",
+    "fork",
+    "is_forked_with",
     "pause",
     "resume",
     "retry",
@@ -46,6 +52,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 KEY_MAX_CHARS: Final = 200
+FORKED_AS: Final = "forked as "
+FINISHED: Final = (Phase.DONE, Phase.REFUSED, Phase.STUCK)
 RESUMABLE: Final = (Phase.PAUSED, Phase.HELD, Phase.RUNNING)
 """A run that was paused stays ``running`` until its attempts in flight have ended."""
 _CALLS_AT_ONCE: Final = 200
@@ -148,9 +156,20 @@ async def cancel(run: Target) -> Sequence[str]:
     return [f"The run is {status.phase}, so it will be cancelled once {once}. To end it now, use `terminate`."]
 
 
-async def terminate(run: Target, *, reason: str) -> Sequence[str]:
-    """Ends a run without running its code."""
-    return [f"not compensated: {each}" for each in await run.command(RunEntity.terminate, storable(reason))]
+async def terminate(run: Target, *, reason: str, descendants: bool) -> Sequence[str]:
+    """Ends a run without running its code. The nodes end its ``descendants`` afterwards."""
+    method = RunEntity.terminate_tree if descendants else RunEntity.terminate
+    return [f"not compensated: {each}" for each in await run.command(method, storable(reason))]
+
+
+async def fork(run: Target, *, id: str | None, step: str | None, force: bool) -> Sequence[str]:
+    """Runs a run again under a new id."""
+    return [f"{FORKED_AS}{await run.runner.ends.fork(run.pid, id=id, step=step, force=force, key=run.key)}"]
+
+
+def is_forked_with(run: ListedRun, key: str | None) -> bool:
+    """True if a fork with this idempotency key has made the run. A repeated bulk fork must leave it out."""
+    return key is not None and bool(run.fork_of) and run.id == derived_id(PersistenceId.parse(run.fork_of), key)
 
 
 async def rewind(run: Target, *, step: str, force: bool) -> Sequence[str]:

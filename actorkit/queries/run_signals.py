@@ -83,8 +83,8 @@ def _fields(cls: Any) -> list[SignalField] | None:
 
 def _blank(declared: Any) -> object:
     """A number or a boolean has no neutral value, so it is ``null``, which the operator must replace."""
-    cls = get_origin(declared) or declared
-    return cls() if cls in (str, list, dict) else None
+    blanks: dict[object, object] = {str: "", list: [], dict: {}}
+    return blanks.get(get_origin(declared) or declared)
 
 
 def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from actorkit.call_context import capture
 from actorkit.errors import Rejected, RunCancelled
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
@@ -26,7 +27,7 @@ from actorkit.workflow.rewinding import is_step, listed, place_of
 from actorkit.workflow.state import Phase
 from actorkit.workflow.step_names import called, stored_label
 
-__all__ = ["fork"]
+__all__ = ["derived_id", "fork"]
 
 _PREFIX_MAX_BYTES: Final = 160
 _STARTS: Final = ("start", "start_with", "replace")
@@ -68,14 +69,17 @@ async def fork(
     key: str | None,
 ) -> PersistenceId:
     """Create a fork of the run ``pid`` unless that fork exists, and return its id. Raises ``Rejected``."""
-    new = PersistenceId.checked(pid.type, _derived_id(pid, key or region.services.new_id()) if id is None else id)
+    new = PersistenceId.checked(pid.type, derived_id(pid, key or region.services.new_id()) if id is None else id)
     # A repeated call succeeds even if the original has changed or is gone.
     if (await run_call(region, new, RunEntity.status)).fork_of != str(pid):
-        await run_call(region, new, RunEntity.fork, await _plan(region, journal, pid, step, force=force))
+        call = run_call(region, new, RunEntity.fork, await _plan(region, journal, pid, step, force=force))
+        call.trace = capture.trace()
+        await call
     return new
 
 
-def _derived_id(pid: PersistenceId, key: str) -> str:
+def derived_id(pid: PersistenceId, key: str) -> str:
+    """Return the id of the fork that an idempotency key makes of a run."""
     unique = blake2b(ascii((pid.id, key)).encode(), digest_size=8).hexdigest()
     return f"{pid.id.encode()[:_PREFIX_MAX_BYTES].decode(errors='ignore')}-fork-{unique}"
 

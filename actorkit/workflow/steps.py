@@ -192,7 +192,9 @@ class StepFunction(Generic[P, R]):
             begin = partial(guarded, execution, begin, captures.variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
         transaction = self._transaction and self.transaction
-        work = FunctionCall(begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry, transaction, (signature, kept))
+        work = FunctionCall(
+            begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry, transaction, (signature, kept)
+        )
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
         if captures is not None:
             begun.request = captures.request()

@@ -38,6 +38,7 @@ PAGES = {
     "run-refused": url("/run", id="con_refused/r-1"),
     "run-hostile": url("/run", id=BUGGY),
     "run-action": url("/runs/action", action="terminate", phase="held"),
+    "run-fork": url("/runs/action", action="fork", id=ORDER),
     "run-signal": url("/runs/action", action="signal", id=ORDER),
     "projections": url("/projections"),
     "schedules": url("/schedules"),

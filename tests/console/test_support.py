@@ -18,8 +18,8 @@ from actorkit.queries.run_activity import shown_phases
 from actorkit.queries.run_signals import awaited_signals
 from actorkit.queries.run_timeline import read_run
 from actorkit.workflow.state import RunState
-from tests.console.bank import HOSTILE, ConAccount, con_divide
-from tests.console.desk import CARD, DeskRename, DeskVerdict, calls, desk_batch, down, open_desk
+from tests.console.bank import HOSTILE, ConAccount, con_divide, con_pack
+from tests.console.desk import CARD, DeskRename, DeskVerdict, calls, desk_batch, desk_order, down, open_desk
 from tests.console.kit import reaches
 from tests.console.visitor import links
 
@@ -172,6 +172,7 @@ async def test_runs_are_found_by_attribute(desk):
         "--attribute a=1 --attribute a=2",
         "--parent o-17",
         "pause",
+        "--failed fork --id x",
         "pause a/b --whole-workflow a",
         "--held resume --whole-workflow a",
         "pause a/b --key=",
@@ -261,6 +262,49 @@ async def test_a_whole_workflow_is_paused_in_the_console_and_resumed_on_the_comm
     await desk.runs("resume", "--whole-workflow", "con_divide")
     assert await run.result() == 5
     assert "was paused" not in await desk.runs()
+
+
+async def test_a_fork_and_its_original_link_to_each_other(desk):
+    run = await desk.start("origin")
+    await run.signal(DeskVerdict("eve", "deny"))
+    await run.result()
+    form = await desk.form("fork", id="desk_order/origin") | {"step_ref": "signal DeskVerdict%231"}
+    answers = await asyncio.gather(*(desk.visitor.post("/runs/action", form) for _ in range(2)))
+    (id,) = await desk.listed("--fork-of", "desk_order/origin")
+    assert {each.headers["Location"] for each in answers} == {url("/run", id=f"desk_order/{id}", done="fork")}
+    text = await desk.text("/run", id=f"desk_order/{id}")
+    assert re.search(r'Fork of desk_order/origin .* with order "origin" .* Started by ann \(console\)', text)
+    assert re.search(f"Forks .* desk_order/{id}", await desk.text("/run", id="desk_order/origin"))
+
+
+async def test_the_console_terminates_descendants(desk):
+    await desk.start("tree", flow=desk_batch)
+    await desk.visitor.post("/runs/action", await desk.form("terminate", id="desk_batch/tree") | {"descendants": "on"})
+    await reaches(desk.system.get(desk_order, "tree-child"), "refused")
+
+
+@pytest.mark.slow
+async def test_a_repeated_bulk_fork_leaves_out_its_own_forks(desk):
+    """Elsewhere a batch reset of finished workflows left some of them terminated: temporalio/cli#717."""
+    for id in "ab":
+        await desk.system.get(con_pack, id).with_attributes(batch="forks")("book")
+    for _ in range(2):
+        assert "2 forked" in await desk.runs("--attribute", "batch=forks", "fork", "--key", "outage-7")
+        ids = await desk.listed("--attribute", "batch=forks")
+        assert [await desk.system.get(con_pack, id).result() for id in ids] == ["packed book"] * 4
+
+
+@pytest.mark.slow
+async def test_the_command_line_forks_from_a_step_and_terminates_descendants(desk):
+    await desk.start("cli-tree", flow=desk_batch)
+    await reaches(child := desk.system.get(desk_order, "cli-tree-child"), "waiting")
+    fork = "fork", child.name, "--id", "cli-fork", "--from-step", "signal DeskVerdict"
+    assert "force" in await desk.runs(*fork, status=1)
+    assert "forked as desk_order/cli-fork" in await desk.runs(*fork, "--force")
+    await desk.runs("terminate", "desk_batch/cli-tree", "--descendants")
+    await reaches(child, "refused")
+    await reaches(desk.system.get(desk_order, "cli-fork"), "waiting")
+    assert calls["cli-fork"] == 0
 
 
 @pytest.mark.slow

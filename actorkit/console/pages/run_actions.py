@@ -22,6 +22,7 @@ from actorkit.queries.run_signals import AwaitedSignal, awaited_signals, encode_
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import newest_runs
 from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.listing import PHASES
 from actorkit.workflow.state import OPEN_PHASES, Phase
 from actorkit.workflow.stored_state import stored_state
 
@@ -41,6 +42,8 @@ class Kind(NamedTuple):
     """The phases in which the action applies."""
     done: str
     explanation: str
+    by_default: tuple[str, ...] = ()
+    """Fewer phases, for a filter that names none."""
 
 
 _KINDS: Final = {
@@ -56,6 +59,12 @@ _KINDS: Final = {
     ),
     "cancel": Kind(OPEN_PHASES, "cancelled", "The run stops and compensates its steps. This cannot be undone."),
     "terminate": Kind(OPEN_PHASES, "terminated", "The run ends at once, without compensation. This cannot be undone."),
+    "fork": Kind(
+        PHASES,
+        "forked",
+        "A new run starts with the same arguments, and repeats the effects of its steps. The original stays.",
+        run_actions.FINISHED,
+    ),
     "rewind": Kind((Phase.HELD,), "rewound", "A held run drops the step and all later ones, and runs them again."),
 }
 
@@ -81,9 +90,15 @@ async def preview(page: Page) -> web.Response:
         state, phases, back = timeline.state, kind.phases, url("/run", id=name)
         targets = [Row(name, state.phase, state.step, state.why)] if state.phase in phases else []
         steps = [entry.key for entry in reversed(timeline.entries) if entry.key and not entry.is_dropped]
+        if action == "fork":
+            unfinished = (entry.title for entry in reversed(timeline.entries) if entry.kind == "attempt")
+            done = {*steps}
+            steps = list(
+                dict.fromkeys(filter(None, [state.step, *(key for key in unfinished if key not in done), *steps]))
+            )
     else:
         wanted, back = filter_of(page), url("/runs", **query_of(page))
-        phases = tuple(phase for phase in kind.phases if phase in (wanted.phases or kind.phases))
+        phases = tuple(phase for phase in kind.phases if phase in (wanted.phases or kind.by_default or kind.phases))
         wanted = msgspec.structs.replace(wanted, phases=phases)
         found = await newest_runs(store, wanted, limit=_RUNS_MAX + 1) if phases else []
         targets = [Row(f"{run.workflow}/{run.id}", run.phase, run.step, run.why) for run in found]
@@ -124,6 +139,8 @@ async def perform(page: Page) -> web.StreamResponse:
         outcomes = [each async for each in acting]
     if len(outcomes) == 1 and not outcomes[0].error and not outcomes[0].notes:
         return redirect(url("/run", id=outcomes[0].run, done=action))
+    if len(outcomes) == 1 and not outcomes[0].error and action == "fork":
+        return redirect(url("/run", id=outcomes[0].notes[0].removeprefix(run_actions.FORKED_AS), done=action))
     return _results(page, kind, outcomes)
 
 
@@ -166,13 +183,18 @@ def _kind(page: Page) -> tuple[str, Kind]:
 
 def _action(page: Page, action: str, pids: Sequence[PersistenceId]) -> tuple[run_actions.Action, dict[str, object]]:
     """The action with the form's arguments, and those of them that are logged."""
+    reason, descendants, force = page.text("reason"), bool(page.text("descendants")), bool(page.text("force"))
+    step = unquote(page.text("step_ref")) or page.text("step").strip()
     if action == "terminate":
-        return partial(run_actions.terminate, reason=page.text("reason")), {"reason": page.text("reason")}
+        details: dict[str, object] = {"reason": reason, "descendants": descendants}
+        return partial(run_actions.terminate, reason=reason, descendants=descendants), details
     if action == "pause":
-        return partial(run_actions.pause, reason=page.text("reason")), {"reason": page.text("reason")}
+        return partial(run_actions.pause, reason=reason), {"reason": reason}
     if action == "rewind":
-        step, force = unquote(page.text("step_ref")) or page.text("step").strip(), bool(page.text("force"))
         return partial(run_actions.rewind, step=step, force=force), {"step": step, "force": force}
+    if action == "fork":
+        id = page.text("fork_id").strip() if len(pids) == 1 else ""
+        return partial(run_actions.fork, id=id or None, step=step or None, force=force), {"step": step, "force": force}
     if action == "signal":
         name, _, about = page.text("signal").strip().partition(" ")
         try:

@@ -127,7 +127,9 @@ async def run(page: Page) -> web.Response:
         return await _open_transaction(store, entries[place] if place < len(entries) else None)
     # A long run opens at its end, where a problem usually is.
     offset = max(len(entries) - _ENTRIES, 0) if offset is None else min(offset, len(entries) - 1)
-    started, is_open = entries[0].time, not timeline.state.is_over and until is None
+    # The steps that a fork has copied are older than its start.
+    first = next(entry for entry in entries if (entry.kind, entry.title) == ("run", "Started"))
+    started, is_open = first.time, not timeline.state.is_over and until is None
     ended = max(datetime.now(UTC), entries[-1].time) if is_open else entries[-1].time
     shown = entries[offset : offset + _ENTRIES]
     left = min(entry.since or entry.time for entry in shown)
@@ -143,7 +145,7 @@ async def run(page: Page) -> web.Response:
     attributes = timeline.state.attributes
     return page.render(
         "run.html",
-        actions=_actions(timeline.state) if is_open else [],
+        actions=_actions(timeline.state) if until is None else [],
         arguments=arguments,
         attributes=without_links(attributes),
         links={"Parent": attributes.get(PARENT), "Fork of": attributes.get(FORK_OF)},
@@ -164,7 +166,7 @@ async def run(page: Page) -> web.Response:
         total=len(entries),
         offset=offset,
         step=_ENTRIES,
-        first=entries[0],
+        first=first,
         last=entries[-1],
         elapsed_s=(ended - started).total_seconds(),
         left=left,
@@ -175,9 +177,12 @@ async def run(page: Page) -> web.Response:
 
 
 def _actions(state: RunState) -> list[str]:
-    """The buttons of an open run."""
+    if state.is_over:
+        return ["fork"]
     held = ["resume" if state.why.startswith(EXHAUSTED) else "retry", "rewind"] if state.phase == Phase.HELD else []
-    return list(dict.fromkeys([*held, "pause" if state.pause is None else "resume", "signal", "cancel", "terminate"]))
+    return list(
+        dict.fromkeys([*held, "pause" if state.pause is None else "resume", "signal", "fork", "cancel", "terminate"])
+    )
 
 
 async def _related(store: Store, wanted: RunFilter) -> list[ListedRun]:
