@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from inspect import formatannotation, isclass
-from typing import Any, Final, NamedTuple, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, get_type_hints
 
 import msgspec
 from msgspec import inspect
@@ -42,7 +42,7 @@ class AwaitedSignal(NamedTuple):
     label: str
     fields: list[SignalField]
     example: str
-    """JSON with a blank for each required field."""
+    """JSON with ``null`` for each required field. An empty text would be valid, and could be sent by mistake."""
     problem: str = ""
     """Why the fields are unknown."""
 
@@ -61,7 +61,7 @@ def awaited_signals(state: RunState, workflow: Any) -> list[AwaitedSignal]:
         except (ConfigurationError, NameError, TypeError) as error:
             found.append(AwaitedSignal(name, about, label, [], "{}", str(error)))
             continue
-        blank = _blank(cls) if fields is None else {each.name: _blank(each.type) for each in fields if each.is_required}
+        blank = None if fields is None else {each.name: None for each in fields if each.is_required}
         example = msgspec.json.format(msgspec.json.encode(blank)).decode()
         found.append(AwaitedSignal(name, about, label, fields or [], example))
     return found
@@ -79,12 +79,6 @@ def _fields(cls: Any) -> list[SignalField] | None:
         hints = get_type_hints(cls)
         return [SignalField(each.encode_name, hints[each.name], each.required) for each in info.fields]
     return None
-
-
-def _blank(declared: Any) -> object:
-    """A number or a boolean has no neutral value, so it is ``null``, which the operator must replace."""
-    blanks: dict[object, object] = {str: "", list: [], dict: {}}
-    return blanks.get(get_origin(declared) or declared)
 
 
 def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:

@@ -84,7 +84,7 @@ async def test_the_signal_form_shows_the_awaited_fields(desk):
     for query in {"id": "desk_order/form"}, {"attribute": "team=forms"}:
         text = await desk.text("/runs/action", action="signal", **query)
         assert "by str yes verdict Literal['pay.now', 'deny'] yes notes list[str] no" in text
-        assert '{ "by": "", "verdict": null }' in text
+        assert '{ "by": null, "verdict": null }' in text
     form = await desk.form("signal", id="desk_order/form")
     await desk.visitor.post("/runs/action", form | {"signal": "DeskVerdict ", "value": '{"by":"eve","verdict":"deny"}'})
     assert await run.result() == "eve"
@@ -103,7 +103,7 @@ class DeskStruct(msgspec.Struct, rename="camel"):
 async def test_fields_have_their_names_in_json_and_requests_and_permits_are_no_signals():
     names = "request DeskRename", "Permit(desk)", "DeskModel", "DeskStruct", "str", "DeskUnknown"
     found = awaited_signals(RunState(waits=tuple((name, b"") for name in names)), desk_changing)
-    assert [json.loads(each.example) for each in found] == [{"userId": None}, {"paidBy": None}, "", {}]
+    assert [json.loads(each.example) for each in found] == [{"userId": None}, {"paidBy": None}, None, {}]
     assert found[1].fields[0].type_name == "DeskModel"
     assert "--app" in found[3].problem
 
