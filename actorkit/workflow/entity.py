@@ -345,6 +345,8 @@ class RunEntity(
                 raise Rejected(f"Run {self._entity.pid} already exists. Give the fork another id.")
             return
         require_steering(self)
+        # The fork's steps get the original's context, such as its tenant. This command's events keep the caller's.
+        current_decision().nested_context = plan.context
         self._begin(plan.beginning, attributes=plan.attributes, fork=plan)
         if plan.segments:
             count, commit = plan.segments[-1].until, plan.committed_after

@@ -18,6 +18,7 @@ from actorkit.sharding.region import Region
 from actorkit.workflow.attributes import FORK_OF, without_links
 from actorkit.workflow.beginnings import Beginning
 from actorkit.workflow.calls import run_call
+from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.events import Began, Ended, Paused, RunHeld, Segment, Waits
 from actorkit.workflow.messages import ForkPlan
@@ -99,7 +100,8 @@ async def _plan(region: Region, journal: Journal, pid: PersistenceId, step: str 
     if status.phase == Phase.RUNNING:
         original.open_step = status.step
     attributes = without_links(began.attributes or {}) | {FORK_OF: str(pid)}
-    plan = ForkPlan(Beginning(began.version, began.arguments, began.digest), began.sent_digest, attributes)
+    context = trace_of_run(str(pid), began.cause).context
+    plan = ForkPlan(Beginning(began.version, began.arguments, began.digest), began.sent_digest, attributes, context)
     if step is None or not (keep := _fork_point(pid, step, original, outcomes)):
         return plan
     # The plan must fit into one message between nodes.

@@ -106,6 +106,7 @@ class ForkPlan(msgspec.Struct, frozen=True):
     beginning: Beginning
     sent_digest: bytes
     attributes: dict[str, str]
+    context: dict[str, str]
     segments: tuple[Segment, ...] = ()
     outcomes: bytes = b""
     rules: int = RULES

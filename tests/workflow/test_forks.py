@@ -7,7 +7,23 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from actorkit import ActorSystem, Client, Limit, Rejected, Rule, Run, RunCancelled, publish, step, step_key, workflow
+from actorkit import (
+    ActorSystem,
+    Client,
+    Limit,
+    Rejected,
+    Rule,
+    Run,
+    RunCancelled,
+    Worker,
+    Workers,
+    context,
+    current_context,
+    publish,
+    step,
+    step_key,
+    workflow,
+)
 from actorkit.ids import PersistenceId
 from actorkit.queries import run_actions
 from actorkit.workflow.events import Began
@@ -335,3 +351,27 @@ def test_a_client_forks_and_terminates():
         client(run())
         assert client(client(run.fork("b", step="forks-ship")).result())[1:] == ("b", "a")
         assert client(run.terminate(descendants=True)) == []
+
+
+@step(name="forks-render", on=Workers("forks-pool"))
+async def render() -> dict[str, str]:
+    await asyncio.sleep(10)
+    return dict(current_context())
+
+
+async def test_forks_queue_in_a_pool_with_the_context_of_their_original(actor_system):
+    @workflow(name="forks-rendering")
+    async def rendering(run: Run) -> dict[str, str]:
+        await act(current_context()["tenant"])
+        return await render()
+
+    system = await actor_system()
+    async with Worker(system, {"forks-pool": 1}):
+        run = system.get(rendering, "r")
+        with context(tenant="acme"):
+            await run()
+        began_s = asyncio.get_running_loop().time()
+        with context(operator="ann"):
+            forks = [await run.fork(step=name) for name in (None, "forks-render", "forks-render")]
+        assert [await each.result() for each in forks] == [{"tenant": "acme"}] * 3
+        assert asyncio.get_running_loop().time() - began_s >= 30
