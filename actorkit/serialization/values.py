@@ -57,6 +57,8 @@ _FLAT: Final = inspect.IntType | inspect.FloatType | inspect.BoolType | inspect.
 _RECORDS: Final = (inspect.StructType, inspect.DataclassType, inspect.NamedTupleType)
 _INT_MAX: Final = 1 << 63
 _SHOWN_CHARS: Final = 100
+_SHORT_MAX: Final = 4
+"""The elements of a longer collection are compared in bulk."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -69,7 +71,27 @@ def find_alteration(original: Any, decoded: Any, name: str = "") -> str | None:
 
     The description calls the value ``name``. Elements of one class are compared in bulk, so large values are fast.
     """
-    return _altered([original], [decoded], name)
+    return None if _is_small_and_same(original, decoded) else _altered([original], [decoded], name)
+
+
+def _is_small_and_same(original: Any, decoded: Any) -> bool:
+    """Compare structs and short collections one value at a time, which is faster. False means only "not sure"."""
+    cls: Any = type(original)  # pyright: ignore[reportUnknownVariableType]
+    if cls is not type(decoded):
+        return False
+    if cls in _ATOMS:
+        return bool(original == decoded)
+    if cls is tuple or cls is list or cls is dict:
+        if cls is dict:
+            original, decoded = original.items(), decoded.items()
+        return len(original) == len(decoded) <= _SHORT_MAX and all(map(_is_small_and_same, original, decoded))
+    if not issubclass(cls, msgspec.Struct):
+        return False
+    for field in _deep_fields(cls):
+        one, other = getattr(original, field), getattr(decoded, field)
+        if one is not other and not _is_small_and_same(one, other):
+            return False
+    return bool(original == decoded)
 
 
 def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:

@@ -199,6 +199,15 @@ def test_what_would_be_another_value_is_refused_by_name(declared: Any, value: An
         assert str(raised.value).startswith(("seats", "a key of seats"))
 
 
+@pytest.mark.verifies("P16")
+@pytest.mark.parametrize("length", [1, 10])
+@pytest.mark.parametrize(("declared", "value", "named"), REFUSED)
+def test_an_alteration_is_found_in_short_and_long_fields(declared: Any, value: Any, named: str, length: int) -> None:
+    holder = msgspec.defstruct("Holder", [("held", dict[str, list[declared]])])
+    with pytest.raises(TypeError, match=named):
+        Encoding(holder, "").store(holder({"key": [value] * length}))
+
+
 @pytest.mark.parametrize(
     ("declared", "value", "kept"),
     [
