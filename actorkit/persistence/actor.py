@@ -69,6 +69,8 @@ class PersistentActor(Generic[S, E]):
 
     _entity: Decider
     __size_is_limited__: ClassVar[bool] = True
+    __checks_snapshots__: ClassVar[bool] = True
+    """False for a large built-in entity whose tests show that its state is always decoded unchanged."""
     __in_transactions__: ClassVar[bool] = True
     """False for built-in entities, whose handlers have effects that an aborted transaction could not undo."""
     __housekeeping__: ClassVar[tuple[str, ...]] = ()

@@ -108,7 +108,7 @@ def encode_snapshot(
     propagate.
     """
     encoded = encode_state(state)
-    why = describe_round_trip_loss(state, encoded)
+    why = describe_round_trip_loss(state, encoded) if entity_type.cls.__checks_snapshots__ else None
     if why is not None:
         raise ValueError(why)
     body = _encoder.encode(SnapshotBody(_FORMAT, event, fingerprint(entity_type.state), encoded))

@@ -69,6 +69,7 @@ class PoolEntity(
     __in_transactions__ = False
     __housekeeping__ = ("enter", "find", "lose", "leave", "sync", "retire", "wake", "tick")
     __size_is_limited__ = False  # A checkpoint stores all tickets in one command.
+    __checks_snapshots__ = False  # With a long queue, the check would stall the event loop.
 
     _index: Backlog | None = None
 

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from actorkit import Rule, Workers
+from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
 from actorkit.testing import ActorSystems
 from actorkit.workers import entity
 from actorkit.workers.monitor import PoolMonitor
@@ -108,6 +109,8 @@ async def compare(systems, model, operations):
         state = await stored_state(system.store, entity.PoolEntity, f"actorkit.pool/{NAME}")
         found = dict.fromkeys(state.waiting, "") | {id: each.worker for id, each in state.placed.items()}
         assert found == {each.id: each.worker for each in model.tickets}
+        # The pool does not check its snapshots itself.
+        assert describe_round_trip_loss(state, encode_state(state)) is None
 
 
 @pytest.mark.parametrize(
