@@ -348,7 +348,7 @@ class RunCoordinator:
                 execution.close()
             return execution
 
-        reader = HistoryReader(self._services.store, self._stream, summary)
+        reader = HistoryReader(self._services.histories, self._stream, summary)
         await replay(reader, start)
         return reader
 

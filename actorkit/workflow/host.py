@@ -32,6 +32,7 @@ from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.environment import RunEnvironment
 from actorkit.workflow.events import Answered, Began, Ended, PauseRequested, Resumed, Rewound, Superseded
 from actorkit.workflow.grace import Grace
+from actorkit.workflow.history_reads import HistoryReads
 from actorkit.workflow.part_streamer import PartStreamer
 from actorkit.workflow.parts import Channels, Tail
 from actorkit.workflow.pause_list import PAUSE_LIST
@@ -93,6 +94,7 @@ class RunHost:
             loop=self.loop,
             region=region,
             store=store,
+            histories=HistoryReads(store),
             ends=self.ends,
             clock=region.services.clock,
             randomness=randomness,

@@ -17,6 +17,7 @@ from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Resumed, Rewound
 from actorkit.workflow.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.fork_points import new_run
+from actorkit.workflow.history_reads import HistoryReads
 from actorkit.workflow.messages import HistorySummary
 from actorkit.workflow.outcomes import OVERTAKING, StepOutcome, decode_outcomes
 from actorkit.workflow.run_context import Run
@@ -31,7 +32,7 @@ _OUTCOMES_AT_ONCE: Final = 200
 class HistoryReader:
     """Reads the current history of one run, once. Its attributes are complete when ``outcomes`` is exhausted."""
 
-    def __init__(self, journal: Journal, stream: str, summary: HistorySummary) -> None:
+    def __init__(self, journal: Journal | HistoryReads, stream: str, summary: HistorySummary) -> None:
         self._journal = journal
         self._stream = stream
         self._summary = summary

@@ -15,6 +15,7 @@ from actorkit.sharding.region import Region
 from actorkit.workflow.dependencies import Dependencies
 from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.grace import Grace
+from actorkit.workflow.history_reads import HistoryReads
 from actorkit.workflow.parking import Parking
 from actorkit.workflow.pauses import Pauses
 from actorkit.workflow.quarantine import Quarantine
@@ -61,6 +62,7 @@ class RunServices:
     loop: asyncio.AbstractEventLoop
     region: Region
     store: Store
+    histories: HistoryReads
     ends: EndWatcher
     clock: Clock
     randomness: Randomness

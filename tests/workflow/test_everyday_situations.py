@@ -185,16 +185,18 @@ async def test_a_restart_between_two_attempts_leaves_the_remaining_ones(actor_sy
 
 
 @workflow(name="everyday-long-step")
-async def long_step(run: Run) -> str:
-    await perform("first")
+async def long_step(run: Run, firsts: int) -> str:
+    for _ in range(firsts):
+        await perform("first")
     return await perform("second", 60)
 
 
 @pytest.mark.parametrize("read", ["active_runs", "read_starts", "read_events"])
 async def test_a_store_that_fails_during_recovery_strands_no_run(actor_system, read):
+    firsts = 40 if read == "read_events" else 1  # Short histories share a call of read_starts.
     system = await actor_system()
     for number in range(20):
-        await system.get(long_step, f"r{number}").start()
+        await system.get(long_step, f"r{number}").start(firsts)
     await asyncio.sleep(10)
     await system.stop()
     with patch.object(system.store, read, side_effect=JournalUnavailable("the server is restarting")) as failing:
@@ -203,4 +205,4 @@ async def test_a_store_that_fails_during_recovery_strands_no_run(actor_system, r
     assert failing.called
     await asyncio.sleep(120)
     assert len([run async for run in system.runs(long_step, phase="done")]) == 20
-    assert sorted(done) == ["first"] * 20 + ["second"] * 20
+    assert sorted(done) == ["first"] * 20 * firsts + ["second"] * 20
