@@ -431,13 +431,12 @@ class RunCoordinator:
         return (*filter(None, current), *((pool, id) for id, pool in self._saver.returning.items()))
 
     def verify_history(self) -> None:
-        """Ask the entity whether the run has ended or restarted, and if so replay the run.
-
-        This node may have missed the commit that ended or restarted it.
-        """
+        """Replay the run if this node may have missed a commit that ended, restarted, paused or resumed it."""
         self._is_woken = True
         if self.is_live:
             self._read_summary().add_done_callback(self._compare_history)
+        elif self._last_saved == Phase.RUNNING:
+            self.start_over(self._signals_after)
 
     def _compare_history(self, asked: asyncio.Future[HistorySummary]) -> None:
         stored = None if asked.cancelled() or asked.exception() is not None else asked.result()

@@ -1,0 +1,79 @@
+"""A pause or a resume crosses a save, a replay or an uncertain commit, and is not lost."""
+
+import asyncio
+
+from actorkit import Run, step, workflow
+from actorkit.journal.memory import MemoryJournal
+from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
+from actorkit.workflow.events import PauseRequested
+from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow  # noqa: F401
+
+_gates = {}
+
+
+class SlowJournal(FaultyJournal):
+    """Takes ``read_s`` for each page of a replay."""
+
+    read_s = 0.0
+
+    def __init__(self):
+        super().__init__(MemoryJournal())
+
+    async def _forward(self, method, /, *args, **options):
+        if method.endswith("read_events") and self.read_s:
+            await asyncio.sleep(self.read_s)
+        return await super()._forward(method, *args, **options)
+
+    def lose_answer_to(self, event):
+        def fault(batch):
+            has_event = any(each.type == event.event_name for append in batch for each in append.events)
+            return BatchFault.UNCERTAIN_STORED if has_event else None
+
+        self.on_append = fault
+
+
+@step(name="crossing-pay", attempts=1, hold=True)
+async def pay() -> None:
+    effects.append("pay")
+    if effects.count("pay") == 1:
+        raise ConnectionError
+
+
+@step(name="crossing-gate")
+async def gate() -> None:
+    await _gates["open"].wait()
+
+
+@workflow(name="crossing-order")
+async def order(run: Run) -> None:
+    await asyncio.gather(pay(), gate())
+
+
+@workflow(name="crossing-approved")
+async def approved(run: Run) -> None:
+    await run.wait(Approval)
+    await act("ship")
+
+
+async def order_with_an_exhausted_step(system):
+    _gates["open"] = asyncio.Event()
+    run = system.get(order, "o")
+    await run.start()
+    await asyncio.sleep(5)
+    assert "resume" in (await run.status()).why
+    return run
+
+
+async def test_a_pause_whose_commit_is_uncertain_reaches_a_run_that_is_being_replayed(actor_system):
+    journal = SlowJournal()
+    run = (await actor_system(journal=journal)).get(approved, "a")
+    await run.start()
+    await reaches(run, "waiting")
+    journal.read_s = 10.0
+    journal.lose_answer_to(PauseRequested)
+    await run.signal(Approval())
+    await asyncio.sleep(1)
+    journal.read_s = 0.0
+    await run.pause(idempotency_key="k")
+    await asyncio.sleep(60)
+    assert effects == []
