@@ -166,6 +166,7 @@ class RunCoordinator:
         self._last_saved: str = Phase.RUNNING
         """The phase of the newest save."""
         self._has_own_pause = False
+        self._resumes = 0
         self._was_asked = False
         self._may_park = True
         """False if a step waits for a retry. Its attempts can change without an outcome, so it needs a replay."""
@@ -246,7 +247,7 @@ class RunCoordinator:
         """Restore the workflow function from the cache of waiting runs, or else by replay, and continue the run."""
         try:
             summary = await self._read_summary()
-            self._has_own_pause = summary.has_own_pause
+            self._has_own_pause, self._resumes = summary.has_own_pause, summary.resumes
             self.apply_pauses()
             stays_paused = summary.is_stored_as_paused and self._steps.is_paused
             if self._closed or (not stays_paused and self._unpark(summary)):
@@ -400,7 +401,8 @@ class RunCoordinator:
         if self.is_live:
             self.apply_pauses()
             if not is_paused:
-                self._services.loop.call_soon(self._steps.renew)
+                self._resumes += 1
+                self._steps.renew()
         elif self._last_saved == Phase.RUNNING:
             # The replay may have read the history without the news.
             self.start_over()
@@ -440,8 +442,10 @@ class RunCoordinator:
 
     def _compare_history(self, asked: asyncio.Future[HistorySummary]) -> None:
         stored = None if asked.cancelled() or asked.exception() is not None else asked.result()
-        own = False, self._saver.began_at, self._has_own_pause
-        if self.is_live and (stored is None or (stored.is_over, stored.began_at, stored.has_own_pause) != own):
+        own = False, self._saver.began_at, self._has_own_pause, self._resumes
+        if self.is_live and (
+            stored is None or (stored.is_over, stored.began_at, stored.has_own_pause, stored.resumes) != own
+        ):
             self.start_over()
 
     def poll(self) -> None:
@@ -630,7 +634,7 @@ class RunCoordinator:
             phase, wake_us = Phase.HELD if why_held else Phase.WAITING, 0 if wake_us >= NEVER_US else wake_us
             if why_held:
                 _log.error("workflow.held", run=self._stream, why=why_held)
-            self._save(phase, wake_us=wake_us, children=awaited, tickets=tickets)
+            self._save(phase, wake_us=wake_us, children=awaited, tickets=tickets, resumes=self._resumes)
 
     def _pause(self, execution: FunctionExecution) -> None:
         """Store the run as paused, now that no attempt is in flight."""

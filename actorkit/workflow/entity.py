@@ -543,7 +543,9 @@ class RunEntity(
             if self._end(progress):
                 return True
             phase = state.phase
-        elif (is_waiting and state.pause is not None) or (takes_signals and any(map(self._is_awaited, state.signals))):
+        elif (is_waiting and state.pause is not None) or (
+            takes_signals and (progress.resumes != state.resumes or any(map(self._is_awaited, state.signals)))
+        ):
             phase = Phase.RUNNING
         elif progress.tickets and self._has_lost_ticket:
             # This save may have crossed ``ticket_dropped``, which no pool repeats. An active run outlasts a crash.

@@ -98,6 +98,8 @@ class RunProgress(msgspec.Struct, frozen=True):
     """As in ``Progressed``."""
     leaves_limits: bool = False
     """True if a run that is being paused holds no permit, and so can give up its places in the queues of limits."""
+    resumes: int = 0
+    """The number of resumes that a run has acted on when it is passivated."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True):
@@ -145,6 +147,7 @@ class HistorySummary(msgspec.Struct, frozen=True):
     """The changes that the function has made to the attributes."""
     has_own_pause: bool = False
     is_stored_as_paused: bool = False
+    resumes: int = 0
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -210,4 +213,5 @@ def summary_of(state: RunState, version: int) -> HistorySummary:
         state.set_attributes,
         state.pause is not None,
         state.phase == Phase.PAUSED,
+        state.resumes,
     )

@@ -35,7 +35,7 @@ _ADVANCE: Final = RunEntity.advance
 
 
 class ProgressFields(TypedDict, total=False):
-    """The optional fields of ``RunProgress``. The first eight are set only when a run begins to wait, or ends."""
+    """The optional fields of ``RunProgress``. The first nine are set only when a run begins to wait, or ends."""
 
     wake_us: int
     children: tuple[str, ...]
@@ -45,6 +45,7 @@ class ProgressFields(TypedDict, total=False):
     not_compensated: tuple[tuple[str, str], ...]
     again: Beginning
     leaves_limits: bool
+    resumes: int
     answers: tuple[Answered, ...]
     attributes: dict[str, str | None]
     consumed: tuple[int, ...]

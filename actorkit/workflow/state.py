@@ -122,6 +122,8 @@ class RunState(State):
     """The number of outcomes on which the history's answers depend."""
     pause: str | None = None
     """The reason for the run's own pause, or ``None`` if it has none."""
+    resumes: int = 0
+    """How often the run was resumed. A coordinator with another count has missed a ``resume``."""
     began_attributes: dict[str, str] | None = None
     set_attributes: dict[str, str | None] | None = None
     """The function's changes to ``began_attributes``. A replay computes them again, so a rewind takes them back."""
@@ -258,6 +260,7 @@ class RunState(State):
     @applies(Resumed)
     def resume(self, _: Resumed) -> None:
         self.phase, self.why, self.pause = Phase.RUNNING, "", None
+        self.resumes += 1
 
     @applies(Answered)
     def answer(self, event: Answered) -> None:

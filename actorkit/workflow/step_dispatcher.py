@@ -251,11 +251,11 @@ class StepDispatcher:
             if job.timer is not None:
                 self._end_delay(job)
         exhausted, self._exhausted = self._exhausted, {}
-        for job in exhausted:
+        for job in reversed(exhausted):
             job.failed, job.interrupted, job.is_exhausted = 0, 0, False
             self._saver.add_attempts(job.record(running=False))
-            self._start(job)
-        self.changed()
+            self._blocked.appendleft(job)
+        self._services.loop.call_soon(self.changed)
 
     def halt(self, *, records_all: bool = False) -> None:
         """Start no further attempt, because the run is held or paused. Attempts that this cuts off are not counted."""

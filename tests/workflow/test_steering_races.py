@@ -2,10 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from actorkit import Run, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
-from actorkit.workflow.events import PauseRequested
+from actorkit.workflow.events import PauseRequested, Resumed
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow  # noqa: F401
 
 _gates = {}
@@ -77,3 +79,43 @@ async def test_a_pause_whose_commit_is_uncertain_reaches_a_run_that_is_being_rep
     await run.pause(idempotency_key="k")
     await asyncio.sleep(60)
     assert effects == []
+
+
+async def test_a_resume_whose_commit_is_uncertain_reaches_an_exhausted_step(actor_system):
+    journal = SlowJournal()
+    run = await order_with_an_exhausted_step(await actor_system(journal=journal))
+    journal.lose_answer_to(Resumed)
+    await run.resume(idempotency_key="k")
+    await asyncio.sleep(5)
+    assert effects == ["pay", "pay"]
+
+
+@pytest.mark.parametrize("turns", range(-2, 6))
+async def test_a_resume_that_crosses_the_save_of_the_hold_is_not_lost(actor_system, turns):
+    async def after(count, action):
+        for _ in range(count):
+            await asyncio.sleep(0)
+        await action()
+
+    async def open_gate():
+        _gates["open"].set()
+
+    system = await actor_system()
+    run = await order_with_an_exhausted_step(system)
+    await asyncio.gather(after(-turns, run.resume), after(turns, open_gate))
+    await reaches(run, "done")
+
+
+async def test_a_resume_that_crosses_the_save_of_the_hold_outlasts_the_node(actor_system):
+    journal = SlowJournal()
+    system = await actor_system(journal=journal)
+    run = await order_with_an_exhausted_step(system)
+    journal.faults.append(BatchFault.HANG)
+    resuming = asyncio.create_task(run.resume())
+    await asyncio.sleep(0.1)
+    _gates["open"].set()
+    await asyncio.sleep(0.1)
+    system.runner.drop()
+    await journal.release_hung()
+    await resuming
+    await reaches((await restarted(actor_system, system)).get(order, "o"), "done")
