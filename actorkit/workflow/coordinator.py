@@ -149,7 +149,7 @@ class RunCoordinator:
         It is set after the entity has rejected a save with ``CancelledBefore``. The next execution then receives the
         cancellation just before the outcome that made the function commit or return.
         """
-        self._extended_at = 0
+        self._extended_at = self._replayed_count = 0
         self._replayed = _Replayed()
         self._is_woken = False
         """True if a signal may have arrived since the run was saved as waiting, held or ended."""
@@ -279,7 +279,7 @@ class RunCoordinator:
     def _resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
         self._saver.resume(summary, parked)
         self._signals.resume(summary.signals, summary.signalled)
-        self._extended_at = summary.extended_at
+        self._extended_at, self._replayed_count = summary.extended_at, summary.outcome_count
 
     def _go_live(self, execution: FunctionExecution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
         self._suspects.update(step.suspect for step in asked if step.suspect is not None)
@@ -641,11 +641,13 @@ class RunCoordinator:
         reason, timer_us = self._services.pauses.paused.get(self._pid.type), execution.loop.next_timer_us
         why = "" if reason is None else paused_text(f"workflow {self._pid.type}", reason)
         self._steps.halt(records_all=True)
+        # The previous owner may have got a permit and sent commands under it. Catching up needs the same permit.
+        may_be_ahead = execution.depends_on <= self._replayed_count and self._is_catching_up(execution)
         self._save(
             Phase.PAUSED,
             msgspec.structs.replace(self.activity(), why=why),
             wake_us=0 if timer_us is None or timer_us >= NEVER_US else timer_us,
-            leaves_limits=bool(execution.on_rewind) and not execution.permits,
+            leaves_limits=bool(execution.on_rewind) and not execution.permits and not may_be_ahead,
         )
 
     def _set_timer(self, at_us: int | None) -> None:

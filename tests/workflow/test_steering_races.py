@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from actorkit import Run, step, workflow
+from actorkit import Limit, Rule, Run, RunCancelled, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.workflow.events import PauseRequested, Resumed
@@ -119,3 +119,44 @@ async def test_a_resume_that_crosses_the_save_of_the_hold_outlasts_the_node(acto
     await journal.release_hung()
     await resuming
     await reaches((await restarted(actor_system, system)).get(order, "o"), "done")
+
+
+one = Limit("crossing-one", total=Rule(at_once=1))
+
+
+@workflow(name="crossing-booking")
+async def booking(run: Run) -> None:
+    async with one(run):
+        await run.do(run.get(act, "book").start("book"), undo=act("release"))
+        await slow("use", 100)
+
+
+@workflow(name="crossing-rival")
+async def rival(run: Run) -> None:
+    async with one(run):
+        await asyncio.sleep(100)
+
+
+async def test_a_pause_after_a_fail_over_keeps_the_permit_under_which_commands_ran_ahead(actor_system):
+    journal = SlowJournal()
+    system = await actor_system(journal=journal)
+    run = system.get(booking, "b")
+
+    def lose_the_execution(batch):
+        if any(append.stream.endswith("/book") for append in batch):
+            journal.on_append, journal.read_s = None, 5.0
+            system.runner.live_run("crossing-booking/b").start_over()
+
+    journal.on_append = lose_the_execution
+    await run.start()
+    await asyncio.sleep(1)
+    journal.read_s = 0.0
+    await run.pause()
+    await reaches(run, "paused")
+    await system.get(rival, "r").start()
+    await asyncio.sleep(1)
+    await run.cancel()
+    await run.resume()
+    with pytest.raises(RunCancelled):
+        await run.result()
+    assert [each for each in effects if each != "use cancelled"] == ["book", "release"]
