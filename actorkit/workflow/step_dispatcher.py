@@ -45,6 +45,7 @@ _RECORDED_FAILURES: Final = 100
 """A step with unlimited attempts stores each failure up to this count, and after that only every hundredth."""
 _SUSPECT_ROUNDS: Final = 2
 """A step runs in the ``Quarantine`` once it is at most this many interruptions short of ``interruptions_max``."""
+_LEASE_POLL_S: Final = 0.2
 _ABANDONED: Final = rejection_as_stored(StepFailed("the run has abandoned this step, which may have happened"))
 
 
@@ -580,6 +581,11 @@ class StepDispatcher:
         if self.is_paused or self._fence[0] in self._services.grace.leaving:
             self._free_slot(job)
             self._deferred.append(job)
+            return False
+        if not self._services.region.shards[self._fence[0]].lease_is_valid():
+            # Another node may have paused or ended the run by now.
+            self._free_slot(job)
+            job.timer = self._services.loop.call_later(_LEASE_POLL_S, self._start_again, job)
             return False
         job.slots = slots
         self.running += 1

@@ -1,0 +1,60 @@
+"""A pause binds the nodes that were cut off, frozen, leaving or joining when it began."""
+
+import asyncio
+
+import pytest
+
+from actorkit import Retry, step
+from tests.workflow.kit import effects, no_effects  # noqa: F401
+
+_IDS = [f"k{number}" for number in range(12)]
+
+
+@step(name="cluster-pause-knock", retry=Retry(first_s=0.3, factor=1))
+async def knock() -> None:
+    effects.append(asyncio.get_running_loop().now_s)
+    raise ConnectionError
+
+
+async def knocking_cluster(simulated_cluster):
+    cluster = await simulated_cluster(knock.job.runs, nodes=2)
+    await asyncio.sleep(10)
+    for id in _IDS:
+        await cluster.get(knock.job, id).start()
+    await asyncio.sleep(1)
+    assert cluster.node("node-2").system.runner.under_way
+    return cluster
+
+
+async def on_first_node(cluster, call):
+    async def run():
+        await cluster.surely(lambda: call(node.system))
+        effects.clear()
+
+    node = cluster.node("node-1")
+    task = cluster.world.loop.start_in(node.process, run(), name="operator")
+    while not task.done():
+        await asyncio.sleep(0.01)
+    task.result()
+
+
+async def pause_each_run(system):
+    for id in _IDS:
+        await system.get(knock.job, id).pause()
+
+
+async def pause_workflow(system):
+    await system.pause(knock.job)
+
+
+@pytest.mark.verifies("P28")
+@pytest.mark.parametrize("pause", [pause_each_run, pause_workflow])
+@pytest.mark.parametrize("fault", ["store_unreachable", "pause", "leave"])
+async def test_a_node_that_has_missed_a_pause_starts_no_attempt(simulated_cluster, fault, pause):
+    cluster = await knocking_cluster(simulated_cluster)
+    cluster.begin(fault, "node-2")
+    await on_first_node(cluster, pause)
+    await asyncio.sleep(2)
+    await cluster.heal()
+    await asyncio.sleep(5)
+    assert effects == []
