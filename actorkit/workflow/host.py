@@ -233,6 +233,7 @@ class RunHost:
                 coordinator.start_over()
         self.services.grace.call_off(shard.number)
         self.ends.answers.forget()
+        self.pauses.evicted()
 
     def _committed(self, append: Append, _: Appended) -> None:
         """React to a commit of a run's entity: start or close the run's coordinator, and notify waiting callers."""
@@ -289,7 +290,10 @@ class RunHost:
 
     def _execute(self, stream: str, began: Began | None = None, signals_after: int = 1 << 62) -> None:
         """Create a coordinator for a run that has none. With ``began``, the run is new and needs no replay."""
-        if self._closed or stream in self._coordinators or not self.pauses.is_known:
+        if self._closed or stream in self._coordinators:
+            return
+        if not self.pauses.is_known:
+            self.pauses.learn()
             return
         shard = self.region.shard_of(stream)
         if not shard.direct:

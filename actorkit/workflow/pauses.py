@@ -2,7 +2,8 @@
 
 A node that *follows* the list puts the version of its copy into its heartbeats. A node that sees another version there
 reads the list, and follows it from then on. It also reads the list when it acquires a shard, because the list's owner
-may have died before its next heartbeat. So a cluster that never pauses a workflow reads nothing.
+may have died before its next heartbeat. A pause does not wait for a node that is excluded from the cluster, so a node
+that has lost all its shards reads the list before it executes a run again.
 """
 
 from __future__ import annotations
@@ -49,19 +50,30 @@ class Pauses:
         self.paused: dict[str, str] = {}
         """The reason for each paused workflow."""
         self.is_known = True
-        """False while a node that has just started reads the list. No run may execute meanwhile."""
+        """False until a node that has just started or rejoined has read the list. No run may execute meanwhile."""
         self._changes = -1
         """The version of the copy, or -1 before the first read."""
-        self._is_reading = self._is_outdated = self._has_served = False
+        self._is_reading = self._is_outdated = self._has_served = self._has_lost_all = False
         if cluster.myself.owns:
             cluster.on_heartbeat.append(self._compare)
 
     def served(self) -> None:
         """Take note that this node has acquired a shard."""
+        if self._has_lost_all:
+            self.is_known = self._has_lost_all = False
         if self._changes >= 0 or self._is_reading or self._region.services.features.was_used("steering"):
             self.is_known &= self._has_served or self._changes >= 0
             self.read()
         self._has_served = True
+
+    def evicted(self) -> None:
+        """Take note that this node has lost a shard."""
+        self._has_lost_all |= not any(shard.epoch for shard in self._region.shards)
+
+    def learn(self) -> None:
+        """Make ``is_known`` true, in the background."""
+        if not self._is_reading:
+            self.read()
 
     def _compare(self) -> None:
         if any(int(fact) != self._changes for fact in self._cluster.facts_of_owners(_FACT)):
@@ -84,9 +96,10 @@ class Pauses:
                 self._is_outdated = True
                 await asyncio.sleep(_RETRY_S)
                 continue
-            if (state.changes, state.paused) != (self._changes, self.paused):
-                wakes = not self.is_known or bool(self.paused.keys() - state.paused.keys())
-                self.paused, self._changes, self.is_known = state.paused, state.changes, True
+            learns = not self.is_known and not self._is_outdated
+            if learns or (state.changes, state.paused) != (self._changes, self.paused):
+                wakes = learns or bool(self.paused.keys() - state.paused.keys())
+                self.paused, self._changes, self.is_known = state.paused, state.changes, self.is_known or learns
                 self._cluster.share(_FACT, str(state.changes))
                 self._cluster.look()
                 self._changed(wakes)

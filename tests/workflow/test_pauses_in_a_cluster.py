@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Retry, step
+from actorkit.workflow import pauses
 from tests.workflow.kit import effects, no_effects  # noqa: F401
 
 _IDS = [f"k{number}" for number in range(12)]
@@ -57,4 +58,36 @@ async def test_a_node_that_has_missed_a_pause_starts_no_attempt(simulated_cluste
     await asyncio.sleep(2)
     await cluster.heal()
     await asyncio.sleep(5)
+    assert effects == []
+
+
+async def test_a_node_that_rejoins_reads_the_paused_workflows_before_it_executes_runs(simulated_cluster, monkeypatch):
+    async def slowly(*arguments, read=pauses.stored_state):
+        await asyncio.sleep(8)
+        return await read(*arguments)
+
+    cluster = await knocking_cluster(simulated_cluster)
+    cluster.begin("store_unreachable", "node-2")
+    await on_first_node(cluster, pause_workflow)
+    monkeypatch.setattr(pauses, "stored_state", slowly)
+    await cluster.heal()
+    await asyncio.sleep(20)
+    assert effects == []
+    monkeypatch.undo()
+    await on_first_node(cluster, lambda system: system.resume(knock.job))
+    await asyncio.sleep(20)
+    assert {(await cluster.get(knock.job, id).status()).phase for id in _IDS} == {"running"}
+
+
+async def test_the_only_node_left_learns_of_the_first_pause_when_it_rejoins(simulated_cluster):
+    cluster = await knocking_cluster(simulated_cluster)
+    cluster.begin("store_unreachable", "node-2")
+    await on_first_node(cluster, pause_workflow)
+    cluster.node("node-1").start = lambda: None
+    cluster.node("node-1").leave()
+    await asyncio.sleep(20)
+    healing = asyncio.create_task(cluster.heal())
+    await asyncio.sleep(20)
+    healing.cancel()
+    assert all(shard.epoch for shard in cluster.node("node-2").system.region.shards)
     assert effects == []
