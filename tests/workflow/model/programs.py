@@ -4,18 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Literal, TypeAlias
 from zlib import crc32
 
 import msgspec
 
-from actorkit import Rejected
+from actorkit import Rejected, Request
 
 TICK_S = 100
+RETRY_S = 237
 NEVER = 99
 """A number of ticks that stands for a time beyond any date."""
 
 Undo: TypeAlias = Literal["", "call", "step", "rejected step", "by result"]
+
+
+@dataclass
+class Question(Request[str]):
+    number: int
 
 
 class _Node(msgspec.Struct, tag=True, frozen=True, repr_omit_defaults=True):
@@ -23,10 +30,16 @@ class _Node(msgspec.Struct, tag=True, frozen=True, repr_omit_defaults=True):
 
 
 class Step(_Node):
-    """A ``@step``. The kinds ``exhausted`` and ``kills`` have limited attempts, and every attempt fails at once."""
+    """A ``@step``. The kinds ``exhausted`` and ``kills`` have limited attempts, and every attempt fails at once.
+
+    ``final`` raises an error that its retry policy makes final. ``holds`` and ``delayed`` meet a short outage, and work
+    after a ``resume``. ``delayed`` also tries again after ``RETRY_S``.
+    """
 
     ticks: int = 1
-    kind: Literal["ok", "rejected", "flaky", "meets cancellation", "exhausted", "kills"] = "ok"
+    kind: Literal[
+        "ok", "rejected", "flaky", "meets cancellation", "exhausted", "kills", "final", "holds", "delayed"
+    ] = "ok"
     undo: Undo = ""
 
 
@@ -41,6 +54,19 @@ class Wait(_Node):
     """Waits for a ``Ping``, or with ``about`` for an ``Approval``."""
 
     about: str = ""
+
+
+class Receive(_Node):
+    """Executes ``part`` in the block of a ``Question``, and then replies."""
+
+    part: Node
+
+
+class Tag(_Node):
+    """Sets an attribute to this node's label, or removes it."""
+
+    name: str = "stage"
+    removes: bool = False
 
 
 class Sleep(_Node):
@@ -110,6 +136,8 @@ Node: TypeAlias = (
     Step
     | Call
     | Wait
+    | Receive
+    | Tag
     | Sleep
     | Reject
     | Bug
@@ -203,7 +231,9 @@ class Interpreter:
         if host.is_over:
             # The scenario has ended, and the garbage collector runs a ``finally`` block.
             return
-        if self._job.timing.careful and isinstance(node, Step | Call | Wait | Reject | Child | Garbled | Limited):
+        if self._job.timing.careful and isinstance(
+            node, Step | Call | Wait | Receive | Reject | Child | Garbled | Limited
+        ):
             await asyncio.sleep(self._seconds(f"before {label}", 1))
         match node:
             case Step(ticks, kind, undo):
@@ -212,6 +242,13 @@ class Interpreter:
                 await self._do(host.call(label, self._memo, rejected), undo, label)
             case Wait(about):
                 self._seen.append(f"{label} got signal {await host.wait(about)}")
+            case Receive(part):
+                async with host.receive() as request:
+                    self._seen.append(f"{label} got request {request.value.number}")
+                    await self._execute(part, f"{label}.r")
+                    request.reply(self._memo)
+            case Tag(name, removes):
+                host.set_attributes(**{name: None if removes else label})
             case Sleep(ticks):
                 await asyncio.sleep(self._seconds(label, ticks))
             case Reject():

@@ -16,9 +16,12 @@ from actorkit import (
     Limit,
     PersistentActor,
     Rejected,
+    Retry,
     Rule,
     Run,
+    RunEnded,
     State,
+    Unanswered,
     applies,
     command,
     field,
@@ -31,8 +34,23 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
-from tests.workflow.model.programs import Interpreter, Job
-from tests.workflow.model.scenarios import LAST, MAIN, MARGIN_S, RACE, Cancel, Effect, LateSignal, Observed, Replace
+from actorkit.workflow.failures import EXHAUSTED
+from tests.workflow.model.programs import RETRY_S, Interpreter, Job, Question
+from tests.workflow.model.scenarios import (
+    ATTRIBUTES,
+    LAST,
+    MAIN,
+    MARGIN_S,
+    RACE,
+    Ask,
+    Cancel,
+    Effect,
+    LateSignal,
+    Observed,
+    Pause,
+    Replace,
+    Resume,
+)
 
 _ATTEMPTS = 3
 _LATE_S = 4.0
@@ -97,6 +115,21 @@ async def fail(run: str, label: str, kills: bool) -> str:
     raise ConnectionError(label)
 
 
+_POLICIES = {
+    "holds": {"attempts": 12, "hold": True, "retry": Retry(first_s=0.001, factor=1)},
+    "delayed": {"retry": Retry(first_s=RETRY_S, factor=1)},
+    "final": {"retry": Retry(final=(ConnectionError,))},
+}
+
+
+async def _work_after_outage(run: str, label: str, memo: str, seconds: float) -> str:
+    _trial.service.meet_outage()
+    return await _trial.service.work(run, label, memo, seconds, "ok")
+
+
+_WITH_POLICY = {kind: step(name=f"model-{kind}", **policy)(_work_after_outage) for kind, policy in _POLICIES.items()}
+
+
 @step
 async def garble(run: str, label: str, seconds: float) -> bool:
     """Returns False until the operator has mended the outside world."""
@@ -117,7 +150,7 @@ class _Host:
     def __init__(self, run):
         self._run = run
         self._loop = _trial.loop
-        self.do, self.commit = run.do, run.commit
+        self.do, self.commit, self.set_attributes = run.do, run.commit, run.set_attributes
 
     @property
     def is_over(self):
@@ -126,6 +159,8 @@ class _Host:
     def step(self, label, memo, seconds, kind):
         if kind in ("exhausted", "kills"):
             return fail(self._run.id, label, kind == "kills")
+        if kind in _WITH_POLICY:
+            return _WITH_POLICY[kind](self._run.id, label, memo, seconds)
         return work(self._run.id, label, memo, seconds, kind)
 
     def call(self, label, memo, rejected):
@@ -133,6 +168,9 @@ class _Host:
 
     async def wait(self, about):
         return (await (self._run.wait(Approval, about=about) if about else self._run.wait(Ping))).number
+
+    def receive(self):
+        return self._run.receive(Question)
 
     def permit(self):
         return _limit(self._run)
@@ -176,6 +214,13 @@ class _Service:
         self._trial = trial
         self._requests = {}
         self._attempts = {}
+        self._outages_s = {}
+
+    def meet_outage(self):
+        """Fail during the first seconds after a step's first attempt."""
+        now_s = self._trial.loop.now_s
+        if now_s < self._outages_s.setdefault(step_key(), now_s + _LATE_S):
+            raise ConnectionError
 
     async def work(self, run, label, memo, seconds, kind):
         trial, now_s = self._trial, self._trial.loop.now_s
@@ -240,6 +285,7 @@ class Trial:
         workflows = msgspec.structs.replace(ALONE.workflows, linger_s=scenario.linger_s, runs_max=scenario.runs_max)
         self._settings = msgspec.structs.replace(ALONE, workflows=workflows)
         self._script = [(0.0, -1, None), *model.schedule]
+        self._asked = []
         self._happenings = 0
         self._systems = []
         self._process = self._system = self._client = None
@@ -289,7 +335,8 @@ class Trial:
         for id in self._model.runs:
             run = system.get(flow, id)
             status = await run.status()
-            phase = "open" if status.phase in ("running", "waiting") else status.phase
+            is_open = status.phase in ("running", "waiting", "paused") or status.why.startswith(EXHAUSTED)
+            phase, observed.attributes[id] = "open" if is_open else status.phase, status.attributes
             result = await run.result() if phase == "done" else status.why if phase == "held" else None
             observed.endings[id] = phase, result
 
@@ -332,13 +379,20 @@ class Trial:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._operate(system))
             awaiting = group.create_task(self._await_result(run)) if self._is_started else None
+            for index in self._asked:
+                group.create_task(self._ask(run, index))
             while self._script:
                 at_s, index, action = self._script[0]
                 await (self._wait_for_race() if index == RACE else asyncio.sleep(at_s - self.loop.now_s))
                 if isinstance(action, Replace):
                     awaiting.cancel()
                     self.observed.awaited = None
-                await self._act(run, index, action)
+                if isinstance(action, Ask):
+                    self._asked.append(index)
+                    self.observed.accepted[index] = True
+                    group.create_task(self._ask(run, index))
+                else:
+                    await self._act(system, run, index, action)
                 del self._script[0]
                 if action is None or isinstance(action, Replace):
                     awaiting = group.create_task(self._await_result(run))
@@ -385,18 +439,31 @@ class Trial:
             except Rejected:
                 self.observed.awaited = "rejected"
 
-    async def _act(self, run, index, action):
+    async def _ask(self, run, index):
+        """Every incarnation of the node asks again, and must get the same answer."""
+        try:
+            answer = await run.ask(Question(index), idempotency_key=f"action-{index}", deadline_s=self._model.end_s * 2)
+        except Rejected as rejection:
+            answer = type(rejection).__name__ if isinstance(rejection, RunEnded | Unanswered) else "rejected"
+        if self.observed.answers.setdefault(index, answer) != answer:
+            self.observed.answers[index] += f", and then {answer}"
+
+    async def _act(self, system, run, index, action):
         def job(name, program):
             return msgspec.json.encode(Job(name, program, self._model.timing))
 
         if action is None:
-            await run.start(job(MAIN, self._scenario.program))
+            await run.with_attributes(**ATTRIBUTES).start(job(MAIN, self._scenario.program))
             return
         once = {"idempotency_key": f"action-{index}"}
         if isinstance(action, Cancel):
             send = run.cancel.options(**once)
         elif isinstance(action, Replace):
             send = partial(run.replace.options(**once), job(f"{MAIN}{index}", action.program))
+        elif isinstance(action, Pause):
+            send = partial(system.pause, flow, **once) if action.whole else partial(run.pause, **once)
+        elif isinstance(action, Resume):
+            send = partial(system.resume, flow, **once) if action.whole else partial(run.resume, **once)
         elif getattr(action, "about", ""):
             send = partial(run.signal.options(**once), Approval(index), about=action.about)
         else:
@@ -425,7 +492,9 @@ class Trial:
         self._happenings += 1
 
     def _strike(self, kind):
-        if self._is_over:
+        # An attempt that is cut off in a pause is repeated only after it, so the fault would show.
+        now_s = self.loop.now_s
+        if self._is_over or any(from_s - 1 < now_s < to_s + _LATE_S for from_s, to_s in self._model.draining):
             return
         if kind == "crash":
             self.crash()

@@ -12,15 +12,33 @@ import asyncio
 import sys
 from contextlib import asynccontextmanager, nullcontext, suppress
 from contextvars import Context, ContextVar
+from copy import deepcopy
+from functools import partial
 from itertools import pairwise
 
 from actorkit.errors import Rejected, SimulationStuck, StepFailed
 from actorkit.testing.simulation.loop import SimulatedLoop
-from tests.workflow.model.programs import TICK_S, Interpreter, Job
-from tests.workflow.model.scenarios import MAIN, MARGIN_S, RACE, Cancel, Effect, LateSignal, Observed, Replace
+from tests.workflow.model.programs import RETRY_S, TICK_S, Interpreter, Job, Question
+from tests.workflow.model.scenarios import (
+    ATTRIBUTES,
+    MAIN,
+    MARGIN_S,
+    RACE,
+    Ask,
+    Cancel,
+    Effect,
+    LateSignal,
+    Observed,
+    Pause,
+    Replace,
+    Resume,
+)
+from tests.workflow.model.steering import Gate, Received
 
 _LATENCY_S = 0.001
 _END_OF_TIME_S = 1e9
+_REQUEST = None
+"""Stands for the subject of a signal that is a request."""
 
 _current = ContextVar("execution", default=None)
 
@@ -51,11 +69,15 @@ class _Loop(SimulatedLoop):
         execution = _current.get()
 
         def fire():
-            callback(*args)
-            self._model.timer_fired(execution)
+            if not timer.cancelled():
+                callback(*args)
+                self._model.timer_fired(execution)
 
         self._model.note_event(when)
-        return super().call_at(when, fire, context=context)
+        # A handle of its own, because a timer that a pause has deferred can still be cancelled.
+        timer = asyncio.Handle(fire, (), self)
+        super().call_at(when, lambda: timer.cancelled() or execution.run.gate.defer("timer", fire), context=context)
+        return timer
 
     def pause_for(self, seconds):
         """A timer of the model."""
@@ -78,6 +100,9 @@ class Model:
         self.tickets = []
         """The execution and the future of each request for the permit, in order. The first has the permit."""
         self.requested_s = -MARGIN_S
+        self.is_paused = False
+        self.draining = []
+        """The start and the end of each period in which a paused run has attempts in flight."""
         self.ambiguity = None
         self._events_s = [0.0]
         self._late = None
@@ -93,6 +118,7 @@ class Model:
     async def _begin(self, program):
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self._generator_abandoned)
         self.runs[MAIN] = _Run(self, MAIN, Job(MAIN, program, self.timing))
+        self.runs[MAIN].attributes.update(ATTRIBUTES)
         timed = []
         for index, action in enumerate(self._script):
             if isinstance(action, LateSignal):
@@ -111,7 +137,27 @@ class Model:
         run = self.runs[MAIN]
         if isinstance(action, Replace):
             return run.replace(Job(f"{MAIN}{index}", action.program, self.timing))
+        if isinstance(action, Ask):
+            run.gate.defer("signal", partial(run.ask, Question(index)))
+            return True
+        if isinstance(action, Pause | Resume):
+            return self._steer(run, isinstance(action, Pause), action.whole)
         return run.cancel() if isinstance(action, Cancel) else run.signal(getattr(action, "about", ""), index)
+
+    def _steer(self, run, pauses, whole):
+        if whole:
+            self.is_paused = pauses
+            for each in self.runs.values():
+                if each.is_open:
+                    each.gate.update()
+        elif run.is_open and pauses:
+            run.gate.has_own_pause = True
+            run.gate.update()
+        elif run.is_open:
+            run.gate.resume()
+        for execution, _ in self.tickets[1:]:
+            execution.run.gate.exclude("a place in the limit's queue")
+        return whole or run.is_open
 
     def _conclude(self):
         events_s = sorted(at_s for at_s in self._events_s if at_s < _END_OF_TIME_S)
@@ -122,7 +168,9 @@ class Model:
         observed.endings = {id: run.ending for id, run in self.runs.items()}
         phase, result = observed.endings[MAIN]
         observed.awaited = {"open": None, "done": result}.get(phase, "rejected")
-        ambiguity = self.ambiguity
+        observed.attributes = {id: run.attributes for id, run in self.runs.items()}
+        # The blocks that are still open answer their requests when the loop is closed.
+        self.observed, ambiguity = deepcopy(observed), self.ambiguity
         self.loop.close()
         if ambiguity is not None:
             raise Ambiguous(ambiguity)
@@ -153,10 +201,12 @@ class _Run:
     def __init__(self, model, id, job):
         self.model = model
         self.id = id
+        self.attributes = {}
         self._begin(job)
 
     def _begin(self, job):
         self.ending = "open", None
+        self.gate = Gate(self.model)
         self.signals = []
         self._successor = None
         self._execution = _Execution(self, job)
@@ -165,6 +215,8 @@ class _Run:
     async def _live(self):
         while True:
             phase, result = await self._execution.execute()
+            if phase != "again" or self._successor is not None:
+                self._close_requests(self.signals)
             if self._successor is not None:
                 (job, self.signals), self._successor = self._successor, None
                 self._execution = _Execution(self, job)
@@ -172,7 +224,15 @@ class _Run:
                 self._execution = _Execution(self, result)
             else:
                 self.ending = phase, result
+                self.gate.is_closed = False
                 return
+
+    def _close_requests(self, signals):
+        self.model.observed.answers.update({value.number: "RunEnded" for about, value in signals if about is _REQUEST})
+
+    def ask(self, question):
+        if not self.signal(_REQUEST, question):
+            self._close_requests([(_REQUEST, question)])
 
     @property
     def is_open(self):
@@ -183,6 +243,11 @@ class _Run:
             return False
         if self._successor is not None:
             self._successor[1].append((about, value))
+            return True
+        if self.gate.is_resting:
+            if about:
+                self.gate.exclude("a signal with a subject")
+            self.gate.defer("signal", partial(self.signal, about, value))
             return True
         waits = [(wanted, future) for wanted, future in self._execution.waits if not future.done()]
         for wanted, future in waits:
@@ -205,7 +270,8 @@ class _Run:
         else:
             if self._successor is not None:
                 self.model.ambiguity = "a run is replaced before it has begun"
-            self._execution.cancel()
+            if not self._execution.cancel():
+                self.gate.exclude("replacing a committed run")
             self._successor = job, []
         return True
 
@@ -237,9 +303,12 @@ class _Execution:
     def cancel(self):
         if self._committed:
             return False
+        self.run.gate.defer("cancel", self._cancel)
+        return True
+
+    def _cancel(self):
         if not self._main.cancel():
             self._cancelled_late = True
-        return True
 
     async def execute(self):
         """Returns the phase, and the result or the next job."""
@@ -287,6 +356,7 @@ class _Execution:
 
     async def _latency(self, kind):
         """Stands for the short, unknown time that the engine needs. Only the beginnings of steps may overlap."""
+        await self.run.gate.admit(kind)
         if self._in_flight and {kind, *self._in_flight} != {"begin"}:
             self._model.ambiguity = f"{kind} races with {self._in_flight}"
         self._in_flight.append(kind)
@@ -311,12 +381,19 @@ class _Execution:
         return _Deferred(self._step, *args)
 
     async def _step(self, label, memo, seconds, kind):
-        if kind in ("exhausted", "kills"):
+        if kind in ("exhausted", "kills", "final"):
             await self._latency("failure")
+            if kind == "kills":
+                self._needs_operator()
             raise StepFailed(label)
+        if kind in ("holds", "delayed"):
+            await self._latency("begin")
+            delay = [self._model.take(RETRY_S)] if kind == "delayed" else []
+            await asyncio.wait([self.run.gate.resumed(), *delay], return_when=asyncio.FIRST_COMPLETED)
         await self._latency("begin")
         self._effect(f"begin {label} after {memo}")
-        await self._model.take(seconds)
+        with self.run.gate.attempt(kind):
+            await self._model.take(seconds)
         self._effect(f"finish {label}")
         if kind == "rejected":
             raise Rejected(label)
@@ -345,6 +422,12 @@ class _Execution:
         await self._latency("signal")
         return value
 
+    def receive(self):
+        return Received(self._model.observed.answers, partial(self.wait, _REQUEST))
+
+    def set_attributes(self, **changes):
+        self.run.attributes = {name: value for name, value in (self.run.attributes | changes).items() if value}
+
     async def do(self, call, *, undo):
         entry = _Compensation(undo)
         self._compensations.append(entry)
@@ -372,6 +455,7 @@ class _Execution:
     @asynccontextmanager
     async def permit(self):
         model, ticket = self._model, (self, self._model.loop.create_future())
+        await self.run.gate.admit("permit")
         if model.loop.now_s - model.requested_s < 1 and (not model.tickets or model.tickets[-1][0] is not self):
             model.ambiguity = "two requests for the permit race"
         model.requested_s = model.loop.now_s
@@ -383,6 +467,7 @@ class _Execution:
                 await self._latency("grant")
             yield
         finally:
+            self.run.gate.exclude("returning the permit")
             model.tickets.remove(ticket)
             if model.tickets and not model.tickets[0][1].done() and not self.is_over:
                 model.tickets[0][1].set_result(None)
@@ -392,6 +477,7 @@ class _Execution:
         """A rewind costs no time, but the repeated step has to wait for the permit."""
         async with self.permit() if limited else nullcontext():
             await self._step(label, "", seconds, "ok")
+        self._needs_operator()
         if any(execution is self for execution, _ in self._model.tickets):
             self._model.ambiguity = "a rewind has the run's other tasks queue again"
         if limited:
@@ -414,6 +500,7 @@ class _Execution:
         try:
             await asyncio.wait([outcome])
         except asyncio.CancelledError:
+            self.run.gate.exclude("cancelling a child")
             child.cancel()
             self._abandoned_children.append(outcome)
             raise
@@ -433,6 +520,11 @@ class _Execution:
 
     def bug(self):
         """The model runs the fixed code."""
+        self._needs_operator()
+
+    def _needs_operator(self):
+        for run in self._model.runs.values():
+            run.gate.exclude("a restart or a rewind that the program causes")
 
 
 class _Deferred:

@@ -19,16 +19,20 @@ from tests.workflow.model.programs import (
     Pages,
     Parallel,
     Program,
+    Receive,
     Reject,
     Series,
     Sleep,
     Step,
+    Tag,
     Timeout,
     Wait,
 )
 
 MAIN = "main"
 """The id of the run that the script addresses."""
+ATTRIBUTES = {"customer": "acme"}
+"""The attributes with which that run is started."""
 LAST = "main.last"
 """The label of the step with whose end a ``Race`` is sent."""
 RACE = 99
@@ -63,10 +67,26 @@ class Replace(_Data):
     program: Program
 
 
+class Ask(_Data):
+    tick: int
+
+
+class Pause(_Data):
+    """``whole``: of the workflow, and so of the children too."""
+
+    tick: int
+    whole: bool = False
+
+
+class Resume(_Data):
+    tick: int
+    whole: bool = False
+
+
 class Race(_Data):
     """Sent as the step ``main.last`` ends, so many turns of the event loop before (negative) or after."""
 
-    action: Signal | Cancel
+    action: Signal | Cancel | Ask
     turns: int
 
 
@@ -81,7 +101,7 @@ class Fault(_Data):
 
 class Scenario(_Data):
     program: Program
-    script: tuple[Signal | LateSignal | Cancel | Replace, ...] = ()
+    script: tuple[Signal | LateSignal | Cancel | Replace | Ask | Pause | Resume, ...] = ()
     faults: tuple[Fault, ...] = ()
     linger_s: float = 5.0
     runs_max: int = 100
@@ -108,6 +128,9 @@ class Observed(msgspec.Struct):
     """The phase and the result of each run, by its id. The phase of an unfinished run is ``open``."""
     awaited: object = None
     """What ``result()`` gave the caller who started the run, or who replaced it last."""
+    answers: dict[int, str] = {}
+    """The answer to each request that has one, by its index."""
+    attributes: dict[str, dict[str, str]] = {}
 
 
 def _tuples(items, fewest, most):
@@ -123,10 +146,17 @@ _how = st.sampled_from(["gather", "task group", "race", "as completed"])
 
 _LEAVES = [*[Step] * 6, *[Wait] * 4, *[Call] * 3, Sleep, Sleep, Reject, Bug, Garbled, *[Limited] * 3]
 _BRANCHES = [*[Series] * 4, *[Parallel] * 4, *[Timeout] * 3, Catch, Finally, Finally, Pages, Child, Child]
+_STEERED = [*[Receive] * 5, Tag, Tag, "holds", "holds", "delayed", "delayed", "final"]
 
 
-def _node(draw, depth):
-    kind = draw(st.sampled_from(_LEAVES + _BRANCHES * depth))
+def _node(draw, depth, more=()):
+    kind = draw(st.sampled_from([*_LEAVES, *_BRANCHES * depth, *more]))
+    if isinstance(kind, str):
+        return Step(draw(_ticks), kind, draw(st.sampled_from(["", "call", "step"])))
+    if kind is Receive:
+        return Receive(_node(draw, max(depth - 1, 0), more))
+    if kind is Tag:
+        return Tag(draw(st.sampled_from(["stage", "customer"])), draw(st.integers(0, 3)) == 3)
     if kind is Step:
         return Step(draw(_ticks), draw(_step_kind), draw(_undo))
     if kind is Call:
@@ -140,23 +170,23 @@ def _node(draw, depth):
     if kind is Limited:
         return Limited(draw(st.sampled_from([Step(1), Step(3), Step(2, "flaky"), Step(1, "rejected"), Wait()])))
     if kind is Series or kind is Parallel:
-        parts = tuple(_node(draw, depth - 1) for _ in range(draw(st.integers(2, 3))))
+        parts = tuple(_node(draw, depth - 1, more) for _ in range(draw(st.integers(2, 3))))
         return Series(parts) if kind is Series else Parallel(draw(_how), parts)
     if kind is Timeout:
-        timeout = Timeout(draw(_long_ticks), _node(draw, depth - 1))
+        timeout = Timeout(draw(_long_ticks), _node(draw, depth - 1, more))
         return Catch(timeout) if draw(st.integers(0, 3)) < 3 else timeout
     if kind is Catch:
-        return Catch(_node(draw, depth - 1))
+        return Catch(_node(draw, depth - 1, more))
     if kind is Finally or kind is Pages:
-        return kind(_node(draw, depth - 1), _node(draw, min(depth - 1, 1)))
+        return kind(_node(draw, depth - 1, more), _node(draw, min(depth - 1, 1), more))
     if kind is Child:
-        return Child(_program(draw, depth - 1), draw(st.integers(0, 3)) == 3, draw(_undo))
+        return Child(_program(draw, depth - 1, more), draw(st.integers(0, 3)) == 3, draw(_undo))
     return kind()
 
 
-def _program(draw, depth):
-    parts = tuple(_node(draw, depth) for _ in range(draw(st.integers(1, 2))))
-    after_commit = _node(draw, max(depth - 1, 0)) if draw(st.integers(0, 3)) == 3 else None
+def _program(draw, depth, more=()):
+    parts = tuple(_node(draw, depth, more) for _ in range(draw(st.integers(1, 2))))
+    after_commit = _node(draw, max(depth - 1, 0), more) if draw(st.integers(0, 3)) == 3 else None
     return Program(parts[0] if len(parts) == 1 else Series(parts), after_commit, draw(st.sampled_from([0, 0, 0, 1, 2])))
 
 
@@ -188,9 +218,22 @@ def scenarios(draw, depth=2):
 
 
 @st.composite
+def steered_scenarios(draw, depth=1):
+    """Scenarios with requests, pauses, attributes and retry policies."""
+    program, tick = _program(draw, depth, _STEERED), st.integers(0, 10)
+    script = [_action(draw) for _ in range(draw(st.integers(0, 2)))]
+    script += [draw(st.sampled_from([Ask, Ask, Ask, Resume]))(draw(tick)) for _ in range(draw(st.integers(0, 4)))]
+    for _ in range(draw(st.sampled_from([1, 0, 1, 2]))):
+        pause = Pause(draw(st.integers(0, 5)), draw(st.booleans()))
+        script += [pause, Resume(pause.tick + draw(st.integers(1, 5)), pause.whole)]
+    faults, linger_s = draw(_tuples(_fault, 0, 3)), draw(st.sampled_from([5.0, 250.0]))
+    return Scenario(program, tuple(script), faults, linger_s, parks=draw(st.booleans()))
+
+
+@st.composite
 def races(draw):
-    """A signal or a cancellation races with the end of the run, or with its commit."""
+    """A signal, a request or a cancellation races with the end of the run, or with its commit."""
     program = Program(_node(draw, 1), draw(st.sampled_from([None, Series(())])), finale=True)
     script = tuple(Signal(draw(st.integers(1, 6)), draw(_about)) for _ in range(draw(st.integers(0, 2))))
-    race = Race(draw(st.sampled_from([Signal(0), Cancel(0)])), draw(st.integers(-4, 4)))
+    race = Race(draw(st.sampled_from([Signal(0), Cancel(0), Ask(0)])), draw(st.integers(-4, 4)))
     return Scenario(program, script, draw(_tuples(_fault, 0, 2)), parks=draw(st.booleans()), race=race)

@@ -22,6 +22,7 @@ from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.execution import FunctionExecution
 from actorkit.workflow.host import RunHost
+from actorkit.workflow.replay import HistoryReader
 from actorkit.workflow.rewound import AfterRewind
 from actorkit.workflow.signals import Signals
 from actorkit.workflow.step_dispatcher import StepDispatcher
@@ -37,14 +38,16 @@ from tests.workflow.model.programs import (
     Pages,
     Parallel,
     Program,
+    Receive,
     Reject,
     Series,
     Sleep,
     Step,
+    Tag,
     Timeout,
     Wait,
 )
-from tests.workflow.model.scenarios import Cancel, LateSignal, Race, Replace, Scenario, Signal
+from tests.workflow.model.scenarios import Ask, Cancel, LateSignal, Pause, Race, Replace, Resume, Scenario, Signal
 
 
 class Switch(NamedTuple):
@@ -214,6 +217,31 @@ SWITCHES = [
         "a step that is rewound runs without its permit",
         Scenario(program(Child(program(Sleep(1), Limited(Step(3))), detached=True), Garbled(3, limited=True), Step())),
         replaced(AfterRewind, "admit", lambda self, execution, asked: asked),
+    ),
+    Switch(
+        "again closes the requests that were not received",
+        Scenario(program(Receive(Step(3)), again=1), (Ask(0), Ask(1))),
+        edited(RunEntity._close_requests, "requests, kept, cause", "requests, (), cause"),
+    ),
+    Switch(
+        "a paused run receives a signal",
+        Scenario(program(Wait()), (Pause(1, whole=True), Signal(2))),
+        edited(RunCoordinator._deliver_outcomes, "if steps.is_paused and", "if False and"),
+    ),
+    Switch(
+        "a pause cuts off the attempt in flight",
+        Scenario(program(Step(3), Step()), (Pause(1), Resume(6))),
+        replaced(StepDispatcher, "has_attempts", False),
+    ),
+    Switch(
+        "a replay forgets the resume of an exhausted step",
+        Scenario(program(Step(kind="holds")), (Resume(2),)),
+        edited(HistoryReader._note, "isinstance(event, Resumed)", "False"),
+    ),
+    Switch(
+        "again drops the attributes",
+        Scenario(program(Tag(), Step(), again=1)),
+        edited(RunEntity._begin, "state.attributes | ", ""),
     ),
 ]
 

@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, assume, example, given, settings
 
 from tests.workflow.model.comparison import differences, model_of, race_differences
 from tests.workflow.model.programs import Bug, Catch, Finally, Limited, Program, Series, Step, Timeout
-from tests.workflow.model.scenarios import Cancel, Scenario, races, scenarios
+from tests.workflow.model.scenarios import Cancel, Scenario, races, scenarios, steered_scenarios
 
 _generous = settings(suppress_health_check=list(HealthCheck), report_multiple_bugs=False)
 
@@ -33,6 +33,14 @@ def test_a_workflow_function_behaves_as_under_plain_asyncio(scenario):
     check(scenario)
 
 
+@pytest.mark.slow
+@pytest.mark.verifies("P27", "P28")
+@settings(_generous, max_examples=80)
+@given(steered_scenarios())
+def test_a_run_that_is_asked_and_steered_behaves_as_the_model(scenario):
+    check(scenario)
+
+
 @settings(_generous, max_examples=40)
 @given(races())
 def test_an_action_that_races_with_the_end_comes_either_before_or_after_it(scenario):
@@ -44,5 +52,6 @@ def test_an_action_that_races_with_the_end_comes_either_before_or_after_it(scena
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("depth", [1, 2, 3])
-def test_a_wider_search_finds_no_difference(depth):
-    settings(_generous, max_examples=3_000, derandomize=False)(given(scenarios(depth))(check))()
+@pytest.mark.parametrize("strategy", [scenarios, steered_scenarios])
+def test_a_wider_search_finds_no_difference(strategy, depth):
+    settings(_generous, max_examples=3_000, derandomize=False)(given(strategy(depth))(check))()
