@@ -1,0 +1,41 @@
+"""Requests and pauses keep their guarantees on three nodes with crashes, partitions and faulty commits."""
+
+from collections import Counter
+
+import pytest
+
+from actorkit.workflow.answers import closing_answers
+from actorkit.workflow.host import RunHost
+from actorkit.workflow.pauses import Pauses
+from tests.simulation.steering import Trial
+from tests.workflow.model.switches import edited
+
+_SWITCHES = {
+    "had an effect": edited(closing_answers, "if was_received", "if False"),
+    "in the pause": edited(Pauses._spread, "if len(copies) >= len(owners) and", "if True or"),
+    "has not ended": edited(RunHost._pauses_changed, "if wakes", "if False"),
+}
+
+
+@pytest.mark.verifies("P27", "P28")
+def test_requests_and_pauses_survive_faults(sim_seed):
+    Trial(sim_seed).run()
+
+
+@pytest.mark.slow
+def test_more_seeds_reach_every_situation():
+    seen = sum((Trial(seed).run() for seed in range(2, 10)), Counter())
+    assert set(seen) == {"reply", "RunEnded", "Unanswered", "pause", "pause of the workflow", "hold"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("complaint", _SWITCHES)
+def test_the_trial_finds_a_fault(complaint):
+    with _SWITCHES[complaint](), pytest.raises(AssertionError, match=complaint):
+        [Trial(seed).run() for seed in range(40)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("offset", range(500))
+def test_fresh_seeds(sim_seed, offset):
+    Trial(1_000 * sim_seed + offset).run()
