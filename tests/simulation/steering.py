@@ -219,7 +219,7 @@ class Trial:
         async def attempt(system, outcome):
             try:
                 loop.call_in(loop.world, 0, outcome.set_result, await call(system))
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - the caller raises it
                 loop.call_in(loop.world, 0, outcome.set_exception, error)
 
         while True:

@@ -45,11 +45,15 @@ from tests.workflow.model.scenarios import (
     Ask,
     Cancel,
     Effect,
+    Fork,
     LateSignal,
     Observed,
     Pause,
     Replace,
     Resume,
+    Terminate,
+    child_id,
+    fork_id,
 )
 
 _ATTEMPTS = 3
@@ -133,7 +137,7 @@ _WITH_POLICY = {kind: step(name=f"model-{kind}", **policy)(_work_after_outage) f
 @step
 async def garble(run: str, label: str, seconds: float) -> bool:
     """Returns False until the operator has mended the outside world."""
-    if label in _trial.mended:
+    if (run, label) in _trial.mended:
         return True
     await _trial.service.work(run, label, "", seconds, "ok")
     return False
@@ -183,10 +187,10 @@ class _Host:
             raise ValueError(label)
 
     def child(self, job):
-        return self._run.get(flow, job.name)(msgspec.json.encode(job))
+        return self._run.get(flow, child_id(self._run.id, job))(msgspec.json.encode(job))
 
     def start_child(self, job):
-        return self._run.get(flow, job.name).start(msgspec.json.encode(job))
+        return self._run.get(flow, child_id(self._run.id, job)).start(msgspec.json.encode(job))
 
     def as_completed(self, parts):
         return asyncio.as_completed(parts)
@@ -253,7 +257,7 @@ class _Service:
         return label
 
     def count_attempt(self, run, label):
-        attempts = self._attempts[label] = self._attempts.get(label, 0) + 1
+        attempts = self._attempts[run, label] = self._attempts.get((run, label), 0) + 1
         # The first interruption of a step does not count as an attempt.
         if attempts > _ATTEMPTS + bool(self._trial.faults):
             self._trial.effect(run, f"{label} has more than {_ATTEMPTS} attempts")
@@ -276,7 +280,7 @@ class Trial:
         self.observed = Observed()
         self.faults = 0
         self.garbled = {}
-        """The runs that the operator has to rewind, by the label of their garbled step."""
+        """The runs that the operator has to rewind, each with the label of its garbled step."""
         self.mended = set()
         self._operator_is_called = self._race_has_started = None
         self._races = False
@@ -337,6 +341,7 @@ class Trial:
             status = await run.status()
             is_open = status.phase in ("running", "waiting", "paused") or status.why.startswith(EXHAUSTED)
             phase, observed.attributes[id] = "open" if is_open else status.phase, status.attributes
+            phase = "terminated" if status.why.startswith("the run was terminated") else phase
             result = await run.result() if phase == "done" else status.why if phase == "held" else None
             observed.endings[id] = phase, result
 
@@ -410,7 +415,7 @@ class Trial:
             await asyncio.sleep(0)
 
     def call_operator(self, id, label):
-        self.garbled[label] = id
+        self.garbled[id, label] = None
         self.loop.call_in(self._process, 0, self._operator_is_called.set)
 
     async def _operate(self, system):
@@ -419,12 +424,12 @@ class Trial:
             await asyncio.sleep(_DEPLOYMENT_S)
             self._operator_is_called.clear()
             while self.garbled:
-                label, id = self.garbled.popitem()
+                (id, label), _ = self.garbled.popitem()
                 run = system.get(flow, id)
                 while (status := await run.status()).phase == "running":
                     await asyncio.sleep(_DEPLOYMENT_S)
                 if status.phase == "held" and label in status.why:
-                    self.mended.add(label)
+                    self.mended.add((id, label))
                     self.faults += 1
                     await run.rewind("garble")
 
@@ -464,6 +469,10 @@ class Trial:
             send = partial(system.pause, flow, **once) if action.whole else partial(run.pause, **once)
         elif isinstance(action, Resume):
             send = partial(system.resume, flow, **once) if action.whole else partial(run.resume, **once)
+        elif isinstance(action, Terminate):
+            send = partial(run.terminate, descendants=action.descendants, **once)
+        elif isinstance(action, Fork):
+            send = partial(run.fork, fork_id(index), force=action.force)
         elif getattr(action, "about", ""):
             send = partial(run.signal.options(**once), Approval(index), about=action.about)
         else:

@@ -27,11 +27,15 @@ from tests.workflow.model.scenarios import (
     Ask,
     Cancel,
     Effect,
+    Fork,
     LateSignal,
     Observed,
     Pause,
     Replace,
     Resume,
+    Terminate,
+    child_id,
+    fork_id,
 )
 from tests.workflow.model.steering import Gate, Received
 
@@ -76,7 +80,7 @@ class _Loop(SimulatedLoop):
         self._model.note_event(when)
         # A handle of its own, because a timer that a pause has deferred can still be cancelled.
         timer = asyncio.Handle(fire, (), self)
-        super().call_at(when, lambda: timer.cancelled() or execution.run.gate.defer("timer", fire), context=context)
+        super().call_at(when, lambda: timer.cancelled() or execution.gate.defer("timer", fire), context=context)
         return timer
 
     def pause_for(self, seconds):
@@ -97,6 +101,8 @@ class Model:
         self.schedule = []
         """The time, the index and the action for each action that was sent."""
         self.runs = {}
+        self.executions = []
+        """Keeps the garbage collector from running the ``finally`` blocks of a terminated run."""
         self.tickets = []
         """The execution and the future of each request for the permit, in order. The first has the permit."""
         self.requested_s = -MARGIN_S
@@ -117,8 +123,7 @@ class Model:
 
     async def _begin(self, program):
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self._generator_abandoned)
-        self.runs[MAIN] = _Run(self, MAIN, Job(MAIN, program, self.timing))
-        self.runs[MAIN].attributes.update(ATTRIBUTES)
+        self.runs[MAIN] = _Run(self, MAIN, Job(MAIN, program, self.timing), ATTRIBUTES)
         timed = []
         for index, action in enumerate(self._script):
             if isinstance(action, LateSignal):
@@ -137,12 +142,27 @@ class Model:
         run = self.runs[MAIN]
         if isinstance(action, Replace):
             return run.replace(Job(f"{MAIN}{index}", action.program, self.timing))
+        if isinstance(action, Terminate):
+            return self._terminate(run, action.descendants)
+        if isinstance(action, Fork):
+            return run.fork(fork_id(index), action.force)
         if isinstance(action, Ask):
-            run.gate.defer("signal", partial(run.ask, Question(index)))
+            run.requests[index] = "RunEnded"
+            run.ask(Question(index))
             return True
         if isinstance(action, Pause | Resume):
             return self._steer(run, isinstance(action, Pause), action.whole)
         return run.cancel() if isinstance(action, Cancel) else run.signal(getattr(action, "about", ""), index)
+
+    def _terminate(self, run, descendants):
+        is_accepted = run.is_open or descendants
+        if descendants and len(self.tickets) > 1:
+            self.ambiguity = "a descendant may get the permit before it is terminated"
+        run.terminate(descendants)
+        self.tickets = [ticket for ticket in self.tickets if not ticket[0].gate.is_terminated]
+        if self.tickets and not self.tickets[0][1].done():
+            self.tickets[0][1].set_result(None)
+        return is_accepted
 
     def _steer(self, run, pauses, whole):
         if whole:
@@ -156,7 +176,7 @@ class Model:
         elif run.is_open:
             run.gate.resume()
         for execution, _ in self.tickets[1:]:
-            execution.run.gate.exclude("a place in the limit's queue")
+            execution.gate.exclude("a place in the limit's queue")
         return whole or run.is_open
 
     def _conclude(self):
@@ -198,10 +218,13 @@ class Model:
 class _Run:
     """One id. ``again`` and ``replace`` give it another ``_Execution``."""
 
-    def __init__(self, model, id, job):
+    def __init__(self, model, id, job, attributes=()):
         self.model = model
         self.id = id
-        self.attributes = {}
+        self.attributes = dict(attributes)
+        self.children = []
+        self.requests = {}
+        """The answer that each request gets if the run is terminated before it has one."""
         self._begin(job)
 
     def _begin(self, job):
@@ -227,11 +250,27 @@ class _Run:
                 self.gate.is_closed = False
                 return
 
+    def terminate(self, descendants):
+        if self.is_open:
+            self.gate.close_for_ever()
+            self.ending = "terminated", None
+            for number, answer in self.requests.items():
+                self.model.observed.answers.setdefault(number, answer)
+        for child in self.children if descendants else ():
+            child.terminate(descendants)
+
+    def fork(self, id, force):
+        if is_accepted := force or not self.is_open:
+            self.model.runs[id] = _Run(self.model, id, *self._execution.beginning)
+        return is_accepted
+
     def _close_requests(self, signals):
         self.model.observed.answers.update({value.number: "RunEnded" for about, value in signals if about is _REQUEST})
 
     def ask(self, question):
-        if not self.signal(_REQUEST, question):
+        if self.is_open and self.gate.is_resting:
+            self.gate.defer("signal", partial(self.ask, question))
+        elif not self.signal(_REQUEST, question):
             self._close_requests([(_REQUEST, question)])
 
     @property
@@ -289,10 +328,13 @@ class _Execution:
 
     def __init__(self, run, job):
         self.run = run
+        self.gate = run.gate
+        self.beginning = job, run.attributes
         self.tasks = []
         self.waits = []
         self._cancelled_late = False
         self._model = run.model
+        self._model.executions.append(self)
         self._job = job
         self._main = None
         self._committed = False
@@ -303,7 +345,7 @@ class _Execution:
     def cancel(self):
         if self._committed:
             return False
-        self.run.gate.defer("cancel", self._cancel)
+        self.gate.defer("cancel", self._cancel)
         return True
 
     def _cancel(self):
@@ -356,7 +398,7 @@ class _Execution:
 
     async def _latency(self, kind):
         """Stands for the short, unknown time that the engine needs. Only the beginnings of steps may overlap."""
-        await self.run.gate.admit(kind)
+        await self.gate.admit(kind)
         if self._in_flight and {kind, *self._in_flight} != {"begin"}:
             self._model.ambiguity = f"{kind} races with {self._in_flight}"
         self._in_flight.append(kind)
@@ -389,11 +431,13 @@ class _Execution:
         if kind in ("holds", "delayed"):
             await self._latency("begin")
             delay = [self._model.take(RETRY_S)] if kind == "delayed" else []
-            await asyncio.wait([self.run.gate.resumed(), *delay], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([self.gate.resumed(), *delay], return_when=asyncio.FIRST_COMPLETED)
         await self._latency("begin")
         self._effect(f"begin {label} after {memo}")
-        with self.run.gate.attempt(kind):
+        with self.gate.attempt(kind):
             await self._model.take(seconds)
+        if self.gate.is_terminated:
+            await self.gate.admit("finish")
         self._effect(f"finish {label}")
         if kind == "rejected":
             raise Rejected(label)
@@ -423,7 +467,12 @@ class _Execution:
         return value
 
     def receive(self):
-        return Received(self._model.observed.answers, partial(self.wait, _REQUEST))
+        return Received(self._model.observed.answers, self._next_request)
+
+    async def _next_request(self):
+        question = await self.wait(_REQUEST)
+        self.run.requests[question.number] = "Unanswered"
+        return question
 
     def set_attributes(self, **changes):
         self.run.attributes = {name: value for name, value in (self.run.attributes | changes).items() if value}
@@ -455,7 +504,7 @@ class _Execution:
     @asynccontextmanager
     async def permit(self):
         model, ticket = self._model, (self, self._model.loop.create_future())
-        await self.run.gate.admit("permit")
+        await self.gate.admit("permit")
         if model.loop.now_s - model.requested_s < 1 and (not model.tickets or model.tickets[-1][0] is not self):
             model.ambiguity = "two requests for the permit race"
         model.requested_s = model.loop.now_s
@@ -467,8 +516,8 @@ class _Execution:
                 await self._latency("grant")
             yield
         finally:
-            self.run.gate.exclude("returning the permit")
-            model.tickets.remove(ticket)
+            self.gate.exclude("returning the permit")
+            model.tickets = [each for each in model.tickets if each is not ticket]
             if model.tickets and not model.tickets[0][1].done() and not self.is_over:
                 model.tickets[0][1].set_result(None)
         await self._latency("release")
@@ -478,6 +527,8 @@ class _Execution:
         async with self.permit() if limited else nullcontext():
             await self._step(label, "", seconds, "ok")
         self._needs_operator()
+        if self._job.timing.careful and "cleanup=" in repr(self._job.program):
+            self._model.ambiguity = "the engine cannot see past a sleep whether a defect passes through a cleanup"
         if any(execution is self for execution, _ in self._model.tickets):
             self._model.ambiguity = "a rewind has the run's other tasks queue again"
         if limited:
@@ -486,7 +537,9 @@ class _Execution:
 
     async def start_child(self, job):
         await self._latency("start")
-        run = self._model.runs[job.name] = _Run(self._model, job.name, job)
+        id = child_id(self.run.id, job)
+        run = self._model.runs[id] = _Run(self._model, id, job)
+        self.run.children.append(run)
         return run
 
     def child(self, job):
@@ -500,7 +553,7 @@ class _Execution:
         try:
             await asyncio.wait([outcome])
         except asyncio.CancelledError:
-            self.run.gate.exclude("cancelling a child")
+            self.gate.exclude("cancelling a child")
             child.cancel()
             self._abandoned_children.append(outcome)
             raise

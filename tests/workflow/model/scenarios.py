@@ -83,6 +83,26 @@ class Resume(_Data):
     whole: bool = False
 
 
+class Terminate(_Data):
+    tick: int
+    descendants: bool = False
+
+
+class Fork(_Data):
+    """Forks the run from its start. The ids of the fork and of its children get a prefix that ends with a colon."""
+
+    tick: int
+    force: bool = False
+
+
+def fork_id(index):
+    return f"fork{index}:{MAIN}"
+
+
+def child_id(parent, job):
+    return "".join(parent.rpartition(":")[:2]) + job.name
+
+
 class Race(_Data):
     """Sent as the step ``main.last`` ends, so many turns of the event loop before (negative) or after."""
 
@@ -101,7 +121,7 @@ class Fault(_Data):
 
 class Scenario(_Data):
     program: Program
-    script: tuple[Signal | LateSignal | Cancel | Replace | Ask | Pause | Resume, ...] = ()
+    script: tuple[Signal | LateSignal | Cancel | Replace | Ask | Pause | Resume | Terminate | Fork, ...] = ()
     faults: tuple[Fault, ...] = ()
     linger_s: float = 5.0
     runs_max: int = 100
@@ -219,13 +239,14 @@ def scenarios(draw, depth=2):
 
 @st.composite
 def steered_scenarios(draw, depth=1):
-    """Scenarios with requests, pauses, attributes and retry policies."""
+    """Scenarios with requests, pauses, attributes, retry policies, forks and terminations."""
     program, tick = _program(draw, depth, _STEERED), st.integers(0, 10)
     script = [_action(draw) for _ in range(draw(st.integers(0, 2)))]
     script += [draw(st.sampled_from([Ask, Ask, Ask, Resume]))(draw(tick)) for _ in range(draw(st.integers(0, 4)))]
     for _ in range(draw(st.sampled_from([1, 0, 1, 2]))):
         pause = Pause(draw(st.integers(0, 5)), draw(st.booleans()))
         script += [pause, Resume(pause.tick + draw(st.integers(1, 5)), pause.whole)]
+    script += [kind(draw(tick), draw(st.booleans())) for kind in (Terminate, Fork) if draw(st.integers(0, 3)) == 3]
     faults, linger_s = draw(_tuples(_fault, 0, 3)), draw(st.sampled_from([5.0, 250.0]))
     return Scenario(program, tuple(script), faults, linger_s, parks=draw(st.booleans()))
 

@@ -1,7 +1,7 @@
 """The reference model's pauses and requests.
 
-A paused run is first *draining*: attempts are in flight, and the function goes on. Then it is *resting*: timers, signals
-and cancellations are deferred. After the pause they are delivered in order, and only then do steps begin.
+A paused run is first *draining*: attempts are in flight, and the function goes on. Then it is *resting*: timers,
+signals and cancellations are deferred. After the pause they are delivered in order, and only then do steps begin.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class Gate:
 
     def __init__(self, model):
         self.has_own_pause = False
-        self.is_closed = False
+        self.is_closed = self.is_terminated = False
         self._model = model
         self._attempts = []
         self._deferred = []
@@ -31,7 +31,7 @@ class Gate:
 
     @property
     def is_resting(self):
-        return self.is_closed and not self._attempts and not self._is_opening
+        return self.is_terminated or (self.is_closed and not self._attempts and not self._is_opening)
 
     def update(self):
         """Act on a change of the run's own pause or of the workflow's."""
@@ -49,6 +49,10 @@ class Gate:
         self.has_own_pause = False
         self.update()
         _release(self._resumes)
+
+    def close_for_ever(self):
+        """Freeze a terminated run: none of its code runs again."""
+        self.is_closed = self.is_terminated = True
 
     def resumed(self):
         """A future for the next ``resume`` of this run."""

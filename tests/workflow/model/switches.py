@@ -14,6 +14,8 @@ from itertools import count
 from typing import NamedTuple
 from unittest.mock import patch
 
+from actorkit.workflow.descendants import Sweeper
+
 from actorkit.persistence.entity import Entity
 from actorkit.workflow.children import Child as ChildAwait
 from actorkit.workflow.compensations import Compensation, Compensations
@@ -47,7 +49,19 @@ from tests.workflow.model.programs import (
     Timeout,
     Wait,
 )
-from tests.workflow.model.scenarios import Ask, Cancel, LateSignal, Pause, Race, Replace, Resume, Scenario, Signal
+from tests.workflow.model.scenarios import (
+    Ask,
+    Cancel,
+    Fork,
+    LateSignal,
+    Pause,
+    Race,
+    Replace,
+    Resume,
+    Scenario,
+    Signal,
+    Terminate,
+)
 
 
 class Switch(NamedTuple):
@@ -242,6 +256,11 @@ SWITCHES = [
         "again drops the attributes",
         Scenario(program(Tag(), Step(), again=1)),
         edited(RunEntity._begin, "state.attributes | ", ""),
+    ),
+    Switch(
+        "a grandchild outlives the termination of its tree",
+        Scenario(program(Child(program(Child(program(Step(5)))))), (Fork(1, force=True), Terminate(2, True))),
+        edited(Sweeper._walk, "parents += children", "pass"),
     ),
 ]
 
