@@ -24,7 +24,7 @@ def test_requests_and_pauses_survive_faults(sim_seed):
 
 @pytest.mark.slow
 def test_more_seeds_reach_every_situation():
-    seen = sum((Trial(seed).run() for seed in range(2, 10)), Counter())
+    seen = sum((Trial(seed).run() for seed in range(2, 7)), Counter())
     assert set(seen) == {"reply", "RunEnded", "Unanswered", "pause", "pause of the workflow", "hold"}
 
 

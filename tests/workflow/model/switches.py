@@ -14,12 +14,11 @@ from itertools import count
 from typing import NamedTuple
 from unittest.mock import patch
 
-from actorkit.workflow.descendants import Sweeper
-
 from actorkit.persistence.entity import Entity
 from actorkit.workflow.children import Child as ChildAwait
 from actorkit.workflow.compensations import Compensation, Compensations
 from actorkit.workflow.coordinator import RunCoordinator
+from actorkit.workflow.descendants import Sweeper
 from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.execution import FunctionExecution

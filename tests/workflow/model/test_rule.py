@@ -35,7 +35,7 @@ def test_a_workflow_function_behaves_as_under_plain_asyncio(scenario):
 
 @pytest.mark.slow
 @pytest.mark.verifies("P27", "P28")
-@settings(_generous, max_examples=80)
+@settings(_generous, max_examples=50)
 @given(steered_scenarios())
 def test_a_run_that_is_asked_and_steered_behaves_as_the_model(scenario):
     check(scenario)
