@@ -94,8 +94,8 @@ class RunProgress(msgspec.Struct, frozen=True):
     returned: tuple[tuple[str, int], ...] = ()
     """The tickets of the attempts whose end this save stores."""
     answers: tuple[Answered, ...] = ()
-    attributes: dict[str, str | None] | None = None
-    """As in ``Progressed``."""
+    attributes: tuple[tuple[str, str | None], ...] | None = None
+    """The items of ``Progressed.attributes``. With a dict, the entity would copy every save."""
     leaves_limits: bool = False
     """True if a run that is being paused holds no permit, and so can give up its places in the queues of limits."""
     resumes: int = 0

@@ -49,7 +49,7 @@ def store_progress(state: RunState, progress: RunProgress, emit: Callable[[Any],
         if answer.id in state.requests:
             emit(answer)
     if progress.attributes is not None:
-        emit(Progressed(0, b"", RULES, attributes=progress.attributes))
+        emit(Progressed(0, b"", RULES, attributes=dict(progress.attributes)))
     for each in progress.channels:
         for n, parts in enumerate(_in_pieces(each.parts)):
             from_function, marks = (0, ()) if n else (each.from_function, each.marks)

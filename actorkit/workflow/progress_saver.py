@@ -47,7 +47,7 @@ class ProgressFields(TypedDict, total=False):
     leaves_limits: bool
     resumes: int
     answers: tuple[Answered, ...]
-    attributes: dict[str, str | None]
+    attributes: tuple[tuple[str, str | None], ...]
     consumed: tuple[int, ...]
     checksums: tuple[int, ...]
     committed_after: int
@@ -235,7 +235,7 @@ class ProgressSaver:
         if self._answers:
             progress["answers"], self._answers = tuple(self._answers), []
         if execution.attributes != self._attributes:
-            progress["attributes"], self._attributes = execution.attributes or {}, execution.attributes
+            progress["attributes"], self._attributes = tuple((execution.attributes or {}).items()), execution.attributes
         if self._to_return:
             keys = list(self._to_return) if is_end else ["", *(outcome.key for outcome in self._outcomes)]
             progress["returned"] = tuple(ticket for key in keys for ticket in self._to_return.pop(key, ()))
