@@ -5,12 +5,17 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
+
 from actorkit import (
     Cron,
     Event,
     Limit,
     PersistentActor,
     Rejected,
+    Request,
+    Retry,
     Rule,
     Run,
     Sealed,
@@ -30,14 +35,18 @@ from actorkit import (
     workflow,
 )
 from actorkit.projection import AtLeastOnce, Cause, on
+from actorkit.sql import AsyncTransaction
 
 BONUS_AFTER_H = 36
 SHIPPING_H = 30
 RETURNS_H = 20
+RETRY_H = 30
+SUMMARY_TIMEOUT_H = 35
 SPONSOR = "cyd"
 """The shopper who pays the discount on every order."""
 ENGRAVING = "job.shop_engrave"
-KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5, ENGRAVING: 5}
+REPAIR = "shop_repair"
+KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5, REPAIR: 20, ENGRAVING: 5}
 
 
 class Deposited(Event):
@@ -147,6 +156,12 @@ async def keys() -> Vault:
     raise NotImplementedError("The deployment overrides this with its Vault.")
 
 
+@dependency
+async def books() -> AsyncEngine:
+    raise NotImplementedError("The deployment overrides this with its engine.")
+
+
+bookkeeping = AsyncTransaction(books, keep=timedelta(days=36_500))  # longer than the age of any backup
 workshop = Workers("shop-workshop", each_key=Rule(at_once=1))
 
 
@@ -192,6 +207,26 @@ async def ship(
     return address is not None and await vault.open(address) is not None
 
 
+@step
+async def write_bill(repair: str, session: AsyncSession = inject(bookkeeping)) -> None:
+    await session.execute(text("INSERT INTO bills VALUES (:repair)"), {"repair": repair})
+
+
+@step(attempts=2, hold=True, retry=Retry(first_s=RETRY_H * 3600, factor=1))
+async def order_spare(repair: str, outside: Any = inject(services)) -> None:
+    outside.supplier_calls[repair] += 1
+    if outside.supplier_is_down:
+        raise ConnectionError("The supplier is down.")
+    outside.act(f"supply {repair}", step_key())
+
+
+@dataclass
+class AddWork(Request[int]):
+    """Adds to the price of a repair, and returns the price. 0 ends the list."""
+
+    cents: int
+
+
 @dataclass
 class Approval:
     granted: bool
@@ -207,11 +242,14 @@ async def dispatch(run: Run, address: Sealed[str] | None) -> bool:
 
 
 @workflow(keep=timedelta(hours=KEEP_H["daily_summary"]))
-async def daily_summary(run: Run, tick: datetime) -> None:
+async def daily_summary(run: Run, tick: datetime, hangs: bool = False) -> None:
     await print_out(f"summary {tick:%Y-%m-%d}")
+    if hangs:
+        await run.wait(Approval)
 
 
 DAILY = Cron("@daily", overlap="allow").runs(daily_summary)
+HANGING = Cron("@daily", overlap="allow", timeout_s=SUMMARY_TIMEOUT_H * 3600).runs(daily_summary, True)
 
 
 class Receipts(AtLeastOnce, everything=True):

@@ -23,13 +23,22 @@ from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import RunFilter, count_runs, matching_runs
 from actorkit.schedules import list_schedules
 from actorkit.workers import read_pool
+from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.pause_list import paused_workflows
+from actorkit.workflow.stored_state import stored_state
 from tests.system import application as app
 from tests.system.databases import cli
 from tests.system.deployment import SHARDS, Deployment
 from tests.system.machine import check, eventually
 from tests.system.model import SCHEDULE, Model, Shopper
 
-_WAITS_FOR = {"permit": "signal Permit", "approval": "signal Approval", "timer": "timer"}
+_WAITS_FOR = {
+    "permit": "signal Permit",
+    "approval": "signal Approval",
+    "timer": "timer",
+    "work": "request AddWork",
+    "retry": "of order_spare at",
+}
 _DELETION_TABLES = "stream", "record", "origin", "link", "archived"
 _UNPACKED_GAPS_MAX = 31
 """From 32 rows on, the archived gaps of a shard are packed into a bitmap."""
@@ -66,12 +75,18 @@ async def runs_are_where_they_should_be(model: Model, real: Deployment) -> None:
     phases = {name: _phase_shown(model, name, run.phase) for name, run in listed.items()}
     assert phases == {name: run.phase for name, run in model.journal.runs.items()}
     for name, run in model.journal.runs.items():
-        assert _WAITS_FOR.get(run.stage, "") in listed[name].why, name
+        if not (run.is_paused or (run.workflow == app.REPAIR and model.journal.repairs_are_paused)):
+            assert _WAITS_FOR.get(run.stage, "") in listed[name].why, name
 
 
 def _phase_shown(model: Model, name: str, phase: str) -> str:
-    """A parent or a queued job counts as running until it is passivated."""
+    """A parent or a queued job counts as running until it is passivated.
+
+    A run of a paused workflow counts as waiting until something wakes it.
+    """
     run = model.journal.runs.get(name)
+    if run is not None and run.workflow == app.REPAIR and model.journal.repairs_are_paused and not run.is_paused:
+        phase = "waiting" if phase == "paused" else phase
     return "waiting" if phase == "running" and run is not None and run.stage in ("child", "engraver") else phase
 
 
@@ -80,7 +95,23 @@ async def permits_go_in_order(model: Model, real: Deployment) -> None:
     status = await read_limit(real.node.system.store, app.counter.name)
     holders, waiters = ([], []) if status is None else (status.holders, status.waiters)
     queue = [f"buy/{order}" for order in model.journal.queue]
-    assert ([each.run for each in holders], [each.run for each in waiters]) == (queue[:1], queue[1:])
+    held = len(model.runs("buy", "approval", "held"))
+    assert sorted(each.run for each in holders) == sorted(queue[:held])
+    assert [each.run for each in waiters] == queue[held:]
+    assert (status.overridden[0].in_force.at_once if status and status.overridden else 1) == model.permits
+
+
+@eventually
+async def open_requests_are_stored(model: Model, real: Deployment) -> None:
+    for run in model.runs(app.REPAIR):
+        state = await stored_state(real.node.system.store, RunEntity, run.name)
+        assert len(state.requests) == len(run.requests), run.name
+
+
+@eventually
+async def steps_are_attempted_only_when_due(model: Model, real: Deployment) -> None:
+    assert real.outside.supplier_calls == model.supplier_calls
+    assert list(await paused_workflows(real.node.system.store)) == [app.REPAIR] * model.journal.repairs_are_paused
 
 
 @eventually
@@ -158,6 +189,36 @@ async def each_effect_happens_once(model: Model, real: Deployment) -> None:
     keys = real.outside.keys
     assert {what: len(each) for what, each in keys.items()} == dict(Counter(what for what, _ in model.effects))
     assert len(set().union(*keys.values())) == len(model.effects), "Different actions share a step key."
+
+
+@check
+async def each_bill_is_written_once(model: Model, real: Deployment) -> None:
+    async with real.books.connect() as db:
+        assert sorted(await db.scalars(sa.text("SELECT repair FROM bills"))) == sorted(id for id, _ in model.bills)
+
+
+@check
+async def searches_find_exactly_the_matching_runs(model: Model, real: Deployment) -> None:
+    async def found(**filters: Any) -> list[str]:
+        return sorted([f"{run.workflow}/{run.id}" async for run in real.node.system.runs(**filters)])
+
+    runs = dict(sorted(model.journal.runs.items()))
+    async for listed in real.node.system.runs():
+        run = runs[f"{listed.workflow}/{listed.id}"]
+        assert (listed.attributes, listed.parent or "", listed.fork_of or "") == (
+            run.attributes,
+            run.parent,
+            run.fork_of,
+        )
+    for run in model.runs(app.REPAIR):
+        status = await real.node.run(run.workflow, run.id).status()
+        assert (status.attributes, status.fork_of or "") == (run.attributes, run.fork_of), run.name
+    for wanted in [{"draft": "yes"}, *(run.attributes for run in model.runs(app.REPAIR))]:
+        matching = [name for name, run in runs.items() if wanted.items() <= run.attributes.items()]
+        assert await found(attributes=wanted) == matching, wanted
+    for link in ("parent", "fork_of"):
+        for target in {getattr(run, link) for run in runs.values()} - {""}:
+            assert await found(**{link: target}) == [name for name, run in runs.items() if getattr(run, link) == target]
 
 
 # Projections
@@ -244,8 +305,9 @@ async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
     )
     counted: Counter[tuple[str, str]] = Counter()
     for each in await count_runs(store):
-        counted[each.workflow, "waiting" if each.phase == "running" else each.phase] += each.runs
-    assert counted == Counter((run.workflow, run.phase) for run in model.journal.runs.values())
+        counted[each.workflow, each.phase] += each.runs
+    assert counted == Counter([(run.workflow, run.phase) async for run in real.node.system.runs()])
+    assert counted.total() == len(model.journal.runs)
 
 
 @check

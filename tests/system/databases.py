@@ -45,6 +45,7 @@ class Sqlite:
     def __init__(self, file: Path) -> None:
         self.file = file
         self.url = f"sqlite:///{file}"
+        self.engine_url = f"sqlite+aiosqlite:///{file}?timeout=60"
 
     async def rows(self) -> dict[str, list[tuple[Any, ...]]]:
         """Returns the rows of every table."""
@@ -78,6 +79,7 @@ class Postgres:
             self._database, self._schema = self._schema, "public"
             server.make_database(self._database)
         self._plain_url = f"postgresql:///{self._database}?host={server.directory}&user=postgres"
+        self.engine_url = self._plain_url.replace("postgresql:", "postgresql+asyncpg:")
         self.url = self._plain_url if whole_database else f"{self._plain_url}&schema={self._schema}"
 
     async def _for_each_table(self, query: Callable[[str], str]) -> dict[str, list[tuple[Any, ...]]]:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from actorkit import ActorSystem, Schedule, SystemSettings, Vault, Worker
 from actorkit.cluster.settings import ClusterSettings
@@ -98,6 +99,7 @@ class Deployment:
         self._turn = 0
         self.journal = self.new_journal(on_postgres=server is not None)
         self.reports = Postgres(server, whole_database=True) if server else Sqlite(directory / "reports.db")
+        self.books = create_async_engine((self.reports if server else Sqlite(directory / "books.db")).engine_url)
         self.archive = self.new_path("archive")
         self.backup = self.new_path("backup")
 
@@ -132,6 +134,8 @@ class Deployment:
 
     async def open(self) -> None:
         await self.vault.start()
+        async with self.books.begin() as db:
+            await db.exec_driver_sql("CREATE TABLE bills (repair TEXT)")
         await self.add_node()
 
     async def close(self) -> None:
@@ -140,6 +144,7 @@ class Deployment:
                 await self.nodes.pop().stop()
         finally:
             await self.vault.stop()
+            await self.books.dispose()
 
     async def add_node(self, *, outwait_members: bool = False) -> None:
         """`outwait_members` skips the leases of the members that a backup lists."""
@@ -148,7 +153,11 @@ class Deployment:
             self.journal.url,
             shards=SHARDS,
             entities=[app.Shopper, app.ShopBasket, Schedule, *(each.runs for each in release.WORKFLOWS.values())],
-            dependencies=[app.services.override(self.outside), app.keys.override(self.vault)],
+            dependencies=[
+                app.services.override(self.outside),
+                app.keys.override(self.vault),
+                app.books.override(self.books),
+            ],
             listen="127.0.0.1:0",
             operations="",
             settings=_SETTINGS,

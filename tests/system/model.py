@@ -9,7 +9,17 @@ from datetime import timedelta
 from itertools import count
 from typing import NamedTuple
 
-from tests.system.application import BONUS_AFTER_H, ENGRAVING, KEEP_H, RETURNS_H, SHIPPING_H, SPONSOR
+from tests.system.application import (
+    BONUS_AFTER_H,
+    ENGRAVING,
+    KEEP_H,
+    REPAIR,
+    RETRY_H,
+    RETURNS_H,
+    SHIPPING_H,
+    SPONSOR,
+    SUMMARY_TIMEOUT_H,
+)
 from tests.system.outside import START
 
 KEY_WINDOW_H = 26
@@ -63,7 +73,7 @@ class Run:
     incarnation: int
     """How often retention has removed a run with this id."""
     stage: str
-    """What the run waits for (`permit`, `approval`, `child`, `timer`, `engraver`), or its phase."""
+    """What the run waits for (such as `permit`, `approval`, `child` or `retry`), its next step, or its phase."""
     request: str = ""
     shopper: str = ""
     subject: str = ""
@@ -76,6 +86,14 @@ class Run:
     result: object = None
     parts: list[str] = field(default_factory=list)
     is_removed: bool = False
+    is_paused: bool = False
+    attributes: dict[str, str] = field(default_factory=dict)
+    parent: str = ""
+    fork_of: str = ""
+    price: int = 0
+    requests: dict[str, int] = field(default_factory=dict)
+    """The cents of each open request, by its key."""
+    fork_points: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -87,7 +105,17 @@ class Run:
 
     @property
     def phase(self) -> str:
-        return self.stage if self.stage in (*ENDED, "held") else "waiting"
+        return self.stage if self.stage in (*ENDED, "held") else "paused" if self.is_paused else "waiting"
+
+
+class Question(NamedTuple):
+    """A request to a repair."""
+
+    repair: str
+    shopper: str
+    cents: int
+    key: str
+    at_h: int
 
 
 class Payment(NamedTuple):
@@ -116,7 +144,13 @@ class Journal:
     late_calls_h: dict[str, int] = field(default_factory=dict)
     """When an id without a run last rejected a call. The rejection is stored until a sweep after its key's expiry."""
     queue: list[str] = field(default_factory=list)
-    """The orders at the limit. The first one holds the permit."""
+    """The orders at the limit. Those that hold a permit come first."""
+    counters: int = 1
+    counters_closed_until_h: int = 0
+    answers: dict[str, int | str] = field(default_factory=dict)
+    """The reply, or the class of the rejection, for the key of each closed request."""
+    repairs_are_paused: bool = False
+    summaries_hang: bool = False
     next_tick_h: int | None = None
     has_archive: bool = False
     dropped_from_archive_h: dict[str, int] = field(default_factory=dict)
@@ -139,6 +173,11 @@ class Model:
         """Each action outside, with the incarnation of the run that asked for it."""
         self.garbled: set[str] = set()
         self.engraver_is_on = False
+        self.supplier_is_down = False
+        self.supplier_calls: Counter[str] = Counter()
+        self.bills: set[tuple[str, int]] = set()
+        """The id and incarnation of each repair that has a row in the shop's own table."""
+        self.last_question: Question | None = None
         self.subjects: list[str] = []
         self.erased: set[str] = set()
         self.receipts_sent: set[int] = set()
@@ -257,6 +296,8 @@ class Model:
 
     def _end(self, run: Run, phase: str, result: object = None) -> None:
         run.stage, run.ended_h, run.result = phase, self.now_h, result
+        self.journal.answers.update(dict.fromkeys(run.requests, "RunEnded"))
+        run.is_paused, run.requests = False, {}
         if run.workflow == "buy" and run.id in self.journal.queue:
             self.journal.queue.remove(run.id)
 
@@ -318,8 +359,15 @@ class Model:
     def stop_engraving(self, gift: str) -> None:
         self._end(self.journal.runs[f"{ENGRAVING}/{gift}"], "refused")
 
+    @property
+    def permits(self) -> int:
+        return 0 if self.now_h < self.journal.counters_closed_until_h else self.journal.counters
+
+    def _dispatch(self, run: Run) -> None:
+        self._start("dispatch", run.id, "timer", subject=run.subject, due_h=self.now_h + SHIPPING_H, parent=run.name)
+
     def _advance_order(self, run: Run) -> None:
-        if run.stage == "permit" and self.journal.queue[0] == run.id:
+        if run.stage == "permit" and run.id in self.journal.queue[: self.permits]:
             run.stage = "approval"
             if not run.is_charged:
                 self._act(run, f"charge {run.id}")
@@ -333,7 +381,7 @@ class Model:
             run.stage = "held" if run.id in self.garbled else "child"
             if run.stage == "child":
                 self.journal.queue.remove(run.id)
-                self._start("dispatch", run.id, "timer", subject=run.subject, due_h=self.now_h + SHIPPING_H)
+                self._dispatch(run)
         elif run.stage == "child" and (child := self.journal.runs[f"dispatch/{run.id}"]).stage == "done":
             self._credit(run, run.shopper, 1, "cashback")
             if run.version >= 2:
@@ -343,6 +391,78 @@ class Model:
             run.result = "delivered" if child.result else "collected"
         elif run.stage == "timer" and run.due_h <= self.now_h:
             self._end(run, "done", run.result)
+
+    # Asking and steering
+
+    def _start_repair(self, id: str, shopper: str, version: int) -> Run:
+        attributes = {"shopper": shopper, "draft": "yes"}
+        return self._start(REPAIR, id, "work", shopper=shopper, version=version, attributes=attributes)
+
+    def ask(self, question: Question) -> int | str | None:
+        """Returns the answer, or None while the request is open."""
+        id, shopper, cents, key, _ = question
+        run = self.journal.runs.get(f"{REPAIR}/{id}") or self._start_repair(id, shopper, min(self.release, 2))
+        if key not in self.journal.answers and key not in run.requests:
+            run.keyed_h = self.now_h
+            if run.is_open:
+                run.requests[key] = cents
+            else:
+                self.journal.answers[key] = "RunEnded"
+        self.settle()
+        return self.journal.answers.get(key)
+
+    def fork(self, name: str, id: str, step: str | None) -> None:
+        original = self.journal.runs[name]
+        run = self._start_repair(id, original.shopper, original.version)
+        run.fork_of = name
+        if step is not None:
+            run.stage, run.price = step, original.price
+            run.fork_points = original.fork_points[: original.fork_points.index(step)]
+
+    def pause(self, name: str) -> None:
+        run = self.journal.runs[name]
+        run.is_paused, run.keyed_h = True, self.now_h
+        if run.stage == "permit":
+            self.journal.queue.remove(run.id)
+
+    def resume(self, name: str) -> None:
+        run = self.journal.runs[name]
+        run.is_paused, run.keyed_h = False, self.now_h
+        if run.stage == "permit":
+            self.journal.queue.append(run.id)
+        elif run.stage == "held":
+            run.stage = "order_spare"
+        elif run.stage == "retry":
+            run.due_h = self.now_h
+
+    def terminate_tree(self, name: str) -> None:
+        for run in self.journal.runs.values():
+            if run.is_open and name in (run.name, run.parent):
+                self._end(run, "stuck" if run.is_charged else "refused")
+
+    def _advance_repair(self, run: Run) -> None:
+        while run.stage == "work" and run.requests:
+            cents = run.requests.pop(key := next(iter(run.requests)))
+            run.price += max(cents, 0)
+            self.journal.answers[key] = "Rejected" if cents < 0 else run.price
+            run.stage = "work" if cents else "write_bill"
+        if run.stage == "write_bill":
+            self.bills.add((run.id, run.incarnation))
+            run.stage = "order_spare"
+        if run.stage == "order_spare" or (run.stage == "retry" and run.due_h <= self.now_h):
+            run.attributes = {"shopper": run.shopper, "price": str(run.price)}
+            run.fork_points = "write_bill", "order_spare"
+            self.supplier_calls[run.id] += 1
+            if self.supplier_is_down:
+                run.stage, run.due_h = "held" if run.stage == "retry" else "retry", self.now_h + RETRY_H
+            else:
+                self._act(run, f"supply {run.id}")
+                self._dispatch(run)
+                run.stage = "child"
+        if run.stage == "child" and self.journal.runs[f"dispatch/{run.id}"].stage == "done":
+            if run.version >= 2:
+                self._act(run, f"thank {run.id}")
+            self._end(run, "done", run.price)
 
     # Time
 
@@ -360,6 +480,14 @@ class Model:
             run = self._start("daily_summary", f"{SCHEDULE}@{tick:%Y-%m-%dT%H:%M:%SZ}", "done", ended_h=self.now_h)
             self._act(run, f"print summary {tick:%Y-%m-%d}")
             self.set_schedule(on=True)
+            if self.journal.summaries_hang:
+                run.stage, run.due_h = "approval", self.now_h + SUMMARY_TIMEOUT_H
+        self._advance_runs()
+
+    def _advance_runs(self) -> None:
+        for run in self.runs("daily_summary", "approval"):
+            if run.due_h <= self.now_h:
+                self._end(run, "refused")
         for child in self.runs("dispatch", "timer"):
             if child.due_h <= self.now_h:
                 self._act(child, f"ship {child.id}")
@@ -367,10 +495,14 @@ class Model:
         for job in self.runs(ENGRAVING, "engraver") if self.engraver_is_on else ():
             self._act(job, f"engrave {job.id}")
             self._end(job, "done", job.id.upper())
+        for run in self.runs(REPAIR):
+            if not (run.is_paused or self.journal.repairs_are_paused):
+                self._advance_repair(run)
         stages = None
         while stages != (stages := [run.stage for run in self.runs("buy")]):
             for run in self.runs("buy"):
-                self._advance_order(run)
+                if not run.is_paused:
+                    self._advance_order(run)
 
     # Maintenance
 
@@ -378,7 +510,7 @@ class Model:
         calls = self.journal.late_calls_h.items()
         self.journal.late_calls_h = {name: at_h for name, at_h in calls if at_h + KEY_WINDOW_H > self.now_h}
         for run in list(self.journal.runs.values()):
-            parent = self.order(run.id) if run.workflow == "dispatch" else None
+            parent = self.journal.runs.get(run.parent)
             is_needed = run.keyed_h + KEY_WINDOW_H > self.now_h or (parent is not None and parent.is_open)
             if run.stage in ("done", "refused") and run.ended_h + KEEP_H[run.workflow] <= self.now_h and not is_needed:
                 run.is_removed = True

@@ -16,12 +16,13 @@ from tests.system import checks
 from tests.system.databases import Sqlite, cli
 from tests.system.deployment import POLL_S, Deployment
 from tests.system.machine import agree, operation, perform
-from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, Model, Payment
+from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, Model, Payment, Question, Run
 
 SHOPPERS = ["ann", "bob", "cyd"]
 ORDERS = ["order-1", "order-2", "order-3", "order-4"]
 OPEN = "permit", "approval", "held", "child", "timer"
 FLYERS = ["flyer-1", "flyer-2"]
+REPAIRS = ["repair-1", "repair-2", "repair-3", "repair-4", "repair-5"]
 GIFTS = ["gift-1", "gift-2", "gift-3"]
 
 
@@ -32,6 +33,20 @@ def orders_at(*stages: str) -> Callable[[Model], list[str]]:
 def unused(workflow: str, ids: list[str]) -> Callable[[Model], list[str]]:
     """The ids that have no run, or whose run was removed by retention or lost by a restore."""
     return lambda model: [id for id in ids if f"{workflow}/{id}" not in model.journal.runs]
+
+
+def is_askable(model: Model, repair: str) -> bool:
+    """A new repair must not meet the child of a removed one."""
+    return f"{app.REPAIR}/{repair}" in model.journal.runs or f"dispatch/{repair}" not in model.journal.runs
+
+
+def steerable(condition: Callable[[Run], object]) -> Callable[[Model], list[str]]:
+    """The ids of the orders and repairs that meet the condition."""
+    return lambda model: [run.id for run in model.runs("buy") + model.runs(app.REPAIR) if condition(run)]
+
+
+def workflow_of(id: str) -> str:
+    return "buy" if id in ORDERS else app.REPAIR
 
 
 async def is_accepted(call: Awaitable[object]) -> bool:
@@ -157,7 +172,7 @@ async def approve_too_late(model: Model, real: Deployment, order: str) -> None:
     await approve.function(model, real, order, "yes")
 
 
-@operation(order=orders_at("permit", "approval", "child", "timer"))
+@operation(order=steerable(lambda run: run.workflow == "buy" and run.phase == "waiting"))
 async def cancel(model: Model, real: Deployment, order: str) -> None:
     await real.node.run("buy", order).cancel()
     model.cancel(order)
@@ -194,6 +209,55 @@ async def toggle_schedule(model: Model, real: Deployment) -> None:
     on = model.journal.next_tick_h is None
     await real.node.system.get(Schedule, SCHEDULE).set(app.DAILY if on else None)
     model.set_schedule(on=on)
+    model.journal.summaries_hang = False
+
+
+@operation(when=lambda model: not model.journal.summaries_hang)
+async def schedule_hanging_runs(model: Model, real: Deployment) -> None:
+    """Only the schedule's time limit ends these runs."""
+    await real.node.system.get(Schedule, SCHEDULE).set(app.HANGING)
+    model.set_schedule(on=True)
+    model.journal.summaries_hang = True
+
+
+@operation(
+    repair=lambda model: [id for id in REPAIRS if is_askable(model, id)],
+    shopper=SHOPPERS,
+    cents=[0, 0, 5, -1],
+    weight=7,
+)
+async def ask(model: Model, real: Deployment, repair: str, shopper: str, cents: int) -> None:
+    model.last_question = Question(repair, shopper, cents, model.request, model.now_h)
+    await real.start_workers()
+    await ask_again.function(model, real)
+
+
+@operation(
+    when=lambda model: (
+        (last := model.last_question) and model.now_h < last.at_h + 24 and is_askable(model, last.repair)
+    ),
+    weight=3,
+)
+async def ask_again(model: Model, real: Deployment) -> None:
+    """The caller gives up on a request that stays open."""
+    assert model.last_question is not None
+    repair, shopper, cents, key, _ = model.last_question
+    run = real.node.run(app.REPAIR, repair).with_attributes(shopper=shopper, draft="yes")
+    asking = asyncio.ensure_future(run.ask(app.AddWork(cents), start=run.start(), idempotency_key=key))
+    if (expected := model.ask(model.last_question)) is None:
+        await checks.open_requests_are_stored(model, real)
+        assert asking.cancel(), asking
+        return
+    try:
+        answer = await asking
+    except Rejected as rejection:
+        answer = type(rejection).__name__
+    assert answer == expected
+
+
+@operation(weight=2)
+async def toggle_supplier(model: Model, real: Deployment) -> None:
+    model.supplier_is_down = real.outside.supplier_is_down = not model.supplier_is_down
 
 
 # Operators
@@ -256,6 +320,69 @@ async def rewind(model: Model, real: Deployment, order: str) -> None:
 @operation(order=orders_at(*OPEN))
 async def terminate(model: Model, real: Deployment, order: str) -> None:
     assert len(await real.node.run("buy", order).terminate("by the operator")) == model.terminate(order)
+
+
+@operation(id=steerable(lambda _: True), weight=2)
+async def terminate_tree(model: Model, real: Deployment, id: str) -> None:
+    await real.node.run(workflow_of(id), id).terminate("by the operator", descendants=True)
+    model.terminate_tree(f"{workflow_of(id)}/{id}")
+
+
+def _waits_for_supplier(run: Run) -> bool:
+    return run.workflow == app.REPAIR and run.stage in ("retry", "held")
+
+
+@operation(id=steerable(lambda run: run.phase == "waiting" or _waits_for_supplier(run)), weight=3)
+async def pause(model: Model, real: Deployment, id: str) -> None:
+    await real.node.run(workflow_of(id), id).pause("by the operator", idempotency_key=model.request)
+    model.pause(f"{workflow_of(id)}/{id}")
+
+
+@operation(id=steerable(lambda run: run.is_paused or _waits_for_supplier(run)), weight=4)
+async def resume(model: Model, real: Deployment, id: str) -> None:
+    for _ in range(2):
+        await real.node.run(workflow_of(id), id).resume(idempotency_key=model.request)
+    model.resume(f"{workflow_of(id)}/{id}")
+
+
+@operation(when=lambda model: model.runs(app.REPAIR), weight=2)
+async def toggle_repairs(model: Model, real: Deployment) -> None:
+    system, journal = real.node.system, model.journal
+    await (system.resume if journal.repairs_are_paused else system.pause)(real.node.release.shop_repair)
+    journal.repairs_are_paused = not journal.repairs_are_paused
+
+
+@operation(
+    repair=steerable(lambda run: run.workflow == app.REPAIR and not run.is_open),
+    id=lambda model: [id for id in unused(app.REPAIR, REPAIRS)(model) if is_askable(model, id)],
+    step=[None, "write_bill", "order_spare"],
+    weight=6,
+)
+async def fork(model: Model, real: Deployment, repair: str, id: str, step: str | None) -> None:
+    """Forks from the start if the original has not reached the step."""
+    original = model.journal.runs[f"{app.REPAIR}/{repair}"]
+    step = step if step in original.fork_points else None
+    for _ in range(2):
+        await real.node.run(app.REPAIR, repair).fork(id, step=step)
+    model.fork(original.name, id, step)
+
+
+@operation(at_once=[0, 2, 2])
+async def override_limit(model: Model, real: Deployment, at_once: int) -> None:
+    await app.counter.override(real.node.system, at_once=at_once)
+    model.journal.counters = at_once
+
+
+@operation(hours=[5, 40])
+async def close_counters(model: Model, real: Deployment, hours: int) -> None:
+    await app.counter.override(real.node.system, at_once=0, for_s=hours * 3600)
+    model.journal.counters_closed_until_h = max(model.journal.counters_closed_until_h, model.now_h + hours)
+
+
+@operation(when=lambda model: model.permits != 1, weight=2)
+async def reset_limit(model: Model, real: Deployment) -> None:
+    await app.counter.reset(real.node.system)
+    model.journal.counters, model.journal.counters_closed_until_h = 1, 0
 
 
 @operation(subject=lambda model: [each for each in model.subjects if each not in model.erased])
@@ -382,6 +509,8 @@ async def short_lives(model: Model, real: Deployment, lives: int) -> None:
 
     for run in model.runs("buy", *OPEN):
         await perform(terminate(run.id), model, real)
+    for run in model.runs(app.REPAIR):
+        await perform(terminate_tree(run.id), model, real)
     if model.journal.next_tick_h is not None:
         await perform(toggle_schedule(), model, real)
     await live([f"first-{model.requests}"])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from datetime import UTC, datetime, timedelta
 
 from actorkit.clock import SystemClock
@@ -42,6 +42,8 @@ class Outside:
         """The step keys under which each action was requested. Each key is one effect."""
         self.garbled: set[str] = set()
         """The orders whose inspection gives a bad report."""
+        self.supplier_is_down = False
+        self.supplier_calls: Counter[str] = Counter()
         self.engraver_is_on = asyncio.Event()
         self.engraving: list[str] = []
         """The gifts whose step is running now."""

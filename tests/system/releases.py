@@ -1,6 +1,6 @@
 """The parts of the shop that change. `deployment` loads this file once for each release, with `RELEASE` set.
 
-Release 2 adds a step to `buy` and a column to `Balances`. Release 3 drops the workflow `flyer`.
+Release 2 adds a step to `buy` and to `shop_repair`, and a column to `Balances`. Release 3 drops the workflow `flyer`.
 Only release 2 runs `charge` on the pool.
 """
 
@@ -13,8 +13,10 @@ from actorkit.projection import Table, key, on
 from tests.system.application import (
     ENGRAVING,
     KEEP_H,
+    REPAIR,
     RETURNS_H,
     SPONSOR,
+    AddWork,
     Approval,
     Deposited,
     Registered,
@@ -24,12 +26,14 @@ from tests.system.application import (
     daily_summary,
     dispatch,
     inspect_goods,
+    order_spare,
     print_out,
     refund,
     services,
     shop_engrave,
     thank,
     workshop,
+    write_bill,
 )
 
 RELEASE: int = globals().get("RELEASE", 1)
@@ -65,7 +69,30 @@ async def buy(run: Run, shopper: str, address: Sealed[str] | None) -> str:
     return "delivered" if has_address else "collected"
 
 
-WORKFLOWS = {"buy": buy, "dispatch": dispatch, "daily_summary": daily_summary, ENGRAVING: shop_engrave.job}
+@workflow(version=min(RELEASE, 2), keep=timedelta(hours=KEEP_H[REPAIR]))
+async def shop_repair(run: Run) -> int:
+    price, cents = 0, None
+    while cents != 0:
+        async with run.receive(AddWork) as request:
+            if (cents := request.value.cents) < 0:
+                raise Rejected("A price cannot be negative.")
+            request.reply(price := price + cents)
+    run.set_attributes(price=price, draft=None)
+    await write_bill(run.id)
+    await order_spare(run.id)
+    await run.get(dispatch, run.id)(None)
+    if run.version >= 2:
+        await thank(run.id)
+    return price
+
+
+WORKFLOWS = {
+    "buy": buy,
+    REPAIR: shop_repair,
+    "dispatch": dispatch,
+    "daily_summary": daily_summary,
+    ENGRAVING: shop_engrave.job,
+}
 
 if RELEASE < 3:
 

@@ -79,11 +79,43 @@ ON_POSTGRESQL: dict[str, list[Step]] = {
         op.rebuild("receipts"),
     ],
 }
+
+MAINTENANCE = [op.restore(), op.pass_time(28), op.retention(), op.archive(), op.release("at once"), op.copy_journal()]
+
+ON_BOTH: dict[str, list[Step]] = {
+    "requests and SQL steps take effect once": [
+        op.ask("repair-1", "ann", 5), op.ask("repair-1", "bob", -1), op.back_up(), op.ask("repair-1", "ann", 0),
+        *MAINTENANCE, op.ask("repair-1", "ann", 0), op.copy_journal(), op.ask_again(), op.pass_time(28),
+        op.ask("repair-1", "ann", 5), op.pass_time(2), op.pass_time(20), op.retention(), op.ask_again(),
+        op.pass_time(7), op.retention(), op.ask("repair-1", "bob", 0),
+    ],
+    "a retry delay and a hold outlast maintenance": [
+        op.toggle_supplier(), op.ask("repair-1", "ann", 0), op.ask("repair-2", "bob", 0), op.resume("repair-2"),
+        op.back_up(), op.resume("repair-2"), *MAINTENANCE, op.pass_time(1), op.toggle_supplier(),
+        op.resume("repair-2"), op.terminate_tree("repair-1"), op.fork("repair-1", "repair-3", "order_spare"),
+    ],
+    "pauses outlast maintenance": [
+        op.ask("repair-1", "ann", 0), op.pause("repair-1"), op.toggle_repairs(), op.ask("repair-2", "bob", 0),
+        op.back_up(), op.toggle_repairs(), op.ask_again(), *MAINTENANCE, op.pass_time(7), op.toggle_repairs(),
+        op.resume("repair-1"),
+    ],
+    "a fork of an archived run outlasts its original": [
+        op.ask("repair-1", "ann", 5), op.ask("repair-1", "ann", 0), op.pass_time(31), op.archive(),
+        op.fork("repair-1", "repair-2", "order_spare"), op.back_up(), op.fork("repair-1", "repair-3", "write_bill"),
+        op.terminate_tree("repair-2"), *MAINTENANCE, op.terminate_tree("repair-2"),
+        op.fork("repair-2", "repair-3", "write_bill"), op.fork("repair-2", "repair-1", None), op.pass_time(31),
+    ],
+    "overrides and the time limit of a schedule outlast maintenance": [
+        op.schedule_hanging_runs(), op.pass_time(24), op.override_limit(2), op.close_counters(40),
+        *(op.buy(order, "ann") for order in op.ORDERS[:3]), op.pause("order-1"), op.back_up(), op.reset_limit(),
+        *MAINTENANCE, op.resume("order-1"), op.pass_time(11),
+    ],
+}
 # fmt: on
 
 
 def test_every_operation_is_in_a_sequence() -> None:
-    sequences = [*ON_SQLITE.values(), *ON_POSTGRESQL.values()]
+    sequences = [*ON_SQLITE.values(), *ON_POSTGRESQL.values(), *ON_BOTH.values()]
     assert set(OPERATIONS) == {step.operation for steps in sequences for step in steps}
 
 
@@ -96,3 +128,16 @@ def test_on_sqlite(name: str) -> None:
 @pytest.mark.parametrize("name", ON_POSTGRESQL)
 def test_on_postgresql(name: str, postgres: PostgresServer) -> None:
     run_sequence(ON_POSTGRESQL[name], postgres)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ON_BOTH)
+def test_steering_from_postgresql(name: str, postgres: PostgresServer) -> None:
+    """The copy in each sequence moves the journal to SQLite."""
+    run_sequence(ON_BOTH[name], postgres)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ON_BOTH)
+def test_steering_on_sqlite(name: str) -> None:
+    run_sequence(ON_BOTH[name], None)
