@@ -75,6 +75,9 @@ class Sweeper:
         """Terminate the open descendants, parents first. Return for each whether it has ended."""
         store = self._region.services.store
         state = await stored_state(store, RunEntity, str(root))
+        if number not in state.sweeps:
+            # Another node has finished the sweep, so the id may belong to a new run by now.
+            return []
         # ``replace`` may have restarted the run. Its new children stay.
         before = from_unix_us(state.began_us) if state.began_at > number else None
         parents, seen, ended = [str(root)], {str(root)}, list[bool]()

@@ -55,6 +55,7 @@ from actorkit.workflow.events import (
     SignalConsumed,
     Signalled,
     Superseded,
+    Sweeping,
     Waits,
 )
 from actorkit.workflow.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING
@@ -131,6 +132,7 @@ class RunEntity(
         | Paused
         | Resumed
         | Answered
+        | Sweeping
         | NotCompensated
         | Ended,
     ],
@@ -318,12 +320,10 @@ class RunEntity(
         """Do ``terminate`` unless the run has ended, and have its descendants terminated. See ``descendants``."""
         self._check_exists()
         require_steering(self)
-        pending: list[str] = []
-        if self.state.is_over:
-            self.emit(SignalConsumed(0))  # changes nothing, but the journal feature needs an event
-        else:
-            pending = RunEntity.terminate.function(self, reason)
-        self.remind(f"sweep {self.version}", self.sweep(reason, self.version), after=timedelta())
+        number = self.version
+        self.emit(Sweeping(number, is_over=False))
+        self.remind(f"sweep {number}", self.sweep(reason, number), after=timedelta())
+        pending: list[str] = [] if self.state.is_over else RunEntity.terminate.function(self, reason)
         return pending
 
     @command
@@ -334,6 +334,8 @@ class RunEntity(
 
     @command
     def swept(self, number: int) -> None:
+        if number in self.state.sweeps:
+            self.emit(Sweeping(number, is_over=True))
         self.forget(f"sweep {number}")
         self._delete_if_removed()
 
@@ -457,7 +459,7 @@ class RunEntity(
     def expirable(self, ended_us: int) -> Expiry | None:
         """Return the facts that retention checks before it deletes the run. ``ended_us`` is when the run ended.
 
-        Return ``None`` if the run has restarted since, or is gone.
+        Return ``None`` if the run has restarted since, is gone, or is still terminating its descendants.
         """
         state = self.state
         return Expiry(0, tuple(state.parents), state.removals) if self._has_ended_by(ended_us) else None
@@ -610,7 +612,8 @@ class RunEntity(
         return ""
 
     def _has_ended_by(self, ended_us: int) -> bool:
-        return self.state.phase in (Phase.DONE, Phase.REFUSED) and self.state.began_us <= ended_us
+        state = self.state
+        return state.phase in (Phase.DONE, Phase.REFUSED) and state.began_us <= ended_us and not state.sweeps
 
     def _end(self, progress: RunProgress) -> bool:
         """Emit the event that ends the run. Return True if a pending ``replace`` has restarted the run."""

@@ -37,6 +37,7 @@ __all__ = [
     "SignalConsumed",
     "Signalled",
     "Superseded",
+    "Sweeping",
     "Waits",
 ]
 
@@ -272,6 +273,13 @@ class Paused(Event):
 
 class Resumed(Event):
     """``resume`` was called: the run's own pause ends, and a step that holds the run gets its attempts again."""
+
+
+class Sweeping(Event):
+    """The termination of the run's descendants has begun or ended. Retention keeps the run meanwhile."""
+
+    number: int
+    is_over: bool
 
 
 class Answered(Event):

@@ -33,6 +33,7 @@ from actorkit.workflow.events import (
     SignalConsumed,
     Signalled,
     Superseded,
+    Sweeping,
     Waits,
 )
 from actorkit.workflow.outcomes import decode_rejection
@@ -124,6 +125,8 @@ class RunState(State):
     """The reason for the run's own pause, or ``None`` if it has none."""
     resumes: int = 0
     """How often the run was resumed. A coordinator with another count has missed a ``resume``."""
+    sweeps: tuple[int, ...] = ()
+    """The numbers of the unfinished terminations of the run's descendants."""
     began_attributes: dict[str, str] | None = None
     set_attributes: dict[str, str | None] | None = None
     """The function's changes to ``began_attributes``. A replay computes them again, so a rewind takes them back."""
@@ -261,6 +264,11 @@ class RunState(State):
     def resume(self, _: Resumed) -> None:
         self.phase, self.why, self.pause = Phase.RUNNING, "", None
         self.resumes += 1
+
+    @applies(Sweeping)
+    def sweep(self, event: Sweeping) -> None:
+        others = tuple(each for each in self.sweeps if each != event.number)
+        self.sweeps = others if event.is_over else (*others, event.number)
 
     @applies(Answered)
     def answer(self, event: Answered) -> None:

@@ -19,13 +19,17 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from actorkit import ActorSystem, Schedule, SystemSettings, Vault, Worker
 from actorkit.cluster.settings import ClusterSettings
+from actorkit.ids import PersistenceId
 from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.settings import WorkflowSettings
+from actorkit.workflow.stored_state import stored_state
 from tests.support.postgres import PostgresServer
 from tests.system import application as app
 from tests.system.databases import Postgres, Sqlite
@@ -195,6 +199,14 @@ class Deployment:
         for worker in pool.workers:
             if not any(worker.id in each.workers for each in links):
                 await links[0].call(pool.name, "retire", worker.id)
+
+    async def outwait_terminations(self) -> None:
+        """Ends the searches for late descendants, which delay retention. They too wait on the event loop's clock."""
+        system = self.node.system
+        async for run in system.runs():
+            pid = PersistenceId(run.workflow, run.id)
+            for number in (await stored_state(system.store, RunEntity, str(pid))).sweeps:
+                await run_call(system.region, pid, RunEntity.swept, number)
 
     async def stop_oldest_node(self) -> None:
         await self.nodes.pop(0).stop()

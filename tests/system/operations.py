@@ -396,6 +396,7 @@ async def retention(model: Model, real: Deployment) -> None:
     """An hour passes first, because a node looks at a run that was still needed only once an hour."""
     await pass_time.function(model, real, 1)
     await agree(model, real)
+    await real.outwait_terminations()
     await real.sweep()
     model.sweep()
 
@@ -420,6 +421,7 @@ async def archive(model: Model, real: Deployment) -> None:
 async def archive_outage(model: Model, real: Deployment, how: str, meanwhile: str) -> None:
     """The nodes start while the archive is away, and have to recover by themselves when it is back."""
     away = real.new_path("away")
+    await real.outwait_terminations()
     async with real.stopped():
         real.archive.mkdir(exist_ok=True)
         real.archive.rename(away)

@@ -1,10 +1,15 @@
 """Terminating a run with its descendants."""
 
 import asyncio
+from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
 from actorkit import Run, workflow
+from actorkit.errors import JournalUnavailable
+from actorkit.workflow.listing import RunListing
+from tests.support.waiting import until
 from tests.workflow.kit import Approval, act, no_effects, reaches, restarted, take_back  # noqa: F401
 
 
@@ -87,3 +92,34 @@ async def test_a_key_works_with_a_long_list_of_compensations(actor_system):
     await run.start()
     await reaches(run, "waiting")
     assert await run.terminate(idempotency_key="k") == await run.terminate(idempotency_key="k")
+
+
+@workflow(name="descendants-brief", keep=timedelta(seconds=1))
+async def brief(run: Run, child: str) -> None:
+    await run.get(tree, child).start([])
+
+
+async def is_removed(run):
+    return not (await run.status()).phase
+
+
+async def test_the_children_of_a_later_run_with_the_same_id_stay(actor_system):
+    system = await actor_system()
+    root = system.get(brief, "root")
+    await root("old")
+    await root.terminate(descendants=True)
+    await until(lambda: is_removed(root))
+    await root("new")
+    assert await open_runs(system) == {"new"}
+
+
+async def test_retention_does_not_end_an_interrupted_search(actor_system, monkeypatch):
+    system = await actor_system()
+    root = system.get(brief, "root")
+    await root("child")
+    with monkeypatch.context() as patch:
+        patch.setattr(RunListing, "page", AsyncMock(side_effect=JournalUnavailable("The database is busy.")))
+        await root.terminate(descendants=True)
+        await asyncio.sleep(5)
+    assert await open_runs(system) == set()
+    assert await is_removed(root)

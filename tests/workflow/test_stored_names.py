@@ -23,7 +23,7 @@ RUNS = entity_type_of(RunEntity)
 def test_events_and_handlers_keep_their_stored_names():
     assert {event.event_name for event in RUNS.events} == {
         *("Began", "Told", "Rewound", "Committed", "Superseded", "Signalled", "Heard", "Waits", "Published"),
-        *("Held", "NotUndone", "Ended", "PauseRequested", "Paused", "Resumed", "Answered"),
+        *("Held", "NotUndone", "Ended", "PauseRequested", "Paused", "Resumed", "Answered", "Sweeping"),
     }
     assert set(RUNS.by_stored_name) == {
         *("start", "replace", "signal", "cancel", "terminate", "rewind", "go_on", "watch", "observe", "grant"),
