@@ -417,6 +417,7 @@ class Model:
         run.fork_of = name
         if step is not None:
             run.stage, run.price = step, original.price
+            run.attributes = original.attributes  # the replay sets them, even in a paused workflow
             run.fork_points = original.fork_points[: original.fork_points.index(step)]
 
     def pause(self, name: str) -> None:
