@@ -12,7 +12,6 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.entity import entity_of
 from actorkit.persistence.events import Event, field
-from actorkit.persistence.housekeeping import checkpoint_if_due
 from actorkit.persistence.state import State, applies
 from actorkit.workflow.environment import RunEnvironment
 from actorkit.workflow.steering import require_steering
@@ -65,7 +64,8 @@ class PauseList(PersistentActor[PauseState, WorkflowPaused | WorkflowResumed], n
             raise Rejected(f"Workflow {workflow} cannot be paused, because {_PAUSED_MAX} others are. Resume one.")
         require_steering(self)
         self.emit(WorkflowResumed(workflow) if reason is None else WorkflowPaused(workflow, reason[:_REASON_MAX_CHARS]))
-        checkpoint_if_due(self)
+        # A new node executes no run before it has read the list. The newest event is never archived.
+        self.__checkpoint__()
 
     @query
     def announce(self) -> int:

@@ -15,7 +15,7 @@ from tests.system import application as app
 from tests.system import checks
 from tests.system.databases import Sqlite, cli
 from tests.system.deployment import POLL_S, Deployment
-from tests.system.machine import agree, operation, perform
+from tests.system.machine import PATIENCE_S, agree, operation, perform
 from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, Model, Payment, Question, Run
 
 SHOPPERS = ["ann", "bob", "cyd"]
@@ -415,7 +415,7 @@ async def archive(model: Model, real: Deployment) -> None:
 @operation(
     when=lambda model: model.journal.has_archive,
     how=["empty", "unreadable"],
-    meanwhile=["reads", "rebuild", "retention"],
+    meanwhile=["reads", "rebuild", "retention", "new run"],
     weight=2,
 )
 async def archive_outage(model: Model, real: Deployment, how: str, meanwhile: str) -> None:
@@ -429,6 +429,9 @@ async def archive_outage(model: Model, real: Deployment, how: str, meanwhile: st
         if meanwhile == "rebuild":
             await checks.rebuild(model, real, "balances")
     await checks.nothing_is_wrong_without_the_archive(model, real)
+    if meanwhile == "new run" and model.release < 3:
+        async with asyncio.timeout(PATIENCE_S):
+            await print_flyer.function(model, real, f"flyer-of-{model.request}", "")
     if meanwhile == "retention":
         with suppress(JournalError):
             await real.sweep()

@@ -25,6 +25,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.deposit("ann", 10), op.deposit("ann", 10), op.pass_time(61), op.close_account("ann"),
         op.deposit("ann", 300), op.archive(), op.archive_outage("unreadable", "reads"),
     ],
+    "an old pause does not make new runs need the archive": [
+        op.ask("repair-1", "ann", 5), op.toggle_repairs(), op.toggle_repairs(), op.pass_time(61), op.archive(),
+        op.archive_outage("empty", "new run"),
+    ],
     "a view is complete after an outage of the archive": [
         op.deposit("ann", 10), op.deposit("ann", 10), op.pass_time(61), op.archive(),
         op.archive_outage("empty", "reads"),
