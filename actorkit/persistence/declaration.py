@@ -80,7 +80,7 @@ class EntityType:
             if isinstance(member, HandlerDeclaration):
                 if parent is not None and getattr(parent.cls, method, None) is member:
                     signature = copy(parent.handlers[method].signature)
-                    signature.where, signature.earlier_arguments = f"{cls.__qualname__}.{method}", None
+                    signature.where = f"{cls.__qualname__}.{method}"
                 else:
                     signature = Signature(cls.__qualname__, member.function, namespace)
                 # The name is part of a call's digest, which idempotency keys and workflow steps are compared by.
