@@ -332,7 +332,12 @@ def _waits_for_supplier(run: Run) -> bool:
     return run.workflow == app.REPAIR and run.stage in ("retry", "held")
 
 
-@operation(id=steerable(lambda run: run.phase == "waiting" or _waits_for_supplier(run)), weight=3)
+def _may_pause(run: Run) -> bool:
+    """A rewound order queues inside the limit's block, so it would keep its place. The model lacks that case."""
+    return (run.phase == "waiting" and not (run.stage == "permit" and run.is_charged)) or _waits_for_supplier(run)
+
+
+@operation(id=steerable(_may_pause), weight=3)
 async def pause(model: Model, real: Deployment, id: str) -> None:
     await real.node.run(workflow_of(id), id).pause("by the operator", idempotency_key=model.request)
     model.pause(f"{workflow_of(id)}/{id}")
