@@ -15,6 +15,9 @@ pytestmark = pytest.mark.timeout(600)
 ON_SQLITE: dict[str, list[Step]] = {
     "a lost run keeps its step keys": [op.back_up(), op.buy("order-1", "ann"), op.restore(), op.buy("order-1", "ann")],
     "a deleted entity is not listed": [op.deposit("ann", 10), op.close_account("ann"), op.use_basket("basket-1")],
+    "a fork writes no copied bill again": [
+        op.ask("repair-1", "ann", 0), op.terminate_tree("repair-1"), op.fork("repair-1", "repair-2", "order_spare"),
+    ],
     "a late signal is no entity": [op.approve_too_late("order-1")],
     "a restore completes a transaction, whose key covers a rejection too": [
         op.pay("cyd", "ann", 1, "", "keyed"), op.deposit("cyd", 10), op.retry_payment(),
@@ -126,7 +129,7 @@ def test_every_operation_is_in_a_sequence() -> None:
     assert set(OPERATIONS) == {step.operation for steps in sequences for step in steps}
 
 
-@pytest.mark.parametrize("name", slow_after(3, ON_SQLITE))
+@pytest.mark.parametrize("name", slow_after(4, ON_SQLITE))
 def test_on_sqlite(name: str) -> None:
     run_sequence(ON_SQLITE[name], None)
 
