@@ -448,4 +448,5 @@ def _declared(cls: type[Any]) -> list[EntityType]:
         if subclass.entity_type is not None:
             found.append(subclass.entity_type)
         found += _declared(subclass)
-    return found
+    # A class with several bases is found below each of them.
+    return list(dict.fromkeys(found))

@@ -21,8 +21,8 @@ Executing one workflow function, without I/O:
 Storing a run:
 
 - ``entity`` has ``RunEntity``. Its ``events`` add up to its ``state``, and its handlers exchange ``messages``.
-- ``progress_events``, ``answers``, ``attributes`` and ``status`` hold parts of its logic, and ``steering`` locks out
-  old nodes.
+- ``transitions``, ``progress_events``, ``answers``, ``attributes`` and ``status`` hold parts of its logic, and
+  ``steering`` locks out old nodes.
 - ``calls`` makes typed calls to it. ``posted`` converts the commands that arrive through the inbox.
 - ``beginnings``, ``identity``, ``causes`` and ``versions`` determine a new run's arguments, keys, trace and version.
 - ``environment`` links the entity to its node. ``observing`` notifies schedules and limits.

@@ -65,7 +65,7 @@ def _request_type(cls: type[Any]) -> RequestType:
     return RequestType(REQUEST + name, value, with_id, reply, replies[0] is not type(None))
 
 
-request_type: Final[Callable[[type[Any]], RequestType]] = lru_cache(maxsize=1024)(_request_type)
+request_type: Final[Callable[[Any], RequestType]] = lru_cache(maxsize=1024)(_request_type)
 
 
 class Received(Generic[Q_co]):
