@@ -172,15 +172,17 @@ class Schedule(
             self._proceed()
 
     @command
-    def tick(self) -> None:
+    def tick(self, timeouts_are_over: bool = False) -> None:
         """Internal: handles the ticks that are due, or deletes a schedule that was removed."""
         # Each tick starts a new trace. Otherwise all runs would belong to the request that set the schedule.
         current_decision().call.trace = NO_TRACE
         if self.state.plan is not None:
             self._proceed()
-        elif self.state.deadline_us and self.context.now < from_unix_us(self.state.deadline_us) + _DELETE_AFTER:
-            # Deleting the schedule would drop the reminders of its runs' time limits.
-            self.remind("tick", self.tick(), at=from_unix_us(self.state.deadline_us) + _DELETE_AFTER)
+        elif self.state.deadline_us and not timeouts_are_over:
+            # Deleting the schedule would drop the reminders of its runs' time limits. After an outage they may be
+            # overdue, so the deletion waits once more after a node has seen the last deadline pass.
+            now, deadline = self.context.now, from_unix_us(self.state.deadline_us)
+            self.remind("tick", self.tick(deadline <= now), at=now + _DELETE_AFTER if deadline <= now else deadline)
         elif not delete_if_possible(self):
             self.remind("tick", self.tick(), after=_DELETE_AFTER)
 

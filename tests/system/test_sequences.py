@@ -35,6 +35,9 @@ ON_SQLITE: dict[str, list[Step]] = {
     "a request that starts its run is repeated by the next release, on any node": [
         op.toggle_second_node(), op.ask("repair-1", "ann", 5), op.release("at once"), op.ask_again(), op.ask_again(),
     ],
+    "a run keeps its time limit after its schedule is removed": [
+        op.schedule_hanging_runs(), op.pass_time(31), op.toggle_schedule(), op.pass_time(37),
+    ],
     "a view is complete after an outage of the archive": [
         op.deposit("ann", 10), op.deposit("ann", 10), op.pass_time(61), op.archive(),
         op.archive_outage("empty", "reads"),
