@@ -61,7 +61,7 @@ class Sweeper:
                 await asyncio.sleep(pauses_s.pop(0))
                 async with self._walks:
                     ended = await self._walk(root, reason, number)
-                if not all(ended):
+                if ended is None or not all(ended):
                     return
                 if ended:
                     pauses_s = [_SOON_S, self._call_deadline_s]
@@ -71,13 +71,13 @@ class Sweeper:
         finally:
             self._sweeps.remove((root, number))
 
-    async def _walk(self, root: PersistenceId, reason: str, number: int) -> list[bool]:
-        """Terminate the open descendants, parents first. Return for each whether it has ended."""
+    async def _walk(self, root: PersistenceId, reason: str, number: int) -> list[bool] | None:
+        """Terminate the open descendants, parents first. Return for each whether it has ended, or None to stop."""
         store = self._region.services.store
         state = await stored_state(store, RunEntity, str(root))
         if number not in state.sweeps:
             # Another node has finished the sweep, so the id may belong to a new run by now.
-            return []
+            return None
         # ``replace`` may have restarted the run. Its new children stay.
         before = from_unix_us(state.began_us) if state.began_at > number else None
         parents, seen, ended = [str(root)], {str(root)}, list[bool]()

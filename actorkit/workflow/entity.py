@@ -298,6 +298,8 @@ class RunEntity(
     @command
     def sweep(self, reason: str, number: int) -> None:
         """Make sure that this node is terminating the run's descendants, until ``swept``."""
+        if number not in self.state.sweeps:
+            return
         self.remind(f"sweep {number}", self.sweep(reason, number), after=_SWEEP_AGAIN)
         self._environment.sweep(self._entity.pid, reason, number)
 

@@ -8,7 +8,11 @@ import pytest
 
 from actorkit import Run, workflow
 from actorkit.errors import JournalUnavailable
+from actorkit.ids import PersistenceId
+from actorkit.workflow.calls import run_call
+from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.listing import RunListing
+from actorkit.workflow.stored_state import stored_state
 from tests.support.waiting import until
 from tests.workflow.kit import Approval, act, no_effects, reaches, restarted, take_back  # noqa: F401
 
@@ -123,3 +127,16 @@ async def test_retention_does_not_end_an_interrupted_search(actor_system, monkey
         await asyncio.sleep(5)
     assert await open_runs(system) == set()
     assert await is_removed(root)
+
+
+async def test_a_search_that_another_node_has_finished_writes_nothing(actor_system):
+    system, pid = await actor_system(), PersistenceId(brief.name, "root")
+    await system.get(brief, "root")("child")
+    await system.get(brief, "root").terminate(descendants=True)
+    await reaches(system.get(tree, "child"), "refused")
+    (number,) = (await stored_state(system.store, RunEntity, str(pid))).sweeps
+    await run_call(system.region, pid, RunEntity.swept, number)
+    await asyncio.sleep(5)
+    for _ in range(40):
+        assert not await system.store.read_stream(str(pid), after=0, limit=1)
+        await asyncio.sleep(0.5)
