@@ -18,8 +18,10 @@ from actorkit.errors import (
     RecoveryFailed,
     Rejected,
     RunCancelled,
+    RunEnded,
     RunTerminated,
     StepFailed,
+    Unanswered,
     Unavailable,
     UndecodableMessage,
 )
@@ -49,7 +51,7 @@ ERRORS: st.SearchStrategy[CallError] = st.one_of(
     st.builds(lambda cls, reason, facts: cls(reason, **facts), st.sampled_from([Rejected, Full]), TEXT, FACTS),
     st.builds(
         lambda cls, why: cls(why),
-        st.sampled_from([IdempotencyKeyReused, RunCancelled, RunTerminated, StepFailed]),
+        st.sampled_from([IdempotencyKeyReused, RunCancelled, RunEnded, RunTerminated, StepFailed, Unanswered]),
         TEXT,
     ),
     st.builds(Overloaded, TEXT, limit=COUNT, retry_after_s=st.floats(0, 1e6), setting=TEXT),
@@ -121,7 +123,7 @@ def every_error(cls: type[CallError] = CallError) -> list[type[CallError]]:
 
 def test_no_way_in_which_a_call_can_end_was_forgotten() -> None:
     tried = {Rejected, IdempotencyKeyReused, RunCancelled, StepFailed, Overloaded, Unavailable, HandlerFailed}
-    assert set(every_error()) == tried | {RecoveryFailed, OutcomeUnknown, RunTerminated}
+    assert set(every_error()) == tried | {RecoveryFailed, OutcomeUnknown, RunEnded, RunTerminated, Unanswered}
 
 
 def test_a_refusal_that_is_not_declared_here_arrives_as_a_plain_one() -> None:

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from actorkit import Run, publish, step, step_key, workflow
-from actorkit.workflow import entity as run_entity
+from actorkit.workflow import transitions
 from actorkit.workflow.memory import Memory
 from actorkit.workflow.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
 from actorkit.workflow.requests import fingerprint
@@ -170,7 +170,7 @@ async def test_a_closure_may_change_a_variable_in_a_run_that_an_earlier_release_
 
         return await run.step("count", count, returns=int)
 
-    monkeypatch.setattr(run_entity, "RULES", 2)
+    monkeypatch.setattr(transitions, "RULES", 2)
     assert await across_a_deploy(body) == "1"
 
 
