@@ -77,6 +77,8 @@ AGAIN_S: Final = 0.1
 """The delay before a run is replayed again, or a failed read of the journal is retried."""
 _TIMER_MAX_S: Final = 60.0
 """The longest sleep while a workflow's timer is pending. The wall clock is then read again, in case it was adjusted."""
+_ASKED_LINGER_S: Final = 1.0
+"""A run stays in memory for so long after a request. The next one then shares its commit with its answer."""
 _CHILDREN_MAX: Final = 1_000
 """A run that waits for more child runs and slots than this stays in memory."""
 _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
@@ -451,7 +453,7 @@ class RunCoordinator:
     def poll(self) -> None:
         """Called periodically to save the run's progress for display.
 
-        It also passivates a run that only waits for child runs or pools.
+        It also passivates a run that only waits for child runs, pools or another request.
         """
         execution = self._execution
         if self._steps.is_lost:
@@ -461,7 +463,7 @@ class RunCoordinator:
                 self._steps.save_progress()
             if self._saver.has_unsaved(execution) or execution.compensations.changed:
                 self._save()
-            if (self._steps.children or self._steps.queued) and not self._steps.is_busy:
+            if (self._steps.children or self._steps.queued or self._was_asked) and not self._steps.is_busy:
                 self._proceed()
 
     def activity(self) -> Activity:
@@ -617,6 +619,9 @@ class RunCoordinator:
                 "timers."
             )
         elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
+            self._stay_in_memory(execution, is_awaited=True)
+        elif self._was_asked and services.loop.time() - self._active_s < min(linger_s, _ASKED_LINGER_S):
+            services.set_idle(self._stream, True)
             self._stay_in_memory(execution, is_awaited=True)
         elif count > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * lingering:
             # Each wake-up queries all children, so a parent of many children stays in memory for longer.

@@ -15,6 +15,8 @@ import structlog
 
 import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Request, Run, State, applies, command, step, workflow
+from actorkit.config import SystemSettings
+from actorkit.workflow.settings import WorkflowSettings
 from bench.measure import interleaved, result, scratch
 from tests.support.postgres import running_server
 
@@ -95,18 +97,23 @@ async def _resume_s(system: ActorSystem, url: str) -> float:
     return time.perf_counter() - begun_s
 
 
+async def _requests(system: ActorSystem, question: str) -> dict[str, Any]:
+    job, film = system.get(editing, question), system.get(Film, question)
+    await job.start()
+    asked, commanded = await interleaved(
+        lambda: _median_ms(lambda: job.ask(Rename("a"))), lambda: _median_ms(lambda: film.rename("a")), rounds=5
+    )
+    return result(f"{question}, against a command", "ms", asked, commanded, target=3, at_most=True)
+
+
 async def _measure(name: str, url: str) -> list[dict[str, Any]]:
+    async with ActorSystem(url, settings=SystemSettings(workflows=WorkflowSettings(linger_s=0))) as system:
+        waking = await _requests(system, f"a request that wakes its run on {name}")
     async with ActorSystem(url) as system:
-        job, film = system.get(editing, "f"), system.get(Film, "f")
-        await job.start()
-        asked, commanded = await interleaved(
-            lambda: _median_ms(lambda: job.ask(Rename("a"))), lambda: _median_ms(lambda: film.rename("a")), rounds=5
-        )
+        awake = await _requests(system, f"a request to a run in memory on {name}")
         resume_s = await _resume_s(system, url)
-    return [
-        result(f"a request on {name}, against a command", "ms", asked, commanded, target=3, at_most=True),
-        result(f"resuming {HELD:,} held runs on {name}", "s", [resume_s], [RESUME_BOUND_S], target=1, at_most=True),
-    ]
+    question = f"resuming {HELD:,} held runs on {name}"
+    return [awake, waking, result(question, "s", [resume_s], [RESUME_BOUND_S], target=1, at_most=True)]
 
 
 def run() -> list[dict[str, Any]]:
