@@ -130,10 +130,10 @@ class Page:
             detail = f"{name} must be a time such as 2026-01-31T14:03, not {given!r:.60}."
             raise PageError(400, "Invalid parameter", detail) from None
 
-    def idempotency_key(self) -> str | None:
+    def idempotency_key(self, name: str = "key") -> str | None:
         """The key that ``ui.key`` has put into the form, so that sending the form twice acts once."""
-        if len(key := self.text("key")) > KEY_MAX_CHARS or not key.isprintable():
-            raise PageError(400, "Invalid parameter", f"key must have at most {KEY_MAX_CHARS} printable characters.")
+        if len(key := self.text(name)) > KEY_MAX_CHARS or not key.isprintable():
+            raise PageError(400, "Invalid parameter", f"{name} must have up to {KEY_MAX_CHARS} printable characters.")
         return key or None
 
     def names(self) -> list[PersistenceId]:

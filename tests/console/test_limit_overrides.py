@@ -63,6 +63,16 @@ async def test_the_console_sets_shows_and_resets_overrides(tmp_path):
         assert (await read_limit(system.store, api.name)).overridden == []
 
 
+async def test_a_form_that_is_sent_again_changes_nothing(tmp_path):
+    async with slowed(tmp_path) as (system, _):
+        visitor, form = Visitor(system), {"limit": api.name, "scope": "total", "at_once": "0"}
+        await visitor.sign_in(PAGE)
+        steps = ("override", "a", 2), ("reset", "b", 1), ("override", "a", 1), ("override", "c", 2), ("reset", "b", 2)
+        for action, key, count in steps:
+            assert (await visitor.post(f"/limit/{action}", form | {"once": key})).status == 303
+            assert len((await read_limit(system.store, api.name)).overridden) == count
+
+
 async def test_the_command_line_and_a_client_set_and_reset_overrides(tmp_path, monkeypatch):
     async def limits(*arguments, status=0):
         done = await command("limits", *arguments)

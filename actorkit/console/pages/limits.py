@@ -46,6 +46,7 @@ async def override(page: Page) -> web.Response:
                 each_key=scope == EACH_KEY,
                 for_s=page.number("for_s"),
                 reason=page.text("reason"),
+                idempotency_key=page.idempotency_key("once"),
             )
         except (ConfigurationError, ValueError) as error:
             raise PageError(400, "Invalid override", str(error)) from None
@@ -58,7 +59,8 @@ async def reset(page: Page) -> web.Response:
     name, scope = (await _find(page, unquote(page.text("limit")))).name, unquote(page.text("scope"))
     async with page.source.host.client() as client:
         page.log_action("limit.reset", [name], scope=scope)
-        await client.get(LimitEntity, name).reset(scope, bool(page.text("only_temporary")))
+        call = client.get(LimitEntity, name).reset.options(idempotency_key=page.idempotency_key("once"))
+        await call(scope, bool(page.text("only_temporary")))
     return redirect(url("/limit", name=name, done="reset"))
 
 
