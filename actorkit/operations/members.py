@@ -41,8 +41,6 @@ class MemberView(msgspec.Struct, frozen=True):
     operations: str
     """The address of its operations port; empty: it has none."""
     status: Standing
-    release: str = ""
-    """Its version of actorkit; empty for 0.2.0 and earlier."""
 
 
 class Members(msgspec.Struct, frozen=True):
@@ -77,7 +75,6 @@ def members_of(members: Iterable[Member]) -> Members:
                 remoting=member.address,
                 operations=_reached(member, "operations"),
                 status=_standing(member),
-                release=member.release,
             )
             for member in members
         ]

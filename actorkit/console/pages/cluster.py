@@ -23,10 +23,12 @@ async def cluster(page: Page) -> web.Response:
     nodes = sorted(activity.nodes.values(), key=lambda node: (not node.is_member, node.member.name))
     owned = Counter(shard.owner for shard in shards)
     owners = sorted(owner for owner in owned if owner)
+    members = await page.source.host.members()
     return page.render(
         "cluster.html",
         nodes=nodes,
-        clients=sorted(member.node.name for member in await page.source.host.members() if member.client),
+        clients=sorted(member.node.name for member in members if member.client),
+        releases={member.node.incarnation: member.release or "0.2.0 or earlier" for member in members},
         shards=shards[:_SHARDS_DRAWN_MAX],
         total=len(shards),
         records=sum(shard.head for shard in shards),
