@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 
 import pytest
-from sqlalchemy import StaticPool, text
+from sqlalchemy import AsyncAdaptedQueuePool, QueuePool, StaticPool, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
@@ -293,7 +293,12 @@ def test_wrong_declarations():
 
 async def test_a_commit_that_fails_leaves_nothing_for_the_next_attempt(shop):
     shop.sql("CREATE TABLE receipts (payment INTEGER REFERENCES payments (id) DEFERRABLE INITIALLY DEFERRED)")
-    shop.options = {"pool_size": 1, "max_overflow": 0}
+    # Older versions of SQLAlchemy give aiosqlite no pool by default.
+    shop.options = {
+        "poolclass": AsyncAdaptedQueuePool if shop.is_async else QueuePool,
+        "pool_size": 1,
+        "max_overflow": 0,
+    }
     if shop.url.startswith("sqlite"):
         shop.options["pool_events"] = [(lambda new, _: new.cursor().execute("PRAGMA foreign_keys = ON"), "connect")]
     shop.script = [lambda session: session.execute(text("INSERT INTO receipts VALUES (99)")) and None]
