@@ -21,6 +21,10 @@ OLDEST := $(firstword $(PYTHONS))
 NEWEST := $(lastword $(PYTHONS))
 OLDEST_PYTHON ?= python$(OLDEST)
 ENVIRONMENTS ?= build/environments
+# The interpreter that `make wheel` compiles for, and where it puts the wheel.
+WHEEL_PYTHON ?= $(PYTHON)
+WHEEL_DIR ?= dist
+COMPILED := $(ENVIRONMENTS)/compiled
 NODES ?= 3
 BASE_HTTP ?= 8080
 JOURNAL ?= sqlite:///capacity.db
@@ -38,7 +42,7 @@ SIMULATE_ARGS ?=
 MINUTES ?= 10
 SYSTEM_MINUTES ?= 120
 NEMESIS_ARGS ?=
-LINTED := actorkit examples tests bench docs .ci _actorkit_main.py pytest_actorkit.py
+LINTED := actorkit examples tests bench docs .ci _actorkit_main.py hatch_build.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 LONG := test-seeds test-system nemesis test-newest test-lowest coverage
 ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
@@ -47,7 +51,7 @@ ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-slow test-long $(LONG) simulate check docs bench compare plots format lock clean
-.PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets
+.PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
 
 help:
 	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
@@ -56,6 +60,8 @@ help:
 	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
 	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
 	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
+	@echo 'make test-compiled run the entity, workflow and compatibility tests on the compiled form'
+	@echo 'make wheel        build a compiled wheel into $(WHEEL_DIR); needs a C compiler (WHEEL_PYTHON names the interpreter)'
 	@echo 'make costs        count the calls, commits and reads of common operations (COSTS_ARGS=--functions for detail)'
 	@echo 'make budgets      store these costs as the budgets that the tests enforce'
 	@echo 'make test-long    run the next six targets'
@@ -122,6 +128,32 @@ test-pythons:
 	$(MAKE) --keep-going $(ON_EACH_PYTHON) test-dependencies
 
 environments: $(PYTHONS:%=$(ENVIRONMENTS)/%/.ready)
+
+wheel:
+	@command -v $(firstword $(CC)) >/dev/null || { \
+		echo 'make wheel needs a C compiler, and $(CC) is not on the PATH. `pip install .` needs none.' >&2; exit 1; }
+	scratch=$$(mktemp -d) && trap 'rm -rf "$$scratch"' EXIT && \
+		"$(WHEEL_PYTHON)" -m venv "$$scratch" && \
+		HATCH_BUILD_HOOK_ENABLE_CUSTOM=1 "$$scratch/bin/python" -m pip wheel --disable-pip-version-check --no-deps \
+			--wheel-dir "$(WHEEL_DIR)" .
+
+# A copy of this tree with the wheel's extensions in it. The processes that tests start then run the compiled form too.
+compiled: $(COMPILED)/.ready
+$(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*.py') | $(VENV)/.ready-to-develop
+	rm -rf $(@D)
+	$(MAKE) wheel WHEEL_PYTHON=$(BIN)/python WHEEL_DIR=$(@D)
+	$(BIN)/python -m zipfile --extract $(@D)/*.whl $(@D)/tree
+	rm -r $(@D)/tree/*.dist-info $(@D)/tree/actorkit/_demo
+	ln -s "$(CURDIR)/.git" $(@D)/tree/.git
+	@touch $@
+
+COMPILED_TESTS ?= tests/compiled tests/persistence tests/workflow tests/compatibility tests/serialization \
+	tests/transactions tests/cpython tests/journal/test_postgres_contract.py
+test-compiled: $(COMPILED)/.ready
+	cp -R bench deploy docs examples tests *.md pyproject.toml $(COMPILED)/tree
+	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
+		-m 'not long' -k 'not slow or compatibility or test_postgres_contract' \
+		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
 
 costs: $(VENV)/.ready-to-develop
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.costs $(COSTS_ARGS)

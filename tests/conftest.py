@@ -20,8 +20,15 @@ settings.register_profile("fresh", _PATIENT, derandomize=False)
 settings.load_profile("pinned")
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--compiled", action="store_true", help="expect the compiled form, and leave out the `pure` tests")
+
+
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.getoption("compiled"):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("pure")])
+        items[:] = [item for item in items if not item.get_closest_marker("pure")]
     for item in items:
         if isinstance(item, pytest.Function) and ("sim_seed" in item.fixturenames or is_hypothesis_test(item.obj)):
             item.add_marker("randomized")

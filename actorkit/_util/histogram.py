@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from math import fsum
 from typing import Final
 
 __all__ = ["LATENCY_BOUNDS_S", "LONG_BOUNDS_S", "Histogram"]
@@ -31,9 +31,14 @@ class Histogram:
         self.counts[bisect_left(self.bounds, duration_s)] += 1
         self.sum_s += duration_s
 
-    def observe_all(self, durations_s: Iterable[float]) -> None:
-        """Count each of the durations, with one call for a whole batch."""
-        counts, bounds = self.counts, self.bounds
-        for duration_s in durations_s:
-            counts[bisect_left(bounds, duration_s)] += 1
-            self.sum_s += duration_s
+    def observe_all(self, begun_s: list[float], ended_s: float) -> None:
+        """Count the durations of operations that ended together, with one search per bucket. Sorts ``begun_s``."""
+        begun_s.sort()
+        left = len(begun_s)
+        self.sum_s += left * ended_s - fsum(begun_s)
+        for bucket, bound in enumerate(self.bounds):
+            longer = bisect_left(begun_s, ended_s - bound)
+            self.counts[bucket] += left - longer
+            if not (left := longer):
+                return
+        self.counts[-1] += left

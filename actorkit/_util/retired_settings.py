@@ -12,6 +12,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from actorkit._util.deprecation import warn_deprecated
+from actorkit._util.numeric_settings import convert_numbers
 
 __all__ = [
     "DowningSettings",
@@ -51,6 +52,7 @@ _ADVICE: Final[dict[str, str]] = {
 
 class _Retired(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
+        convert_numbers(self)
         for name, default in retired_defaults(type(self)).items():
             if getattr(self, name) != default:
                 warn_deprecated(

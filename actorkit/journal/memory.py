@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import (
+    INT64_MAX,
     NUMBER_BITS,
     STARTS_MAX_BYTES,
     first_calls,
@@ -154,7 +155,7 @@ class MemoryJournal:
             multi_process=False,
             gapless_positions=True,
             multi_stream_atomic=True,
-            payload_max_bytes=payload_max_bytes,
+            payload_max_bytes=int(min(payload_max_bytes, INT64_MAX)),
         )
         self._open = False
         self._shards: list[_StoredShard] = []

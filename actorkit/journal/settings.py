@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from actorkit._util.numeric_settings import convert_numbers
+
 __all__ = ["ArchiveSettings", "PostgresSettings", "SqliteSettings", "WriterSettings"]
 
 
@@ -32,6 +34,9 @@ class WriterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     close_timeout_s: float = 5.0
     """How long closing waits for queued appends before it abandons them."""
+
+    def __post_init__(self) -> None:
+        convert_numbers(self)
 
 
 class ArchiveSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,6 +101,9 @@ class SqliteSettings(msgspec.Struct, frozen=True, kw_only=True):
     archive: ArchiveSettings = ArchiveSettings()
     """The limits on reads from the archive."""
 
+    def __post_init__(self) -> None:
+        convert_numbers(self)
+
 
 class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of a PostgreSQL journal."""
@@ -132,3 +140,6 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     archive: ArchiveSettings = ArchiveSettings()
     """The limits on reads from the archive."""
+
+    def __post_init__(self) -> None:
+        convert_numbers(self)

@@ -24,7 +24,6 @@ from functools import partial
 from itertools import accumulate, groupby
 from typing import Any, TypeAlias, TypeVar, overload
 
-import msgspec
 import structlog
 
 from actorkit._util.histogram import Histogram
@@ -55,18 +54,21 @@ _NEVER = sys.maxsize
 _log = structlog.get_logger("actorkit.journal")
 
 
-class _Batch(msgspec.Struct, eq=False):
+class _Batch:
     """Appends that are committed together. Each has the ``waiter`` and ``land`` arguments of its ``submit`` call."""
 
-    appends: list[Append]
-    waiters: list[Any]
-    landings: list[Landing[Any]]
-    size_bytes: int
-    started_s: float = 0.0
-    task: asyncio.Future[list[AppendResult]] | None = None
-    timer: asyncio.TimerHandle | None = None
-    has_begun: bool = False
-    """True if the store has received the batch, and will commit it before any later batch."""
+    def __init__(
+        self, appends: list[Append], waiters: list[Any], landings: list[Landing[Any]], size_bytes: int
+    ) -> None:
+        self.appends = appends
+        self.waiters = waiters
+        self.landings = landings
+        self.size_bytes = size_bytes
+        self.started_s: float = 0.0
+        self.task: asyncio.Future[Any] | None = None
+        self.timer: asyncio.TimerHandle | None = None
+        self.has_begun = False
+        """True if the store has received the batch, and will commit it before any later batch."""
 
 
 def _call_each(pairs: Iterator[tuple[OnResult, AppendResult | JournalError]]) -> None:
@@ -111,11 +113,11 @@ class GroupCommit:
         """The number of appends in the previous batch. Their callers will probably submit as many again, once they have
         their results.
         """
-        self._overdue: set[asyncio.Future[list[AppendResult]]] = set()
+        self._overdue: set[asyncio.Future[Any]] = set()
         self._stopped: JournalError | None = None
         self._failed: JournalFailed | None = None
         self._idle: asyncio.Event | None = None
-        self._deferred: tuple[_Batch, list[AppendResult] | JournalError] | None = None
+        self._deferred: tuple[_Batch, Sequence[AppendResult] | JournalError] | None = None
         """A batch that the store has answered, and its results. They are delivered in the event loop's next turn."""
 
     @property
@@ -257,7 +259,7 @@ class GroupCommit:
         size_bytes = self._queue_bytes + self._queue_bytes // max(queued, 1)
         self.has_room = queued < settings.queue_max_appends and size_bytes <= settings.queue_max_bytes
 
-    def _landed(self, batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> None:
+    def _landed(self, batch: _Batch, task: asyncio.Future[Any]) -> None:
         """Handle the store's answer to a batch, or the cancellation of the call."""
         outcome = self._outcome(batch, task)
         for subscriber in self._subscribers:
@@ -293,12 +295,12 @@ class GroupCommit:
             asyncio.get_running_loop().call_soon(self._deliver_deferred)
 
     @staticmethod
-    def _outcome(batch: _Batch, task: asyncio.Future[list[AppendResult]]) -> list[AppendResult] | JournalError:
+    def _outcome(batch: _Batch, task: asyncio.Future[Any]) -> Sequence[AppendResult] | JournalError:
         if task.cancelled():
             return AppendUncertain("The append was cancelled. It is unknown whether it is stored.")
         error = task.exception()
         if error is None:
-            results = task.result()
+            results: Sequence[AppendResult] = task.result()
             if len(results) == len(batch.appends):
                 return results
             error = AssertionError(f"{len(results)} results for {len(batch.appends)} appends")

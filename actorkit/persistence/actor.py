@@ -11,11 +11,10 @@ from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending
-from actorkit.logs import here
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.context import EntityContext
-from actorkit.persistence.decision import Decider, Decision
+from actorkit.persistence.decision import Decider, decision_of
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
 from actorkit.persistence.deprecated_declarations import may_hide
 from actorkit.persistence.events import Event
@@ -32,13 +31,6 @@ T = TypeVar("T")
 _SENDS_MAX: Final = 4096
 """The most messages that one command may send. The journal has this many message numbers for each command."""
 _REMINDER_NAME_MAX_CHARS: Final = 256
-_COMMAND_MAX_BYTES: Final = 32_000_000
-"""The most bytes that one command may store. They go into one transaction, which delays the node's other entities."""
-_RECORD_BYTES: Final = 32
-"""The bytes that each event, message or reminder adds to a command's size, beyond its content.
-
-With this overhead, ``_COMMAND_MAX_BYTES`` also limits how many of them a command can produce.
-"""
 
 
 def _is_period(value: object) -> bool:
@@ -152,31 +144,11 @@ class PersistentActor(Generic[S, E]):
 
         Take time and ids from here, so that the handler is deterministic.
         """
-        decision = self.__deciding()
+        decision = decision_of(self._entity)
         context: EntityContext = decision.context or EntityContext(decision)
         if not decision.has_returned:
             decision.context = context
         return context
-
-    def __deciding(self, does: str = "") -> Decision:
-        """Return the ``Decision`` that collects the running handler's results. Raises ``RuntimeError`` if none runs.
-
-        ``does`` names an action that only commands may take, such as "emits events". If it is given, a query or a
-        handler that has already returned also gets the error.
-        """
-        decision = here.decision
-        if type(decision) is not Decision or decision.entity is not self._entity:
-            raise RuntimeError(
-                f"No handler of {self._entity.pid} is running here. Only a handler can use emit, send, remind and "
-                "context; a task or thread that it started cannot."
-            )
-        if does and (decision.has_returned or not decision.call.handler.kind.writes):
-            where, what = (
-                decision.call.handler.signature.where,
-                "has already returned" if decision.has_returned else "is not a command",
-            )
-            raise RuntimeError(f"{where} {what}. Only a running command {does}.")
-        return decision
 
     # ------------------------------------------------------------------------------------------------ what it decides
 
@@ -194,36 +166,7 @@ class PersistentActor(Generic[S, E]):
             ValueTooLarge: An event exceeds 1 MB or 200 levels, or the command has emitted more than 32 MB.
             RuntimeError: Called outside of a command.
         """
-        decision, entity = self.__deciding("emits events"), self._entity
-        entity_type = entity.entity_type
-        for event in events:
-            cls = type(event)
-            if cls not in entity_type.emitted:
-                if cls is Deleted:
-                    raise DeclarationError(f"{entity_type.cls.__qualname__} emits Deleted. Call self.delete() instead.")
-                raise DeclarationError(
-                    f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare. Emit an instance "
-                    "of an event class that is listed in PersistentActor[State, Events]."
-                )
-            name, version, apply = entity_type.emitted[cls]
-            payload, stored = entity_type.codec.encode(event)
-            if cls.event_downcaster is not None:
-                version, payload, stored = entity_type.codec.lower(stored, payload)
-            decision.size_bytes += len(payload) + _RECORD_BYTES
-            if decision.size_bytes > _COMMAND_MAX_BYTES:
-                self.__too_large(decision)
-            decision.events.append(NewEvent(name, version, payload))
-            try:
-                if apply(entity.state, stored) is not None:
-                    raise DeclarationError(
-                        f"{apply.__qualname__} returned a value. An @applies method must change the state in place and "
-                        "return None."
-                    )
-            except Exception as error:
-                # The state may be half changed, so the command fails even if the handler catches the error.
-                decision.error = decision.failure(error)
-                raise
-            entity.sequence += 1
+        decision_of(self._entity, "emits events").emit(events)
 
     @overload
     def get(self, cls: type[A], id: str) -> A: ...
@@ -241,7 +184,7 @@ class PersistentActor(Generic[S, E]):
         Raises:
             InvalidId: The id is empty, too long or not a string.
         """
-        self.__deciding()
+        decision_of(self._entity)
         if not isinstance(cls, type):
             return cls.reference(NOWHERE, id)
         entity_type = entity_type_of(cls)
@@ -261,14 +204,14 @@ class PersistentActor(Generic[S, E]):
             Overloaded: Too many messages already wait for the same receiver.
             TypeError: ``call`` is not a command call.
         """
-        decision = self.__deciding("sends messages")
+        decision = decision_of(self._entity, "sends messages")
         target, stored = decision.stored(call)
         self._entity.check_channel(target)
         if len(decision.sends) >= _SENDS_MAX:
             raise ValueError(
                 f"One command can send at most {_SENDS_MAX} messages. Split the work into several commands."
             )
-        self.__count(decision, stored)
+        decision.count(len(stored))
         decision.sends.append(Sending(target, stored))
 
     def remind(
@@ -295,7 +238,7 @@ class PersistentActor(Generic[S, E]):
             TypeError: ``call`` is not a command call, or an argument has the wrong type.
             ValueError: The name or the time is invalid.
         """
-        decision = self.__deciding("sets reminders")
+        decision = decision_of(self._entity, "sets reminders")
         if not 1 <= len(name) <= _REMINDER_NAME_MAX_CHARS:
             raise ValueError(
                 f"A reminder's name must have 1 to {_REMINDER_NAME_MAX_CHARS} characters, not {len(name)}."
@@ -313,7 +256,7 @@ class PersistentActor(Generic[S, E]):
         # time must differ from that of every reminder that has already been due.
         at_us = decision.time_us + max(after // timedelta(microseconds=1), 1)
         _, stored = decision.stored(call)
-        self.__count(decision, stored)
+        decision.count(len(stored))
         decision.reminders[name] = Reminder(name, at_us, stored)
 
     def forget(self, name: str) -> None:
@@ -322,10 +265,8 @@ class PersistentActor(Generic[S, E]):
         Args:
             name: The name that was given to ``remind``.
         """
-        decision = self.__deciding("cancels reminders")
-        decision.size_bytes += len(name) + _RECORD_BYTES
-        if decision.size_bytes > _COMMAND_MAX_BYTES:
-            self.__too_large(decision)
+        decision = decision_of(self._entity, "cancels reminders")
+        decision.count(len(name))
         decision.reminders[name] = Reminder(name, 0)
 
     def delete(self) -> None:
@@ -344,8 +285,8 @@ class PersistentActor(Generic[S, E]):
         Raises:
             RuntimeError: It was called outside a command.
         """
-        decision, entity = self.__deciding("deletes the entity"), self._entity
-        self.__count(decision, DELETED.payload)
+        decision, entity = decision_of(self._entity, "deletes the entity"), self._entity
+        decision.count(len(DELETED.payload))
         decision.events.append(DELETED)
         decision.reminders.clear()
         entity.entity_type.appliers[Deleted](entity.state, None)
@@ -357,7 +298,7 @@ class PersistentActor(Generic[S, E]):
 
         Return False, and do nothing, if the state is too large for an event or the journal does not allow retention.
         """
-        decision, entity = self.__deciding("writes checkpoints"), self._entity
+        decision, entity = decision_of(self._entity, "writes checkpoints"), self._entity
         entity_type = entity.entity_type
         if not entity.may_use("retention"):
             return False
@@ -365,7 +306,7 @@ class PersistentActor(Generic[S, E]):
             payload, _ = entity_type.codec.encode(Checkpoint(entity_type.state_encoding.encode(entity.state)))
         except (DeclarationError, ValueTooLarge):
             return False
-        self.__count(decision, payload)
+        decision.count(len(payload))
         decision.events.append(NewEvent(Checkpoint.event_name, Checkpoint.event_version, payload))
         entity.sequence += 1
         decision.attach(StartsStream.at(entity.sequence, deletes=DELETED in decision.events))
@@ -383,28 +324,13 @@ class PersistentActor(Generic[S, E]):
         ``JournalError`` their activation is retried.
         """
 
-    def __count(self, decision: Decision, stored: bytes) -> None:
-        decision.size_bytes += len(stored) + _RECORD_BYTES
-        if decision.size_bytes > _COMMAND_MAX_BYTES:
-            self.__too_large(decision)
-
-    def __too_large(self, decision: Decision) -> None:
-        """Fail a command that exceeds the size limit, even if its handler catches the error."""
-        if self.__size_is_limited__:
-            error = ValueTooLarge(
-                f"The events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes. "
-                "Split the work into several commands."
-            )
-            decision.error, decision.is_too_large = decision.failure(error), True
-            raise error
-
     def __entity__(self) -> Decider:
         """Return the runtime object that holds this instance's state. Built-in entities use ``entity.entity_of``."""
         return self._entity
 
     def __itself__(self) -> EntityReference:
         """Return a reference to this entity. A handler's ``self.release(...)`` uses this reference to create a call."""
-        return EntityReference(NOWHERE, self.__deciding().entity.pid, self._entity.entity_type.handlers)
+        return EntityReference(NOWHERE, decision_of(self._entity).entity.pid, self._entity.entity_type.handlers)
 
 
 _OWN_NAMES: Final = frozenset(

@@ -6,31 +6,30 @@ Creating a call sends nothing. Outside entities it is awaited, once. Inside a co
 
 from __future__ import annotations
 
+import asyncio
 import warnings
-from collections.abc import Callable, Coroutine, Generator
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import Any, Final, Generic, Literal, Protocol, TypeAlias, TypeVar
 
-import msgspec
-
+from actorkit._util.deadlines import Bucket
 from actorkit._util.deprecation import DeprecatedName, deprecated_names
+from actorkit._util.version import is_compiled
 from actorkit.call_context import ambient, capture
 from actorkit.errors import CallError, HandlerFailed, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.logs import here
 from actorkit.persistence.kinds import Kind
+from actorkit.persistence.records import CommandOutcome
 from actorkit.serialization.signatures import Signature
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from actorkit._util.deadlines import Bucket
-    from actorkit.persistence.records import CommandOutcome
 
 __all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Progress", "RemoteCaller"]
 
 R = TypeVar("R")
 
 _SHARE: Final = "Put code that handlers share in a plain method, and use a @workflow for work that needs replies."
+_CALLER: Final = 1 if is_compiled() else 2
+"""The ``stacklevel`` that names a function's caller. A compiled function has no frame."""
 
 # Not an enum: each call reads this a dozen times, and in Python 3.11 an enum's member costs three function calls.
 Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
@@ -43,7 +42,8 @@ Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
 """
 
 
-class Handler(msgspec.Struct, frozen=True, gc=False, eq=False):
+@dataclass(frozen=True, eq=False)
+class Handler:
     """One command or query of an entity type."""
 
     kind: Kind
@@ -97,32 +97,12 @@ class _Nowhere:
 NOWHERE: Final = _Nowhere()
 
 
-class Call(Coroutine[Any, Any, R]):
+class Call(Generic[R]):
     """One call of a command or query: the entity, the handler, the arguments, and the future for the reply.
 
-    ``await``, tasks and ``gather`` treat it as a coroutine.
+    ``await``, tasks and ``gather`` treat it as a coroutine, because it has the methods of one. It must not inherit from
+    ``Coroutine``: a compiled class shares the cache of its abstract base, and every coroutine would pass as a ``Call``.
     """
-
-    __slots__ = (
-        "_steps",
-        "args",
-        "attempt",
-        "begun_s",
-        "bucket",
-        "command_id",
-        "deadline",
-        "deadline_s",
-        "fence",
-        "future",
-        "handler",
-        "key",
-        "order",
-        "pid",
-        "progress",
-        "remote",
-        "target",
-        "trace",
-    )
 
     future: asyncio.Future[Any]
     bucket: Bucket
@@ -212,7 +192,7 @@ class Call(Coroutine[Any, Any, R]):
 
     def __del__(self) -> None:
         if self.progress == "made" and self.target is not NOWHERE:
-            warnings.warn(f"{self!r} was never awaited", RuntimeWarning, source=self, stacklevel=2)
+            warnings.warn(f"{self!r} was never awaited", RuntimeWarning, source=self, stacklevel=_CALLER)
 
     def __repr__(self) -> str:
         shown = ", ".join(map(repr, self.args))
@@ -294,15 +274,15 @@ class Call(Coroutine[Any, Any, R]):
             self._raise(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known"))
 
 
-def _after_others(future: asyncio.Future[R]) -> Generator[None, None, R]:
+def _after_others(future: Any) -> Generator[Any, Any, Any]:
     # Mark the exception as retrieved now, because a caller that is cancelled meanwhile never retrieves it.
     future.exception()
     yield
     try:
         return future.result()
     finally:
-        # As in ``Call.send``.
-        del future
+        # As in ``Call.send``. mypyc cannot delete a generator's variable.
+        future = None
 
 
 def _awaited_before(name: str) -> Generator[Any, Any, Any]:
@@ -310,8 +290,8 @@ def _awaited_before(name: str) -> Generator[Any, Any, Any]:
     yield
 
 
-if not TYPE_CHECKING:
-    _USE_A_REFERENCE = "call the handler on a reference from ActorSystem.get()"
-    __getattr__ = deprecated_names(
-        __name__, {"Message": DeprecatedName("actorkit._compat.system:Message", "0.2.0", _USE_A_REFERENCE)}
-    )
+_USE_A_REFERENCE: Final = "call the handler on a reference from ActorSystem.get()"
+# This form hides the function from type checkers. mypyc would drop code under `if not TYPE_CHECKING`.
+globals()["__getattr__"] = deprecated_names(
+    __name__, {"Message": DeprecatedName("actorkit._compat.system:Message", "0.2.0", _USE_A_REFERENCE)}
+)

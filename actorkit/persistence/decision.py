@@ -8,21 +8,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from traceback import format_tb
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
-import msgspec
-
-from actorkit import logs
-from actorkit.errors import CallError, HandlerFailed, Overloaded, Rejected
+from actorkit.errors import CallError, DeclarationError, HandlerFailed, Overloaded, Rejected, ValueTooLarge
 from actorkit.ids import Origin, PersistenceId, Trace, event_link
 from actorkit.journal.protocols import Feature, NewEvent, Reminder, Sending, Settlement
+from actorkit.logs import here
 from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
+from actorkit.persistence.stream_starts import Deleted
 from actorkit.serialization.encoding import check_size
 
-__all__ = ["Decider", "Decision", "current_decision", "without_frames"]
+__all__ = ["Decider", "Decision", "current_decision", "decision_of", "without_frames"]
+
+_COMMAND_MAX_BYTES: Final = 32_000_000
+"""The most bytes that one command may store. They go into one transaction, which delays the node's other entities."""
+_RECORD_BYTES: Final = 32
+"""The bytes that each event, message or reminder adds to a command's size, beyond its content.
+
+With this overhead, ``_COMMAND_MAX_BYTES`` also limits how many of them a command can produce.
+"""
 
 
 class Decider(Protocol):
@@ -47,41 +54,92 @@ class Decider(Protocol):
         ...
 
 
-class Decision(msgspec.Struct, eq=False):
+class Decision:
     """One execution of a handler, and everything that the handler has produced so far.
 
     The code that runs a decision must set ``logs.here.decision`` to it until the result has been processed.
     """
 
-    entity: Decider
-    call: Call[Any]
-    time_us: int
-    settles: Settlement | None = None
-    """The message or reminder being handled, if any. This handler's commit removes it from the outbox."""
-    events: list[NewEvent] = []
-    sends: list[Sending] = []
-    reminders: dict[str, Reminder] = {}
-    size_bytes: int = 0
-    """The size of the events, messages and reminders so far."""
     attachments: Sequence[Attachment] = ()
-    made: list[Call[Any]] = []
-    """The calls that the handler has created. It must pass each one to ``send`` or ``remind``."""
     reply: Any = None
     encoded: bytes = b""
     """The serialized reply. It is empty if a query's reply is an immutable value that needs no copy."""
     error: CallError | None = None
     """The error that the caller gets instead of the reply, if any."""
-    has_returned: bool = False
     effects: Sequence[Callable[[], None]] = ()
     """Functions that run when the reply is sent. They send to plain actors (deprecated), or call a pool's runs."""
     nested_context: dict[str, str] | None = None
     """The context values set by a ``with actorkit.context(...)`` block in the handler, or else ``None``."""
     span_trace: Trace | None = None
     """The ids of the command's own tracing span, or ``None`` if it has none. Its messages inherit these ids."""
-    context: Any = None
-    """The cached ``self.context`` of the handler. It is cleared when the handler ends, to break a reference cycle."""
     is_too_large: bool = False
     """True if the command exceeded the size limit. Such a handler may have run so long that the lease expired."""
+
+    def __init__(self, entity: Decider, call: Call[Any], time_us: int, settles: Settlement | None = None) -> None:
+        self.entity = entity
+        self.call = call
+        self.time_us = time_us
+        self.settles = settles
+        """The message or reminder being handled, if any. This handler's commit removes it from the outbox."""
+        self.events: list[NewEvent] = []
+        self.sends: list[Sending] = []
+        self.reminders: dict[str, Reminder] = {}
+        self.size_bytes = 0
+        """The size of the events, messages and reminders so far."""
+        self.made: list[Call[Any]] = []
+        """The calls that the handler has created. It must pass each one to ``send`` or ``remind``."""
+        self.has_returned = False
+        self.context: Any = None
+        """The cached ``self.context`` of the handler. It is cleared afterwards, to break a reference cycle."""
+
+    def emit(self, events: tuple[Any, ...]) -> None:
+        """Encode events, and apply their decoded copies to the state. See ``PersistentActor.emit``."""
+        entity = self.entity
+        entity_type = entity.entity_type
+        for event in events:
+            cls = type(event)
+            if cls not in entity_type.emitted:
+                if cls is Deleted:
+                    raise DeclarationError(f"{entity_type.cls.__qualname__} emits Deleted. Call self.delete() instead.")
+                raise DeclarationError(
+                    f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare. Emit an instance "
+                    "of an event class that is listed in PersistentActor[State, Events]."
+                )
+            name, version, apply = entity_type.emitted[cls]
+            payload, stored = entity_type.codec.encode(event)
+            if cls.event_downcaster is not None:
+                version, payload, stored = entity_type.codec.lower(stored, payload)
+            self.size_bytes += len(payload) + _RECORD_BYTES
+            if self.size_bytes > _COMMAND_MAX_BYTES:
+                self._too_large()
+            self.events.append(NewEvent(name, version, payload))
+            try:
+                if apply(entity.state, stored) is not None:
+                    raise DeclarationError(
+                        f"{apply.__qualname__} returned a value. An @applies method must change the state in place and "
+                        "return None."
+                    )
+            except Exception as error:
+                # The state may be half changed, so the command fails even if the handler catches the error.
+                self.error = self.failure(error)
+                raise
+            entity.sequence += 1
+
+    def count(self, size_bytes: int) -> None:
+        """Add an event, a message or a reminder to the command's size. ``emit`` does the same inline."""
+        self.size_bytes += size_bytes + _RECORD_BYTES
+        if self.size_bytes > _COMMAND_MAX_BYTES:
+            self._too_large()
+
+    def _too_large(self) -> None:
+        """Fail a command that exceeds the size limit, even if its handler catches the error."""
+        if self.entity.entity_type.cls.__size_is_limited__:
+            error = ValueTooLarge(
+                f"The events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes. "
+                "Split the work into several commands."
+            )
+            self.error, self.is_too_large = self.failure(error), True
+            raise error
 
     def attach(self, attachment: Attachment) -> None:
         """Add extra data to this command's append, replacing an earlier attachment of the same class."""
@@ -180,9 +238,30 @@ class Decision(msgspec.Struct, eq=False):
         return failure
 
 
+def decision_of(entity: Decider, does: str = "") -> Decision:
+    """Return the ``Decision`` that collects the running handler's results. Raises ``RuntimeError`` if none runs.
+
+    ``does`` names an action that only commands may take, such as "emits events". If it is given, a query or a
+    handler that has already returned also gets the error.
+    """
+    decision = here.decision
+    if type(decision) is not Decision or decision.entity is not entity:
+        raise RuntimeError(
+            f"No handler of {entity.pid} is running here. Only a handler can use emit, send, remind and "
+            "context; a task or thread that it started cannot."
+        )
+    if does and (decision.has_returned or not decision.call.handler.kind.writes):
+        where, what = (
+            decision.call.handler.signature.where,
+            "has already returned" if decision.has_returned else "is not a command",
+        )
+        raise RuntimeError(f"{where} {what}. Only a running command {does}.")
+    return decision
+
+
 def current_decision() -> Decision:
     """Return the running handler's ``Decision``. Built-in entities use it for data that ``self.context`` lacks."""
-    decision = logs.here.decision
+    decision = here.decision
     assert isinstance(decision, Decision)
     return decision
 

@@ -20,6 +20,7 @@ from actorkit.persistence.deprecated_declarations import INSTEAD_OF_WAITING
 from actorkit.persistence.kinds import COMMAND
 from actorkit.persistence.messages import BUILT_IN_COMMANDS
 from actorkit.persistence.stream_starts import StartsStream
+from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 
 __all__ = ["DeprecatedContext"]
@@ -215,16 +216,16 @@ def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: byte
         return None
 
 
-class _UnstoredReply:
+class _UnstoredReply(Encoding):
     """A reply encoding for timers that stores nothing, but lets ``given(...)`` tests see the handler's reply."""
 
-    def store(self, reply: Any, name: str) -> tuple[bytes, Any]:
-        return b"", reply
+    def store(self, value: Any, name: str = "", limit_depth: bool = True) -> tuple[bytes, Any]:
+        return b"", value
 
 
 # Stored reminders carry this name, which no method can have.
 _BEAT: Final = Handler(COMMAND, Signature("context.every", _beat, {}), "(every)", _beat)
-vars(_BEAT.signature)["reply"] = _UnstoredReply()
+_BEAT.signature.reply = _UnstoredReply(None, "context.every")
 BUILT_IN_COMMANDS[_BEAT.name] = _BEAT
 
 

@@ -12,7 +12,7 @@ activation ends. A new activation, its *successor*, recovers the state from the 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, cast
 
@@ -26,6 +26,7 @@ from actorkit.journal.protocols import Append, Feature, StoredSnapshot
 from actorkit.logs import here
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.appends import append_of
+from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
@@ -187,7 +188,7 @@ class Entity:
         time_us, is_last = self.services.clock.wall_us(), True
         if time_us < self.time_us:  # max() takes five times as long
             time_us = self.time_us
-        decision = here.decision = Decision(self, caller, time_us)
+        decision = here.decision = Decision(self, caller, time_us, None)
         if message is not None:
             decision.call, decision.settles, is_last = message.call, message.settles, message.is_last
             if message.settles.name is not None:
@@ -242,7 +243,9 @@ class Entity:
                 # Nothing is stored, so the call may safely run again.
                 caller.progress = "queued"
                 if decision.effects:
-                    self.gate.hold(Answer(caller, decision.reply, None, self.sequence, effects=decision.effects))
+                    answer = Answer(caller, decision.reply, None, self.sequence)
+                    answer.effects = decision.effects
+                    self.gate.hold(answer)
                     self.gate.send_ready()
                 else:
                     self.gate.answer_from_memory(caller, decision.reply, None, self.sequence, len(decision.encoded))
@@ -252,22 +255,16 @@ class Entity:
         self.time_us = decision.time_us
         try:
             append = append_of(decision, self.shard, services)
-            answer = Answer(
-                caller, reply, None, self.sequence, append, False, is_last, decision.attachments, decision.effects
-            )
+            answer = Answer(caller, reply, None, self.sequence, append, False, is_last)
             if events and self.entity_type.published:
                 answer.views = self.entity_type.published_values(self.actor, events[-1])
         except Exception as error:  # noqa: BLE001 - a value that cannot be stored or published is the handler's failure
             self._discard(decision, caller, decision.failure(error))
             return
-        for attachment in answer.attachments:
-            if attachment.feature is not None and not services.features.is_on(attachment.feature):
-                # Turning a feature on takes a write. The successor does that, and then handles the call again.
-                self.gate.hold(replace(answer, lost=True, blocked_by=attachment))
-                self.fail()
-                return
-            if attachment.discards_snapshots:
-                self._discard_snapshots()
+        if decision.effects:
+            answer.effects = decision.effects
+        if decision.attachments and not self._attach(answer, decision.attachments):
+            return
         for event in events:
             size_bytes = len(event.payload)
             self.size_bytes += size_bytes
@@ -275,6 +272,20 @@ class Entity:
         if self.sequence >= self.snapshot_at and events:
             answer.snapshot = self._take_snapshot(append)
         self.gate.commit(answer)
+
+    def _attach(self, answer: Answer, attachments: Sequence[Attachment]) -> bool:
+        """Add attachments to an answer. End the activation and return False if one needs a feature that is off."""
+        answer.attachments = attachments
+        for attachment in attachments:
+            if attachment.feature is not None and not self.services.features.is_on(attachment.feature):
+                # Turning a feature on takes a write. The successor does that, and then handles the call again.
+                answer.lost, answer.blocked_by = True, attachment
+                self.gate.hold(answer)
+                self.fail()
+                return False
+            if attachment.discards_snapshots:
+                self._discard_snapshots()
+        return True
 
     def commit(self, answer: Answer) -> None:
         """Give the output gate the entity's append in a transaction. ``_accept`` does the same inline, for speed."""
@@ -302,7 +313,8 @@ class Entity:
             settles = replace(settles, refusal=encode_rejection(b"", rejection))
         if settles is not None or (decision.call.key is not None and rejection.remembered):
             self.time_us = decision.time_us
-            only_rejection = Decision(self, decision.call, decision.time_us, settles, error=rejection)
+            only_rejection = Decision(self, decision.call, decision.time_us, settles)
+            only_rejection.error = rejection
             append = append_of(only_rejection, self.shard, services)
         # A rejected message counts as handled, so its delivery succeeds.
         error = rejection if settles is None else None

@@ -5,14 +5,14 @@ Code that treats kinds differently reads a field of ``Kind``, and never tests fo
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
-
-import msgspec
 
 __all__ = ["COMMAND", "FIRST_HOP", "MESSAGES", "NEXT_HOP", "QUERY", "READING_HOP", "SNAPSHOT", "TRANSACTION", "Kind"]
 
 
-class Kind(msgspec.Struct, frozen=True, kw_only=True, gc=False, eq=False):
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Kind:
     """The rules for one kind of call."""
 
     name: str

@@ -24,9 +24,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-import msgspec
-
-from actorkit._util.histogram import Histogram
 from actorkit._util.spans import CommandSpan
 from actorkit.errors import AppendUncertain, CallError, JournalError, JournalFailed, Overloaded
 from actorkit.ids import PersistenceId
@@ -40,21 +37,9 @@ from actorkit.persistence.services import EntityServices
 __all__ = ["Answer", "GateOwner", "OutputGate", "land"]
 
 
-class Answer(msgspec.Struct, eq=False):
+class Answer:
     """The outputs of one handled call, which wait at the output gate."""
 
-    call: Call[Any]
-    reply: Any
-    error: CallError | None
-    """The error that the caller gets instead of the reply, if any."""
-    sequence: int
-    """The entity's version after the call was handled."""
-    append: Append | None = None
-    """The append that must be stored before the answer leaves. ``None`` if the call stores nothing."""
-    durable: bool = True
-    """True if the append is stored, or if there is none."""
-    is_last: bool = True
-    """False if more messages of the same delivered batch follow. Only the last message replies to the relay's call."""
     attachments: Sequence[Attachment] = ()
     """The append's attachments: data other than events, messages and reminders, such as a workflow run's table row."""
     effects: Sequence[Callable[[], None]] = ()
@@ -75,6 +60,29 @@ class Answer(msgspec.Struct, eq=False):
     if_outdated: Callable[[str, Sequence[int]], Any] | None = None
     """For an append with promises: takes the stream and the shards whose promises are outdated, and returns the reply.
     """
+
+    def __init__(
+        self,
+        call: Call[Any],
+        reply: Any,
+        error: CallError | None,
+        sequence: int,
+        append: Append | None = None,
+        durable: bool = True,
+        is_last: bool = True,
+    ) -> None:
+        self.call = call
+        self.reply = reply
+        self.error = error
+        """The error that the caller gets instead of the reply, if any."""
+        self.sequence = sequence
+        """The entity's version after the call was handled."""
+        self.append = append
+        """The append that must be stored before the answer leaves. ``None`` if the call stores nothing."""
+        self.durable = durable
+        """True if the append is stored, or if there is none."""
+        self.is_last = is_last
+        """False if more messages of the same delivered batch follow. Only the last replies to the relay's call."""
 
 
 class GateOwner(Protocol):
@@ -141,7 +149,9 @@ class OutputGate:
             what = "the buffer of query replies that wait for a commit"
             call.fail(Overloaded(what, limit=limit, setting="PersistenceSettings.answers_max_bytes"))
         else:
-            self.hold(Answer(call, reply, error, sequence, size_bytes=size_bytes))
+            answer = Answer(call, reply, error, sequence)
+            answer.size_bytes = size_bytes
+            self.hold(answer)
             self.send_ready()
 
     def hold(self, answer: Answer) -> None:
@@ -219,8 +229,8 @@ class OutputGate:
 
 def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | JournalError | Overloaded]]) -> None:
     """Pass the results of one group commit to the entities' output gates, and send the replies that are now durable."""
-    durations_s: list[float] = []
-    histogram: Histogram | None = None
+    begun_s: list[float] = []
+    services: EntityServices | None = None
     try:
         for (gate, answer), result in results:
             append, services = answer.append, gate.services
@@ -231,8 +241,7 @@ def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | Journ
                 span.committed(result)
             if type(result) is Appended:
                 answer.durable = True
-                durations_s.append(services.writer.landed_s - answer.call.begun_s)
-                histogram = services.counters.command_seconds
+                begun_s.append(answer.call.begun_s)
                 if append.key is not None and gate.keys is not None:
                     gate.keys.pending.pop(append.key, None)
                 if append.sends or append.reminders or answer.attachments:
@@ -250,5 +259,5 @@ def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | Journ
             elif gate.on_results is not None and (gate.in_doubt or not gate.in_flight):
                 gate.on_results()
     finally:
-        if histogram is not None:
-            histogram.observe_all(durations_s)
+        if services is not None:
+            services.counters.command_seconds.observe_all(begun_s, services.writer.landed_s)

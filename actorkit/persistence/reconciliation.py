@@ -22,8 +22,6 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
 from actorkit.errors import AppendUncertain, CallError, HandlerFailed, JournalUnavailable, OutcomeUnknown
 from actorkit.persistence.appends import with_new_position
 from actorkit.persistence.attachments import Attachment
@@ -172,7 +170,8 @@ def take_over(entity: Entity, reconciled: Reconciled) -> None:
         if append.key is not None and entity.deduplicator is None and not entity.ended:
             entity.new_deduplicator()
         # A snapshot would name its event by the old epoch and time.
-        entity.gate.commit(replace(answer, append=append, lost=False, snapshot=None))
+        answer.append, answer.lost, answer.snapshot = append, False, None
+        entity.gate.commit(answer)
     entity.gate.send_ready()
 
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar
-
-import msgspec
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from actorkit._util.clock import Clock, Randomness, SystemRandomness
 from actorkit._util.histogram import Histogram
@@ -22,9 +21,6 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.stamps import Stamps
 
-if TYPE_CHECKING:
-    import asyncio
-
 __all__ = ["Counters", "EntityServices", "MemoryUse", "Publisher", "id_source"]
 
 T = TypeVar("T")
@@ -35,7 +31,8 @@ _ID_BYTES: Final = 16
 _IDS_IN_A_BLOCK: Final = 256
 
 
-class Counters(msgspec.Struct, gc=False):
+@dataclass(slots=True)
+class Counters:
     """Counts of the work that the entities of this node have done since its start."""
 
     commands: int = 0
@@ -60,9 +57,9 @@ class Counters(msgspec.Struct, gc=False):
     transaction_doubts: int = 0
     """The number of times that a held entity got no verdict, and raised its shard's epoch to find it out."""
     promises_recovered: int = 0
-    schedules: Counter[str] = msgspec.field(default_factory=Counter[str])
+    schedules: Counter[str] = field(default_factory=Counter[str])
     """The skipped ticks by cause, and the runs that have "timed out"."""
-    command_seconds: Histogram = msgspec.field(default_factory=Histogram)
+    command_seconds: Histogram = field(default_factory=Histogram)
     """The time from the start of a call to the end of its commit, for each command that stores something."""
 
 

@@ -8,7 +8,6 @@ they are immutable, and their class alone shows that they survive the round trip
 from __future__ import annotations
 
 import dataclasses
-import enum
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -18,11 +17,13 @@ from uuid import UUID
 
 import msgspec
 from msgspec import inspect
+from mypy_extensions import mypyc_attr
 
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.serialization.model_types import Foreign, is_model, storable
 from actorkit.serialization.models import dumped, layout_of, loaded, parts_of_type, validated
-from actorkit.serialization.values import fields_of, find_alteration, is_deeper_than, named_values_in, values_in
+from actorkit.serialization.shared_defaults import is_frozen, reject_shared_defaults
+from actorkit.serialization.values import find_alteration, is_deeper_than, named_values_in, values_in
 
 __all__ = [
     "CONTENT_MAX_BYTES",
@@ -74,11 +75,10 @@ _SMALL_MAX: Final = 10_000
 """The longest ``str`` or ``bytes`` value that is accepted without being encoded to check its size."""
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
 
-_FIELD: Final[type[Any]] = type(msgspec.field(default=0))
-
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Encoding:
     """The encoder, decoder and round-trip check for one declared type.
 
@@ -97,7 +97,7 @@ class Encoding:
             if isinstance(part, inspect.CustomType) and not issubclass(get_origin(part.cls) or part.cls, Foreign):
                 raise DeclarationError(f"{error_prefix}: {_why_unserializable(part.cls)}")
             if isinstance(part, inspect.StructType | inspect.DataclassType):
-                _reject_shared_defaults(part.cls)
+                reject_shared_defaults(part.cls, _IMMUTABLE)
         self.encode: Callable[[Any], bytes] = _encoder_for(parts)
         """Encode a value without checking that it decodes unchanged. Use it only for results of ``keep`` or ``store``.
         Raises ``TypeError``, ``ValueError`` or ``OverflowError`` if the value cannot be serialized.
@@ -123,7 +123,7 @@ class Encoding:
         """
         return (b"", value) if self.is_plain(value) else self.store(value, name, limit_depth=False)
 
-    def store(self, value: Any, name: str = "", *, limit_depth: bool = True) -> tuple[bytes, Any]:
+    def store(self, value: Any, name: str = "", limit_depth: bool = True) -> tuple[bytes, Any]:
         """Return the encoded value, and an equal copy that shares no mutable object with ``value``.
 
         Raises ``TypeError`` if the value does not survive the round trip, and its subclass ``ValueTooLarge`` if it is
@@ -227,40 +227,6 @@ def _depends_on_schema(part: inspect.Type) -> bool:
     return isinstance(part, inspect.EnumType | inspect.NamedTupleType)
 
 
-def _reject_shared_defaults(record: Any) -> None:
-    """Raise ``DeclarationError`` if all instances of a record class would share one mutable default."""
-    for name, default in fields_of(record):
-        one, other = default(), default()
-        if isinstance(one, _FIELD):
-            raise DeclarationError(
-                f"{record.__qualname__}.{name} uses actorkit's field() or added(), which work only in events, states "
-                f"and other msgspec.Struct classes. Use dataclasses.field, or make {record.__qualname__} a "
-                "msgspec.Struct."
-            )
-        shared = {*map(id, _mutable_parts(one))} & {*map(id, _mutable_parts(other))}
-        if shared:
-            raise DeclarationError(
-                f"All instances of {record.__qualname__} would share one default of {name!r}, the mutable "
-                f"{repr(one)[:100]}. Use field(default_factory=...)."
-            )
-
-
-def _mutable_parts(value: Any) -> Iterator[Any]:
-    """Yield every mutable object in ``value``, including ``value`` itself."""
-    cls: Any = value.__class__
-    if cls in _IMMUTABLE or isinstance(value, enum.Enum):
-        return
-    is_record = bool(fields_of(cls))
-    if cls.__hash__ is None or (is_record and (cls.__hash__ is object.__hash__ or not _is_frozen(cls))):
-        yield value
-    for _, part in named_values_in(value):
-        yield from _mutable_parts(part)
-
-
-def _is_frozen(record: Any) -> bool:
-    return not issubclass(record, msgspec.Struct) or record.__struct_config__.frozen
-
-
 def _why_unserializable(cls: Any) -> str:
     name = getattr(cls, "__qualname__", str(cls))
     if hasattr(cls, "__fields_set__"):
@@ -298,7 +264,7 @@ def _unencodable_parts(value: Any) -> Iterator[tuple[str, Any]]:
 def _is_immutable(part: inspect.Type) -> bool:
     """Return whether values of this type are immutable at the top level. Their elements may be mutable."""
     if isinstance(part, inspect.StructType):
-        return _is_frozen(get_origin(part.cls) or part.cls)
+        return is_frozen(get_origin(part.cls) or part.cls)
     return type(part) in _PLAIN or isinstance(part, _FIXED)
 
 

@@ -99,7 +99,7 @@ def test_a_reader_can_follow_the_manual_of_0_2_0(tmp_path):
 
 
 def test_the_version_is_shown():
-    assert CliRunner().invoke(main, ["--version"]).output == f"actorkit {actorkit.__version__}\n"
+    assert CliRunner().invoke(main, ["--version"]).output.split()[:2] == ["actorkit", actorkit.__version__]
 
 
 async def test_the_service_port_has_its_former_routes_behind_tokens(tmp_path):

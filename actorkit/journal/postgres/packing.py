@@ -78,20 +78,26 @@ def _layout(shape: _Shape) -> tuple[bytes, ...]:
     return layout
 
 
-class PackedHeads(list[tuple[int, int, int, int]]):
+class PackedHeads:
     """A ``PackedArray`` of the shards that a batch appends to.
 
     Each row is (shard, epoch, head before the batch, head after the batch).
     """
 
+    def __init__(self, rows: list[tuple[int, int, int, int]]) -> None:
+        self._rows = rows
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
     def packed(self) -> bytes:
         pack, start, bigint = _HEAD.pack, _HEAD_START, _BIGINT
         return b"".join(
-            [pack(start, shard, bigint, epoch, bigint, old, bigint, new) for shard, epoch, old, new in self]
+            [pack(start, shard, bigint, epoch, bigint, old, bigint, new) for shard, epoch, old, new in self._rows]
         )
 
     def rows(self) -> Sequence[tuple[Any, ...]]:
-        return self
+        return self._rows
 
 
 class PackedRecords:

@@ -1,0 +1,43 @@
+"""The optional build hook that compiles modules with mypyc. pyproject.toml lists them, and `make wheel` enables it.
+
+hatch-mypyc cannot be used, because it takes the wheel's ``sources`` entry for the root of the package.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from mypyc.build import mypycify
+from setuptools import Distribution
+
+_MYPY_OPTIONS = "--config-file=", f"--cache-dir={os.devnull}", "--ignore-missing-imports", "--follow-imports=silent"
+
+
+class CompileHook(BuildHookInterface):
+    """Builds the extensions outside the source tree, where they would hide later edits of their modules."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        if version == "editable":
+            raise ValueError("An editable installation cannot be compiled. Unset HATCH_BUILD_HOOK_ENABLE_CUSTOM.")
+        self._scratch = TemporaryDirectory()
+        scratch = Path(self._scratch.name)
+        extensions = mypycify(
+            [*_MYPY_OPTIONS, *self.config["modules"]],
+            opt_level="2",
+            debug_level="0",
+            group_name="actorkit._compiled",
+            target_dir=str(scratch / "c"),
+        )
+        build = Distribution({"ext_modules": extensions, "packages": []}).get_command_obj("build_ext")
+        build.build_lib, build.build_temp = str(scratch / "lib"), str(scratch / "objects")
+        build.ensure_finalized()
+        build.run()
+        build_data["force_include"] |= {path: os.path.relpath(path, build.build_lib) for path in build.get_outputs()}
+        build_data |= {"infer_tag": True, "pure_python": False}
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        self._scratch.cleanup()

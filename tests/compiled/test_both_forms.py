@@ -1,0 +1,197 @@
+"""Programs behave the same on the pure and the compiled form. `make test-compiled` runs this file on the latter."""
+
+import asyncio
+import dataclasses
+import enum
+import gc
+import importlib
+import inspect
+import io
+import math
+import pdb
+import subprocess
+import sys
+import tomllib
+import traceback
+from collections.abc import Coroutine
+from fractions import Fraction
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from actorkit import (
+    ActorSystem,
+    Event,
+    HandlerFailed,
+    PersistenceSettings,
+    PersistentActor,
+    Rejected,
+    State,
+    applies,
+    command,
+    query,
+)
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.settings import WriterSettings
+from actorkit.persistence.calls import Call
+from actorkit.serialization.encoding import Encoding
+from actorkit.sharding.settings import ShardingSettings
+from tests.compatibility.inventory import PUBLIC_MODULES
+
+PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
+COMPILED = [
+    ".".join(Path(path).with_suffix("").parts)
+    for path in PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["modules"]
+]
+
+
+class Poured(Event):
+    litres: int
+
+
+class Level(State):
+    litres: int = 0
+
+    @applies(Poured)
+    def poured(self, event: Poured) -> None:
+        self.litres += event.litres
+
+
+class Tank(PersistentActor[Level, Poured]):
+    @command
+    def pour(self, litres: int) -> int:
+        if litres < 0:
+            raise Rejected("negative")
+        self.emit(Poured(litres))
+        return self.state.litres
+
+    @command
+    def share(self, among: int) -> int:
+        return self.state.litres // among
+
+    @command
+    def debug(self, litres: int, typed: str) -> str:
+        shown = io.StringIO()
+        pdb.Pdb(stdin=io.StringIO(typed), stdout=shown, nosigint=True, readrc=False).set_trace()
+        self.emit(Poured(litres))
+        self.emit(Poured(0))
+        return shown.getvalue()
+
+    @query
+    def level(self) -> int:
+        return self.state.litres
+
+
+@pytest.fixture
+async def tank():
+    async with ActorSystem("memory://") as system:
+        yield system.get(Tank, "a")
+
+
+def test_the_listed_modules_have_the_expected_form(pytestconfig):
+    suffixes = {Path(importlib.import_module(name).__file__).suffix for name in COMPILED}
+    assert suffixes == {".so" if pytestconfig.getoption("compiled") else ".py"}
+
+
+def test_the_version_names_the_form(pytestconfig, tmp_path):
+    """https://github.com/python/mypy/issues/6980: only the compiled form crashed on `--version`."""
+    shown = subprocess.check_output([sys.executable, "-m", "actorkit", "--version"], cwd=tmp_path, text=True)
+    assert shown.endswith(" (compiled)\n" if pytestconfig.getoption("compiled") else " (pure Python)\n")
+
+
+def test_nothing_public_is_compiled():
+    """Compiled classes and functions have no docstrings, and users could neither subclass nor patch them."""
+    modules = [importlib.import_module(name) for name in PUBLIC_MODULES]
+    public = [vars(module).get(name) for module in modules for name in getattr(module, "__all__", ())]
+    assert [each for each in public if getattr(each, "__module__", None) in COMPILED] == []
+
+
+async def test_a_traceback_shows_the_handlers_line(tank):
+    with pytest.raises(HandlerFailed) as caught:
+        await tank.share(0)
+    shown = "".join(traceback.format_exception(caught.value))
+    assert "in share\n    return self.state.litres // among" in shown
+    assert "await tank.share(0)" in shown
+
+
+async def test_a_debugger_steps_through_a_handler(tank):
+    tracer = sys.gettrace()
+    try:
+        shown = await tank.debug(7, "p litres * 6\nnext\nnext\np self.state\ncontinue\n")
+    finally:
+        sys.settrace(tracer)
+    assert "(Pdb) 42" in shown
+    assert "Level(litres=7)" in shown
+
+
+async def test_the_warning_about_a_forgotten_await_names_the_callers_line(tank):
+    with pytest.warns(RuntimeWarning, match="never awaited") as caught:
+        tank.pour(1)
+    assert (caught[0].filename, caught[0].lineno) == (__file__, inspect.currentframe().f_lineno - 1)
+
+
+async def test_a_call_is_a_coroutine_and_other_coroutines_are_no_calls(tank):
+    both = tank.pour(1), asyncio.sleep(0)
+    assert [(isinstance(each, Coroutine), isinstance(each, Call)) for each in both] == [(True, True), (True, False)]
+    assert await asyncio.gather(*both) == [1, None]
+
+
+def with_numbers(settings, convert):
+    fields = msgspec.structs.asdict(settings).items()
+    return type(settings)(**{name: convert(value) if type(value) in (int, float) else value for name, value in fields})
+
+
+@pytest.mark.parametrize("convert", [float, Fraction, lambda value: int(value) if value % 1 == 0 else value])
+async def test_numbers_of_other_classes_work_as_settings_and_options(convert):
+    """https://github.com/cenobites/flask-jsonrpc/issues/577: compiled code enforces its annotations."""
+    classes = {"persistence": PersistenceSettings, "sharding": ShardingSettings, "writer": WriterSettings}
+    settings = {name: with_numbers(cls(), convert) for name, cls in classes.items()}
+    key = enum.StrEnum("Key", ["first"]).first
+    async with ActorSystem(MemoryJournal(payload_max_bytes=convert(10**6)), **settings) as system:
+        pour = system.get(Tank, "a").pour.options(idempotency_key=key, deadline_s=convert(30.0))
+        assert [await pour(2), await pour(2), await system.get(Tank, "a").level()] == [2, 2, 2]
+
+
+async def test_infinity_works_as_a_limit():
+    async with ActorSystem("memory://", persistence=PersistenceSettings(calls_max=math.inf)) as system:
+        assert await asyncio.gather(*(system.get(Tank, "a").pour(1) for _ in range(2))) == [1, 2]
+
+
+async def test_a_custom_store_may_return_its_results_as_a_tuple():
+    class Store(MemoryJournal):
+        async def append(self, batch):
+            return tuple(await super().append(batch))
+
+    async with ActorSystem(Store()) as system:
+        assert await system.get(Tank, "a").pour(1) == 1
+
+
+def test_a_value_that_contains_itself_does_not_overflow_the_stack():
+    """https://github.com/mypyc/mypyc/issues/789: compiled code has no recursion limit."""
+    circle = []
+    circle.append(circle)
+    with pytest.raises(TypeError, match="contains itself"):
+        Encoding(list[Any], "").store(circle)
+    record = dataclasses.make_dataclass("Record", [("items", list, dataclasses.field(default_factory=lambda: circle))])
+    with pytest.raises(RecursionError):
+        Encoding(record, "")
+
+
+async def test_calls_and_activations_leak_no_memory():
+    """https://github.com/mypyc/mypyc/issues/555: compiled objects leaked their dictionaries."""
+
+    async def blocks_after(entities):
+        async with ActorSystem("memory://") as system:
+            tanks = [system.get(Tank, str(number)) for number in range(entities)]
+            calls = [(t.pour(1), t.pour(-1), t.pour.options(idempotency_key="k")(1), t.level()) for t in tanks]
+            await asyncio.gather(*(call for each in calls for call in each), return_exceptions=True)
+        del system, tanks, calls
+        await asyncio.sleep(0)
+        gc.collect()
+        return sys.getallocatedblocks()
+
+    counts = [await blocks_after(1_000) for _ in range(4)]
+    assert min(after - before for before, after in pairwise(counts)) < 500
