@@ -6,6 +6,9 @@ COPY pyproject.toml README.md LICENSE _actorkit_main.py pytest_actorkit.py ./
 COPY actorkit actorkit
 COPY examples/capacity_service examples/capacity_service
 RUN pip install --no-cache-dir '.[postgres]' && useradd --uid 10001 node
+# With a volume here, a restarted container need not wait for the lease of the crashed one.
+RUN install -d -o node /var/lib/actorkit
+ENV ACTORKIT_LOCK_DIRECTORY=/var/lib/actorkit
 
 USER 10001
 WORKDIR /app

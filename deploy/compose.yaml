@@ -20,6 +20,9 @@ x-node: &node
     setup:
       condition: service_completed_successfully
   restart: on-failure
+  # The image's ACTORKIT_LOCK_DIRECTORY. Containers that share it notice each other's crashes at once.
+  volumes:
+    - locks:/var/lib/actorkit
   # Longer than leaving takes at worst.
   stop_grace_period: 35s
   healthcheck:
@@ -82,4 +85,5 @@ services:
 
 volumes:
   journal:
+  locks:
   token:

@@ -88,6 +88,10 @@ spec:
           labelSelector:
             matchLabels:
               app: capacity
+      # For the image's ACTORKIT_LOCK_DIRECTORY: a restarted container sees at once that the previous one has died.
+      volumes:
+        - name: locks
+          emptyDir: {}
       containers:
         - name: node
           image: registry.example.com/capacity-service:1
@@ -126,6 +130,9 @@ spec:
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 2
+          volumeMounts:
+            - name: locks
+              mountPath: /var/lib/actorkit
           resources:
             requests:
               cpu: "1"

@@ -21,6 +21,7 @@ Code that the stores share:
 
 - ``checks``: the limits on appends. ``positions``: packs a shard and a position into one column.
 - ``remembered``: an appender's cache between batches.
+- ``member_files``, ``sealed_files``: the lock files that show which members on this host have died.
 - ``features``: the marks that keep earlier releases away from data that they would misread.
 
 Logic on top of a store's parts:

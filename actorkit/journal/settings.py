@@ -140,6 +140,11 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     archive: ArchiveSettings = ArchiveSettings()
     """The limits on reads from the archive."""
+    lock_directory: str | None = None
+    """A local directory for lock files. Processes of one user that share it notice each other's crashes at once,
+    instead of after ``ClusterSettings.lease_s``. The default is the environment variable ``ACTORKIT_LOCK_DIRECTORY``,
+    then ``TMPDIR``, then ``/tmp``. An empty string turns the lock files off.
+    """
 
     def __post_init__(self) -> None:
         convert_numbers(self)

@@ -58,8 +58,8 @@ PEERS = (
         "commands",
         _python("actorkit", "actorkit_commands"),
         "actorkit_commands.py",
-        "One node with the default settings, which include snapshots and fenced writes. A restarted node waits until "
-        "the lease of the killed one has expired.",
+        "One node with the default settings, which include snapshots and fenced writes. A restarted node sees from "
+        "a lock file that the killed one has died. On another host it would wait 3 s for the lease.",
     ),
     Peer(
         "pekko",

@@ -18,6 +18,9 @@ x-member: &member
     setup:
       condition: service_completed_successfully
   restart: on-failure
+  # The image's ACTORKIT_LOCK_DIRECTORY. Containers that share it notice each other's crashes at once.
+  volumes:
+    - locks:/var/lib/actorkit
   healthcheck:
     test: ["CMD", "python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:9180/health/ready')"]
     interval: 5s
@@ -69,3 +72,4 @@ services:
 
 volumes:
   journal:
+  locks:

@@ -46,6 +46,10 @@ spec:
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
+      # For the image's ACTORKIT_LOCK_DIRECTORY: a restarted container sees at once that the previous one has died.
+      volumes:
+        - name: locks
+          emptyDir: {}
       containers:
         - name: node
           image: registry.example.com/thumbnails:1
@@ -72,6 +76,9 @@ spec:
               port: operations
             periodSeconds: 2
             timeoutSeconds: 2
+          volumeMounts:
+            - name: locks
+              mountPath: /var/lib/actorkit
           resources:
             requests:
               cpu: "1"
@@ -104,6 +111,10 @@ spec:
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
+      # For the image's ACTORKIT_LOCK_DIRECTORY: a restarted container sees at once that the previous one has died.
+      volumes:
+        - name: locks
+          emptyDir: {}
       containers:
         - name: worker
           image: registry.example.com/thumbnails:1
@@ -131,6 +142,9 @@ spec:
               port: operations
             periodSeconds: 2
             timeoutSeconds: 2
+          volumeMounts:
+            - name: locks
+              mountPath: /var/lib/actorkit
           resources:
             requests:
               cpu: "2"

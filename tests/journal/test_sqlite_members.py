@@ -16,9 +16,10 @@ from typing import Any, TypeAlias
 
 import pytest
 
+from actorkit.journal import member_files
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Held
-from actorkit.journal.sqlite import SqliteJournal, member_files
+from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.journal import take_shards
 
 fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")

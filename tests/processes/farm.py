@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 from contextlib import asynccontextmanager, contextmanager
 from typing import NamedTuple
 
@@ -75,6 +76,8 @@ class Farm:
             command += ["--listen", place.remoting, *place.arguments]
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ACTORKIT_")}
         environment |= {"PYTHONPATH": str(PROJECT), "ACTORKIT_NAME": name, "ACTORKIT_JOURNAL": self.url}
+        # As on a new machine: on PostgreSQL, the others must wait for the lease of a killed process.
+        environment["ACTORKIT_LOCK_DIRECTORY"] = tempfile.mkdtemp(prefix="locks-", dir=self.directory)
         command = [sys.executable, "-c", *command, "--operations=", *options, "tests.processes.farm_steps"]
         with (self.directory / f"{name}.log").open("w") as log:
             self.processes[name] = subprocess.Popen(

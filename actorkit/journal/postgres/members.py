@@ -1,6 +1,7 @@
 """The members of the cluster in PostgreSQL.
 
-A heartbeat locks no shard, so it never waits for an append.
+A heartbeat locks no shard, so it never waits for an append. It also removes the members whose lock files prove that
+they have died. A commit that such a member still has in flight is fenced, as it is after an expired lease.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
+from actorkit.journal.member_files import MemberFiles
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Presence
@@ -43,17 +45,36 @@ END $$;
 class PostgresMembers:
     """The ``Members`` of a PostgreSQL journal."""
 
-    def __init__(self, connections: Connections) -> None:
+    def __init__(self, connections: Connections, files: MemberFiles | None) -> None:
+        self._files = files
         self._connections = connections
 
     async def heartbeat(
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
         stalled = [stored_name(other) for other, _ in gone], [beats for _, beats in gone]
-        return _members_of(await self._connections.write(_HEARTBEAT, stored_name(member), record, joins, *stalled))
+        present = _members_of(await self._connections.write(_HEARTBEAT, stored_name(member), record, joins, *stalled))
+        names, files = [each.member for each in present], self._files
+        if files is None or member not in names:
+            return present
+        files.hold(member)
+        dead = [other for other in names if other != member and files.has_died(other)]
+        for other in dead:
+            await self.leave(other)
+        if joins:
+            files.remove_stale()
+        return [each for each in present if each.member not in dead]
 
     async def leave(self, member: str) -> None:
         await self._connections.write("DELETE FROM member WHERE member = $1", stored_name(member))
+        if self._files is not None:
+            self._files.remove(member)
+
+    def close(self) -> None:
+        """Delete this process's lock files. A member that has not left keeps its lease."""
+        files, self._files = self._files, None
+        if files is not None:
+            files.close()
 
     async def list_members(self) -> list[Presence]:
         return _members_of(await self._connections.read("SELECT * FROM member ORDER BY number"))

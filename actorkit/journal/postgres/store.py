@@ -39,6 +39,7 @@ from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.snapshots import PostgresSnapshots
 from actorkit.journal.postgres.standby import PostgresStandby
 from actorkit.journal.records import Append, AppendResult, Capabilities, Feature, Posted, Row, StandbyState, Taken
+from actorkit.journal.sealed_files import sealed_files
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.store import ComposedStore
 
@@ -113,6 +114,7 @@ class PostgresJournal(ComposedStore):
         self._appender = PostgresAppender(database.appends, shards=self.shards, settings=settings)
         self._browser = PostgresBrowser(database.browsing)
         self._inbox = PostgresInbox(general, inbox_channel)
+        self._members = PostgresMembers(database.members, sealed_files(settings.lock_directory, self.secret))
         self._rows = PostgresRows(general, schemas, gap_tables)
         self._standby = PostgresStandby(general, self._schema)
         self.own_parts = OwnParts(
@@ -125,7 +127,7 @@ class PostgresJournal(ComposedStore):
             run_attributes=PostgresRunAttributes(general),
             snapshots=PostgresSnapshots(general),
             leases=PostgresLeases(writes=database.leases, reads=database.members),
-            members=PostgresMembers(database.members),
+            members=self._members,
             schemas=schemas,
             removals=PostgresRemovals(general, schemas, gap_tables, self.archive),
             removed_ids=PostgresRemovedIds(general),
@@ -183,6 +185,7 @@ class PostgresJournal(ComposedStore):
         self._build_parts(inbox_channel=opened.inbox_channel)
 
     async def close(self) -> None:
+        self._members.close()
         self.archive.loader.close()
         await self._database.pool.close()
 

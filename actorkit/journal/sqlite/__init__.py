@@ -13,7 +13,6 @@ These modules write to the file safely:
 - ``writer`` is the thread that runs transactions on a ``connection``, under the fair file ``lock``.
 - ``checkpoint`` empties the write-ahead log, ``errors`` translates failures, and ``statements`` batches rows.
 - ``process`` starts a child process for appends under load. It runs ``process_main``, and exchanges ``frames``.
-- ``member_files`` shows which members have died.
 
 These modules manage the file as a whole:
 

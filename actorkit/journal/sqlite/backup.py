@@ -15,9 +15,9 @@ from itertools import count
 from pathlib import Path
 
 from actorkit.errors import ConfigurationError, JournalUnavailable
+from actorkit.journal.member_files import has_members
 from actorkit.journal.sqlite.errors import is_busy
 from actorkit.journal.sqlite.files import replacing, sync
-from actorkit.journal.sqlite.member_files import has_members
 from actorkit.journal.sqlite.setup import check_schema, connect_read_only, stored_schema
 from actorkit.journal.sqlite.upgrade import is_open_elsewhere, outdated_schema
 

@@ -20,48 +20,16 @@ A suspended process (``SIGSTOP``, a debugger, a frozen container) keeps its lock
 
 from __future__ import annotations
 
-import os
 import queue
 import threading
 import time
 from collections.abc import Generator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
-try:
-    import fcntl
-except ImportError:  # pragma: no cover - on Windows, only SQLite's own lock applies
-    fcntl = None  # type: ignore[assignment]
+from actorkit._util.lock_files import close_file, fcntl, open_file
 
-__all__ = ["FileLock", "close_file", "fcntl", "open_file"]
-
-_descriptors: set[int] = set()
-
-
-def open_file(path: Path) -> int:
-    """Open or create a lock file, and return its descriptor. A forked child closes the descriptor."""
-    file = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
-    _descriptors.add(file)
-    return file
-
-
-def close_file(file: int) -> None:
-    """Close a descriptor from ``open_file``, which frees its lock."""
-    _descriptors.discard(file)
-    os.close(file)
-
-
-def _close_inherited() -> None:
-    """Close the lock files in a forked child, which would otherwise hold the locks after its parent's death."""
-    for descriptor in _descriptors:
-        with suppress(OSError):
-            os.close(descriptor)
-    _descriptors.clear()
-
-
-if fcntl is not None:
-    os.register_at_fork(after_in_child=_close_inherited)
-
+__all__ = ["FileLock"]
 
 _FAIRNESS_S = 0.001
 """How long a process pauses when it bypasses a stuck ``_Turnstile``. Without the pause, it would always overtake the

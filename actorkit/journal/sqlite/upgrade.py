@@ -16,10 +16,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
+from actorkit._util.lock_files import close_file, fcntl, open_file
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.sqlite.errors import is_busy
 from actorkit.journal.sqlite.files import replacing
-from actorkit.journal.sqlite.lock import close_file, fcntl, open_file
 from actorkit.journal.sqlite.migrations import MIGRATIONS, Progress, migrate, newest_schema
 from actorkit.journal.sqlite.setup import connect_read_only, stored_schema
 from actorkit.logs import get_logger

@@ -18,11 +18,11 @@ from typing import Any, TypeVar
 import msgspec
 
 from actorkit.errors import ActorkitError, JournalUnavailable
+from actorkit.journal.member_files import MemberFiles
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.connection import WriterConnection
 from actorkit.journal.sqlite.errors import no_lock
 from actorkit.journal.sqlite.lock import FileLock
-from actorkit.journal.sqlite.member_files import MemberFiles
 from actorkit.logs import get_logger
 
 __all__ = ["SqliteWriter"]
