@@ -5,7 +5,8 @@ subscribes once it is built. Each part registers its cleanup on an ``AsyncExitSt
 order of its start, and a failed start closes exactly the parts that it had opened.
 
 ``import actorkit`` does not load this module. The first ``ActorSystem`` does, and with it the whole runtime, including
-aiohttp, pycrdt and prometheus_client. A running node therefore never stalls its event loop to import one of those.
+aiohttp and pycrdt. Its constructor also loads the journal's driver, and prometheus_client if there is an operations
+port. A running node therefore never stalls its event loop to import one of those.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import os
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import structlog
@@ -32,9 +34,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append, Appended
 from actorkit.journal.urls import journal_from_url
 from actorkit.journal.writer import GroupCommit
-from actorkit.operations.activity import ActivityRecorder
 from actorkit.operations.guard import Access, Handler
-from actorkit.operations.port import Operated, OperationsPort
 from actorkit.outbox.inbox import Inbox
 from actorkit.outbox.relay import Relay
 from actorkit.persistence.declaration import EntityType
@@ -51,6 +51,8 @@ from actorkit.workflow.host import RunHost
 from actorkit.workflow.retention import Retention
 
 if TYPE_CHECKING:
+    from actorkit.operations.activity import ActivityRecorder
+    from actorkit.operations.port import Operated, OperationsPort
     from actorkit.schedules.declared import Declarations
 
 __all__ = ["NodeOptions", "NodeParts", "assemble", "open_store", "store_for"]
@@ -86,6 +88,11 @@ class NodeOptions:
     transport: Transport | None
     fatal: Callable[[JournalFailed], None]
     """Called when the journal has failed in a way that the node must not survive."""
+
+    def __post_init__(self) -> None:
+        if self.operations:
+            # The event loop may already serve requests by the time the node is started.
+            import_module("actorkit.operations.port")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -165,6 +172,8 @@ async def assemble(
     labels = _labels(options)
     port, console_url = None, ""
     if options.operations:
+        from actorkit.operations.port import OperationsPort
+
         port = OperationsPort(system, options.make_console, options.operations_access)
         opened.push_async_callback(port.close)
         with _listening(options.operations, "operations"):

@@ -21,7 +21,6 @@ from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Store
-from actorkit.journal.sqlite import SqliteJournal
 
 __all__ = ["journal_from_url", "redact"]
 
@@ -63,6 +62,8 @@ def journal_from_url(url: str, *, clock: object = NOT_PASSED) -> Store:
         file = unquote(parts.path)[1:]
         if parts.netloc or not file:
             raise ConfigurationError(f"The journal URL {shown!r} names no file. {_VALID_URLS}")
+        from actorkit.journal.sqlite import SqliteJournal
+
         return SqliteJournal(file)
     if parts.scheme == "nats":
         raise ConfigurationError(f"This version of actorkit has no journal for {parts.scheme}:// URLs. {_VALID_URLS}")

@@ -62,18 +62,18 @@ class Bell(PersistentActor[Rings, Rung]):
         return self.state.count
 
 async def main():
-    async with ActorSystem(entities=[Bell], operations=""):
-        before = set(sys.modules)
-        async with ActorSystem("sqlite:///j.db", entities=[Bell], shards=1, operations="127.0.0.1:0") as system:
-            await system.get(Bell, "b").ring()
-            print(json.dumps(sorted(sys.modules.keys() - before)))
+    system = ActorSystem(sys.argv[1], entities=[Bell], shards=1, operations=sys.argv[2])
+    before = set(sys.modules) if sys.argv[3] == "since the start" else set()
+    async with system:
+        await system.get(Bell, "b").ring()
+        print(json.dumps(sorted(sys.modules.keys() - before)))
 
 asyncio.run(main())
 """
 
 
-def modules_printed_by(program, directory):
-    output = subprocess.check_output([sys.executable, "-c", program], cwd=directory, text=True)
+def modules_printed_by(program, directory, *arguments):
+    output = subprocess.check_output([sys.executable, "-c", program, *arguments], cwd=directory, text=True)
     return set(json.loads(output.splitlines()[-1]))
 
 
@@ -85,7 +85,16 @@ def test_declaring_an_entity_and_showing_the_help_load_no_runtime(tmp_path):
 
 @pytest.mark.slow
 def test_no_slow_library_is_imported_while_a_node_runs(tmp_path):
-    assert modules_printed_by(RUN_A_NODE, tmp_path) & (SLOW | RUNTIME) == set()
+    loaded = modules_printed_by(RUN_A_NODE, tmp_path, "sqlite:///j.db", "127.0.0.1:0", "since the start")
+    assert loaded & (SLOW | RUNTIME) == set()
+
+
+@pytest.mark.slow
+def test_a_plain_node_on_postgresql_imports_only_what_it_needs(tmp_path, postgres):
+    loaded = modules_printed_by(RUN_A_NODE, tmp_path, f"{postgres.url}&schema={postgres.new_schema()}", "", "all")
+    # structlog imports rich.
+    assert loaded & SLOW <= {"aiohttp", "asyncpg", "pycrdt", "rich", "structlog"}
+    assert loaded & {"click", "cryptography", "obstore", "opentelemetry", "pydantic", "sqlite3"} == set()
 
 
 @pytest.mark.slow
