@@ -304,6 +304,7 @@ async def test_an_old_client_is_treated_like_an_old_node(releases, tmp_path):
     async with ActorSystem(url, shards=2) as system:
         async with old(releases["0.2.0"], OLD_CLIENT, url) as client:
             assert client.ready, client.said
+            await until(lambda: len(system.clustering.cluster.members) == 2, "the client has joined")
             with pytest.raises(ConfigurationError, match="clients of an older release"):
                 await system.store.use_feature("transactions")
         await system.store.use_feature("transactions")

@@ -26,8 +26,6 @@ from actorkit.testing.contract.journal import take_shards
 from tests.journal.test_postgres import asking, opened, some_append
 from tests.support.waiting import block_until, until
 
-pytestmark = pytest.mark.verifies("P29")
-
 linux = pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux has /proc")
 NO_TIMERS = SystemSettings(cluster=ClusterSettings(lease_s=30_000, announce_s=10_000))
 """Neither a lease nor the interval between heartbeats ends during a test."""
@@ -124,6 +122,7 @@ def test_what_a_cleaner_deletes_proves_nothing_and_comes_back(holder, tmp_path, 
     assert files().has_died("member")
 
 
+@pytest.mark.verifies("P29")
 def test_a_copy_in_an_image_or_from_a_backup_proves_nothing(holder, directory, tmp_path):
     copy = shutil.copytree(directory, tmp_path / "image" / directory.name)
     assert not sealed_files(str(copy.parent), b"journal").has_died("member")
@@ -137,6 +136,7 @@ def test_a_copy_in_an_image_or_from_a_backup_proves_nothing(holder, directory, t
         holder.hold("member")
 
 
+@pytest.mark.verifies("P29")
 def test_a_file_from_another_kernel_or_boot_proves_nothing(monkeypatch):
     """Sandboxes that share a volume do not share locks: https://github.com/kata-containers/kata-containers/issues/3408"""
     crash()
@@ -230,6 +230,7 @@ async def owners(store):
     return {status.owner for status in await store.status()}
 
 
+@pytest.mark.verifies("P29")
 @pytest.mark.slow
 async def test_a_paused_node_keeps_its_shards_and_a_killed_one_is_restarted_at_once(postgres, directory):
     schema = postgres.new_schema()
@@ -247,6 +248,7 @@ async def test_a_paused_node_keeps_its_shards_and_a_killed_one_is_restarted_at_o
     assert list(directory.iterdir()) == []
 
 
+@pytest.mark.verifies("P29")
 @pytest.mark.slow
 async def test_a_neighbour_takes_over_when_its_connection_breaks(postgres):
     url = f"{postgres.url}&schema={postgres.new_schema()}"
@@ -262,6 +264,7 @@ async def test_a_neighbour_takes_over_when_its_connection_breaks(postgres):
             await until(owns_all)
 
 
+@pytest.mark.verifies("P29")
 @pytest.mark.slow
 async def test_a_member_whose_journal_is_closed_keeps_its_lease(postgres):
     schema = postgres.new_schema()
@@ -272,6 +275,7 @@ async def test_a_member_whose_journal_is_closed_keeps_its_lease(postgres):
         assert len(await second.announce("second", b"")) == 2
 
 
+@pytest.mark.verifies("P29")
 @pytest.mark.slow
 async def test_a_commit_of_the_dead_member_is_either_seen_or_fenced(postgres):
     schema, patient = postgres.new_schema(), PostgresSettings(answer_timeout_s=60, lock_timeout_s=60)
