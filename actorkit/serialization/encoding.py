@@ -21,7 +21,7 @@ from mypy_extensions import mypyc_attr
 
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.serialization.model_types import Foreign, is_model, storable
-from actorkit.serialization.models import dumped, layout_of, loaded, parts_of_type, validated
+from actorkit.serialization.models import dumped, layout_of, loaded, parts_of_type, type_info, validated
 from actorkit.serialization.shared_defaults import is_frozen, reject_shared_defaults
 from actorkit.serialization.values import find_alteration, is_deeper_than, named_values_in, values_in
 
@@ -211,7 +211,7 @@ def _encode_with_zones(value: Any) -> bytes:
 
 def _parts_of_type(declared: Any) -> Iterator[inspect.Type]:
     """Yield the type and every type nested in it. Raises ``TypeError`` or ``NameError`` for an invalid type."""
-    return parts_of_type(inspect.type_info(declared))
+    return parts_of_type(type_info(declared))
 
 
 def _has_no_fixed_depth(part: inspect.Type) -> bool:

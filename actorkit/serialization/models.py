@@ -14,7 +14,7 @@ import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from types import NoneType, UnionType
 from typing import (
     Annotated,
@@ -52,6 +52,7 @@ __all__ = [
     "loaded_from_json",
     "parts_of_type",
     "shown",
+    "type_info",
     "validated",
 ]
 
@@ -296,7 +297,16 @@ def info_of(declared: Any) -> inspect.Type:
         return layout_of(declared).info
     if isinstance(declared, type) and not get_args(declared) and issubclass(declared, Choice):
         return _union_info(declared)
-    return inspect.type_info(declared)
+    return type_info(declared)
+
+
+def type_info(declared: Any) -> inspect.Type:
+    """Like ``msgspec.inspect.type_info``, but remembers structs, because a declaration inspects each several times."""
+    is_struct = isinstance(declared, type) and issubclass(declared, msgspec.Struct)
+    return _struct_info(declared) if is_struct else inspect.type_info(declared)
+
+
+_struct_info = lru_cache(maxsize=256)(inspect.type_info)
 
 
 @cache

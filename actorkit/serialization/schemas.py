@@ -24,7 +24,7 @@ import msgspec
 from msgspec import NODEFAULT, inspect, structs
 
 from actorkit.serialization.model_types import Foreign, is_field_info, is_model
-from actorkit.serialization.models import CLASS_KEY, described, dumped, layout_of
+from actorkit.serialization.models import CLASS_KEY, described, dumped, layout_of, type_info
 
 __all__ = [
     "Added",
@@ -157,8 +157,7 @@ class _SchemaBuilder:
     def __init__(self, record: type[msgspec.Struct]) -> None:
         self._numbers: dict[int, int] = {}
         self._records: list[Record] = []
-        (info,) = inspect.multi_type_info([record])
-        self._type(info)
+        self._type(type_info(record))
         self.schema: Schema = tuple(self._records)
 
     def _type(self, info: inspect.Type) -> Type:

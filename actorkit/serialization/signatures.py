@@ -24,7 +24,7 @@ from mypy_extensions import mypyc_attr
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
 from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import dumped
+from actorkit.serialization.models import dumped, type_info
 from actorkit.serialization.values import NO_DEFAULT, canonical, fields_of
 from actorkit.serialization.varying_defaults import earlier_defaults
 
@@ -74,7 +74,7 @@ class Signature:
         self.arguments_are_values = self._arguments.is_value
         self.has_records = self._arguments.has_records
         """True if the arguments contain structs, dataclasses or models, whose fields may differ in another release."""
-        info = msgspec.inspect.type_info(self._struct)
+        info = type_info(self._struct)
         self._plain = plain_fields(info)
         """For each parameter, the immutable scalar classes whose values can be accepted without encoding or copying."""
         self._names = [name for name, _ in fields_of(self._struct)]
