@@ -144,6 +144,14 @@ def test_a_file_from_another_kernel_or_boot_proves_nothing(monkeypatch):
     assert not files().has_died("member")
 
 
+def test_a_later_file_with_the_same_inode_number_proves_nothing(directory):
+    crash()
+    (path,) = directory.glob("*.lock")
+    sealed_ns = path.stat().st_ctime_ns
+    block_until(lambda: path.touch() or path.stat().st_ctime_ns != sealed_ns)
+    assert not files().has_died("member")
+
+
 @linux
 @pytest.mark.parametrize("kind", ["fakeowner", "virtiofs", "nfs4", "9p", "fuse.sshfs", "tmpfs"])
 def test_only_a_file_system_with_reliable_locks_is_used(kind, tmp_path, monkeypatch):
