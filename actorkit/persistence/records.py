@@ -39,6 +39,7 @@ class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     command_id: str
     handler: str
     correlation: str = ""
+    """As in ``Trace``: empty stands for ``command_id``."""
     causation: str = ""
     trace_parent: str = ""
     stamp: int = 0
@@ -123,7 +124,7 @@ decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(Comm
 
 def metadata_of(command_id: str, handler: str, trace: Trace, stamp: int) -> bytes:
     """Encode the ``Metadata`` of a command. The field ``origin`` is omitted if it is ``None``, to save a byte."""
-    fields = command_id, handler, trace.correlation or command_id, trace.causation, trace.trace_parent, stamp
+    fields = command_id, handler, trace.correlation, trace.causation, trace.trace_parent, stamp
     return _encoder.encode(fields if trace.origin is None else (*fields, trace.origin))
 
 

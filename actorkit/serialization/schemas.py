@@ -212,10 +212,13 @@ class _SchemaBuilder:
         fields = info.fields if array else sorted(info.fields, key=lambda field: field.encode_name)
         optional = [field for field in fields if not field.required and not is_field_info(field.default)]
         defaults = {field.encode_name: _default(field) for field in optional}
+        are_added = getattr(info.cls, "__defaults_are_added__", False)
         added = tuple(
             field.encode_name
             for field in fields
-            if isinstance(field.default_factory, Added) or defaults.get(field.encode_name) == ""
+            if isinstance(field.default_factory, Added)
+            or defaults.get(field.encode_name) == ""
+            or (are_added and not field.required)
         )
         # For a generic alias such as ``Box[int]``, take the class ``Box``.
         cls: Any = None if struct is None else get_origin(struct.cls) or struct.cls

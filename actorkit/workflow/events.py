@@ -1,7 +1,7 @@
 """The events in which a run is stored. The module ``state`` applies them.
 
 Nodes of the previous release must be able to read a run that this release has written. They ignore unknown fields but
-reject unknown events, so new facts are ``added`` fields of existing events. The exceptions are facts that an old node
+reject unknown events, so new facts are optional fields of existing events. The exceptions are facts that an old node
 must not ignore: a rewind, a pause and an answer. The last two lock old nodes out (see ``steering``).
 
 An event or a field that has ``name=`` is stored under that name, which is also the one that the CLI shows.
@@ -96,7 +96,14 @@ class Segment(msgspec.Struct, frozen=True):
     is_fork: bool
 
 
-class Began(Event):
+class _SparseEvent(Event, omit_defaults=True):
+    """An event that is stored without the fields that have their default. So a default must never change."""
+
+    # Each default counts as ``added``. That function makes a default factory, whose results msgspec does not omit.
+    __defaults_are_added__ = True
+
+
+class Began(_SparseEvent):
     """A new history of the run has begun: at its start, after ``run.again``, or after ``replace``."""
 
     version: int
@@ -106,125 +113,125 @@ class Began(Event):
     at: int
     """The sequence number of this event."""
     now_us: int
-    rules: int = added(default=1)
-    cause: bytes = added(default=b"")
+    rules: int = 1
+    cause: bytes = b""
     """The tracing data of the call that started the run, as ``causes.encode_cause`` encodes it."""
-    salted: bool = added(default=False)
+    salted: bool = False
     """True if the steps' idempotency keys include ``seed``.
 
     The keys then differ from those of an earlier run with the same id, which retention may have removed.
     """
-    parent: str = added(default="")
+    parent: str = ""
     """The stream of the run that started this one. It is only stored if the workflow has ``keep``."""
-    sent_digest: bytes = added(default=b"")
+    sent_digest: bytes = b""
     """The caller's hash of ``arguments``.
 
     It is only stored if the caller has a newer version of the workflow, which may have more parameters.
     """
-    removals: int | None = added(default=None)
+    removals: int | None = None
     """How many earlier runs with this id retention had removed, or ``None`` if that is unknown."""
-    key_scope: str = added(default="")
+    key_scope: str = ""
     """A text that makes ``step_key()`` return other keys in this history than in any other.
 
     If it is empty, ``at`` and ``seed`` serve that purpose. See ``identity``.
     """
-    attributes: dict[str, str] | None = added(default=None)
+    attributes: dict[str, str] | None = None
     """The attributes with which the history begins. ``None`` keeps those that the run has."""
-    segments: tuple[Segment, ...] | None = added(default=None)
+    segments: tuple[Segment, ...] | None = None
     """In a fork, the runs that produced the copied outcomes, oldest first."""
 
 
-class Progressed(Event, name="Told"):
+class Progressed(_SparseEvent, name="Told"):
     """The run has made progress: new outcomes, attempts or compensations."""
 
     count: int
     """The number of outcomes. It is 0 if the event has none, or if their bytes continue in the next event."""
     outcomes: bytes
-    rules: int = added(default=1)
+    rules: int = 1
     """The newest version of the replay rules (``RULES``) on the node that wrote this event."""
-    attempts: tuple[Attempts, ...] = added(default=())
-    compensations: tuple[tuple[str, str], ...] = added(default=())
+    attempts: tuple[Attempts, ...] = ()
+    compensations: tuple[tuple[str, str], ...] = ()
     """Pairs of a step's key and the name of its pending compensation. An empty name removes the compensation."""
-    extends: bool = added(default=False)
+    extends: bool = False
     """True if an operator has allowed the history to grow by another ``outcomes_max`` outcomes."""
-    attributes: dict[str, str | None] | None = added(default=None)
+    attributes: dict[str, str | None] | None = None
     """All that the function has passed to ``run.set_attributes`` in this history, if that has changed."""
 
 
-class Rewound(Event):
+class Rewound(_SparseEvent):
     """An operator has rewound the run, which drops its newest outcomes."""
 
     keep: int
     """The number of outcomes that remain in the history."""
     signals: tuple[PendingSignal, ...]
     """Signals among the dropped outcomes. They are pending again, under new numbers."""
-    cuts: tuple[Cut, ...] = added(default=())
+    cuts: tuple[Cut, ...] = ()
     """For each affected channel, the offset from which the rewind drops the stored parts."""
-    seed: int = added(default=0)
+    seed: int = 0
     """The history's new seed, by which limits identify it. It is 0 if the rewind gives back no permits."""
 
 
-class Committed(Event):
+class Committed(_SparseEvent):
     """The workflow function has called ``run.commit()``, so the run cannot be cancelled or compensated."""
 
-    after: int = added(default=-1)
+    after: int = -1
     """The number of outcomes before the commit, or -1 if an earlier release stored the event."""
 
 
-class Superseded(Event):
+class Superseded(_SparseEvent):
     """``replace`` was called: the run restarts with these arguments when its current history has ended."""
 
     version: int
     arguments: bytes
     digest: bytes
-    repeated: bool = added(default=False)
+    repeated: bool = False
     """True if this call of ``replace`` overrides an earlier one whose new run has not begun."""
-    cause: bytes = added(default=b"")
+    cause: bytes = b""
     """The tracing data of the ``replace`` call, which becomes ``Began.cause`` of the new run."""
 
 
-class Signalled(Event):
+class Signalled(_SparseEvent):
     """A signal has arrived."""
 
     name: str
     value: bytes
     about: bytes
-    at_us: int = added(default=0)
-    for_next: bool = added(default=False)
+    at_us: int = 0
+    for_next: bool = False
     """True if the signal is for the run that replaces this one."""
 
 
-class SignalConsumed(Event, name="Heard"):
+class SignalConsumed(_SparseEvent, name="Heard"):
     """The workflow function has consumed a signal.
 
     With ``number`` 0, the event instead registers a parent run, a schedule or a limit to be notified of the run's end.
     """
 
     number: int
-    watcher: str = added(default="")
-    observer: str = added(default="")
+    watcher: str = ""
+    observer: str = ""
     """The stream of a schedule or a limit that is to be notified of the run's end."""
-    seed: int = added(default=0)
+    seed: int = 0
     """The seed of one history, or 0. If it is set, ``observer`` is also notified when a restart ends that history."""
 
 
-class Waits(Event):
+class Waits(_SparseEvent):
     """The run now waits for other signals than before, or it has started or stopped waiting."""
 
     signals: tuple[tuple[str, bytes], ...]
     is_waiting: bool = field(name="rests")
     """True if the run does nothing but wait, so that it can be passivated."""
-    waiting_for: tuple[str, ...] = added(default=())
+    waiting_for: tuple[str, ...] = ()
     """Readable descriptions of the signals, runs and timer that the run waits for."""
-    step: str = added(default="")
-    wake_us: int = added(default=0)
-    tickets: tuple[tuple[str, int], ...] = added(default=())
+    step: str = ""
+    wake_us: int = 0
+    tickets: tuple[tuple[str, int], ...] = ()
     """If the run is waiting, the pool and the ticket of each of its queued steps."""
-    failure: tuple[int, str] | None = added(default=None)
+    failure: tuple[int, str] | None = None
     """The number and the error of the attempt of ``step``, if one has failed."""
 
 
-class PartsPublished(Event, name="Published"):
+class PartsPublished(_SparseEvent, name="Published"):
     """The run has published parts of its streamed output."""
 
     first: int
@@ -232,28 +239,28 @@ class PartsPublished(Event, name="Published"):
     parts: tuple[bytes, ...]
     from_function: int = field(name="said")
     """How many of the parts come from the workflow function itself, which publishes them again on replay."""
-    channel: str = added(default="")
+    channel: str = ""
     """The name of the channel, or an empty string for the default channel.
 
     A named channel uses the next two fields instead of ``parts`` and ``from_function``. So an older node that does not
     support channels skips these parts.
     """
-    channel_parts: tuple[bytes, ...] = added(default=())
-    channel_from_function: int = added(default=0, name="channel_said")
-    marks: tuple[Mark, ...] = added(default=())
+    channel_parts: tuple[bytes, ...] = ()
+    channel_from_function: int = field(default=0, name="channel_said")
+    marks: tuple[Mark, ...] = ()
     """How many outcomes each group of parts depends on. A rewind uses this to decide which parts to drop.
 
     If the parts span several events, the first event has all the marks.
     """
 
 
-class RunHeld(Event, name="Held"):
+class RunHeld(_SparseEvent, name="Held"):
     """The run is held, because it cannot continue with the current code."""
 
     why: str
-    step: str = added(default="")
-    attempt: int = added(default=0)
-    error: str = added(default="")
+    step: str = ""
+    attempt: int = 0
+    error: str = ""
 
 
 class PauseRequested(Event):
@@ -299,10 +306,10 @@ class NotCompensated(Event, name="NotUndone"):
     why: str
 
 
-class Ended(Event):
+class Ended(_SparseEvent):
     """The run has returned, was rejected, or was terminated."""
 
     result: bytes
     refusal: bytes
     """The encoded rejection, or empty if the run has returned. The name is fixed, because journals store it."""
-    terminated: bool = added(default=False)
+    terminated: bool = False

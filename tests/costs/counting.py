@@ -1,4 +1,4 @@
-"""Counts the Python calls, commits and reads of an operation, on virtual time and a journal in memory."""
+"""Counts the Python calls, commits, reads and stored bytes of an operation, on virtual time and a journal in memory."""
 
 from __future__ import annotations
 
@@ -43,6 +43,15 @@ def counting_journal(operations: Counter[str]) -> MemoryJournal:
     return journal
 
 
+async def stored_bytes(journal: MemoryJournal) -> Counter[str]:
+    """The size of all records' payloads, metadata, keys and outcomes, by the name of the event."""
+    sizes: Counter[str] = Counter()
+    for shard in range(journal.shards):
+        for each in await journal.read_log(shard, after=0, limit=1_000_000):
+            sizes[each.type] += sum(len(part or "") for part in (each.payload, each.metadata, each.key, each.outcome))
+    return sizes
+
+
 @contextmanager
 def counted_calls() -> Iterator[Counter[str]]:
     """Counts calls by function. As in cProfile, resuming a coroutine or a generator is a call."""
@@ -66,15 +75,17 @@ def counted_calls() -> Iterator[Counter[str]]:
 
 
 def measure(scenario: Scenario) -> dict[str, dict[str, float]]:
-    """The calls, commits and reads of one operation on average, each by the name of the function."""
+    """The costs of one operation on average, each by the name of the function or of the event."""
     systems = ActorSystems()
     operations: Counter[str] = Counter()
 
     async def perform() -> dict[str, dict[str, int]]:
-        system = await systems(Tally, journal=counting_journal(operations))
+        journal = counting_journal(operations)
+        system = await systems(Tally, journal=journal)
         for number in range(scenario.warm_ups):
             await scenario.operation(system, number)
         await asyncio.sleep(_SETTLE_S)
+        bytes_before = await stored_bytes(journal)
         operations.clear()
         with counted_calls() as calls:
             for number in range(scenario.warm_ups, scenario.warm_ups + scenario.counted):
@@ -84,6 +95,7 @@ def measure(scenario: Scenario) -> dict[str, dict[str, float]]:
             "calls": calls,
             "commits": {name: count for name, count in operations.items() if name in WRITES},
             "reads": {name: count for name, count in operations.items() if name not in WRITES},
+            "bytes": await stored_bytes(journal) - bytes_before,
         }
 
     costs = systems.run(perform())

@@ -389,7 +389,7 @@ async def test_events_say_who_caused_them(nodes: Nodes) -> None:
     [event] = await journal.inner.read_stream("mover/m", after=0, limit=5)
     metadata = decode_metadata(event.metadata)
     assert (event.key, metadata.command_id, metadata.handler) == ("k", "c1", "move")
-    assert metadata.correlation == "c1"
+    assert metadata.correlation == ""  # It stands for the command's own id.
     assert event.epoch == 1
     [caused] = await journal.inner.read_stream("account/a", after=0, limit=5)
     metadata = decode_metadata(caused.metadata)

@@ -1,5 +1,6 @@
 """The names under which runs are stored and sent stay, whatever the Python names are. Calls to runs are typed."""
 
+import msgspec
 import pytest
 
 from actorkit import atomically
@@ -84,3 +85,9 @@ def test_the_label_follows_from_the_stored_name(id):
     till = to(Till, id)
     for call in (atomically(till.put(1), till.cents()), atomically(till.cents())):
         assert stored_label(StepOutcome(transaction_name(call), 1, b"digest", 0)) == transaction_label(call)
+
+
+def test_events_are_stored_without_their_defaults():
+    payload, decoded = RUNS.codec.encode(events.Progressed(1, b"x", 3))
+    assert msgspec.msgpack.decode(payload) == {"count": 1, "outcomes": b"x", "rules": 3}
+    assert decoded == events.Progressed(1, b"x", 3, (), (), False, None)
