@@ -31,5 +31,7 @@ class KnownStream(msgspec.Struct, gc=False):
 
 def forget_oldest(streams: dict[str, KnownStream], most: int) -> None:
     """Evict the streams that were looked up longest ago, until at most ``most`` are cached."""
-    for name in list(islice(streams, max(0, len(streams) - most))):
-        del streams[name]
+    if len(streams) > most:
+        # Evict in advance, because finding a dict's first entry takes a scan of all that were deleted before it.
+        for name in list(islice(streams, len(streams) - most + most // 128)):
+            del streams[name]

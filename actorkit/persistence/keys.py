@@ -168,12 +168,13 @@ class Keys:
             self._fail(entity, asked, found)
             return
         undecided: list[AskedKey] = []
-        for question, outcome in zip(asked, found, strict=True):
-            if outcome == UNDECIDED:
-                undecided.append(question)
-                del self.known[question[1]]
-            elif outcome is not None:
-                self.known[question[1]] = outcome
+        if found.count(None) < len(asked):
+            for question, outcome in zip(asked, found, strict=True):
+                if outcome == UNDECIDED:
+                    undecided.append(question)
+                    del self.known[question[1]]
+                elif outcome is not None:
+                    self.known[question[1]] = outcome
         if undecided or self._needs_count:
             self._services.begin_task(self._finish_look_up(entity, undecided), "actorkit.keys")
         else:

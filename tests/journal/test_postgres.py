@@ -370,3 +370,30 @@ async def test_a_role_needs_nothing_but_its_schema(postgres: PostgresServer) -> 
     assert await take_shards(journal, [0], owner="me") == [Acquired(0, 1, 0)]
     assert await journal.append([some_append(0)]) == [Appended(1)]
     await journal.close()
+
+
+async def test_a_batch_that_fails_its_check_leaves_no_gap_in_its_other_shards(postgres: PostgresServer) -> None:
+    schema = postgres.new_schema()
+    async with opened(postgres, schema) as journal, opened(postgres, schema) as other:
+        await take_shards(journal, range(4))
+        await journal.append([some_append(0), some_append(0, stream="pool/b", shard=1)])
+        await take_shards(other, [1])
+        batch = [some_append(1), some_append(1, stream="pool/b", shard=1)]
+        assert await journal.append(batch) == [Appended(2), Fenced(2)]
+
+
+async def test_a_batch_locks_its_shards_in_ascending_order(postgres: PostgresServer) -> None:
+    schema = postgres.new_schema()
+    async with (
+        opened(postgres, schema, PostgresSettings(answer_timeout_s=60, lock_timeout_s=50)) as journal,
+        asking(postgres, schema) as holder,
+        asking(postgres, schema) as beside,
+    ):
+        await take_shards(journal, range(4))
+        async with holder.transaction():
+            await holder.execute("SELECT FROM shard WHERE shard = 1 FOR UPDATE")
+            batch = [some_append(0, stream=f"pool/{shard}", shard=shard) for shard in (3, 2, 1, 0)]
+            appending = asyncio.create_task(journal.append(batch))
+            await until_waiting(beside, "Lock")
+            assert {row[0] for row in await beside.fetch("SELECT shard FROM shard FOR UPDATE SKIP LOCKED")} == {2, 3}
+        assert await appending == [Appended(1)] * 4

@@ -32,7 +32,7 @@ BUILDING = SPEC.test_two_processes_under_one_epoch_build_on_each_other
     [
         ("epoch <> was_epoch OR ", "", FENCE),
         ("epoch <> was_epoch OR ", "", HANDING_OVER),
-        (" OR head <> was_head", "", BUILDING),
+        (" OR shard.head <> was_head", "", BUILDING),
         ("", "", FENCE),
         ("", "", HANDING_OVER),
         ("", "", BUILDING),

@@ -5,13 +5,16 @@ works out every append's result and positions. The server stores the batch only 
 That check covers the streams too, because every record raises its shard's head. If a shard has changed, nothing is
 stored, and the node looks the shard up and plans again. So no lock is held while the node works, and a batch costs
 the server little more than inserting its rows.
+
+The read that activates an entity also tells the appender about its stream (``expect_streams``). A new run cannot skip
+that read: if its id existed after all, the index of names would fail the whole batch.
 """
 
 from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import structlog
@@ -32,6 +35,7 @@ __all__ = ["FUNCTIONS", "PostgresAppender"]
 _log = structlog.get_logger("actorkit.journal")
 
 _WAITING_MAX: Final = 64
+_READ_AHEAD_MAX: Final = 8_192
 _TRIES_MAX: Final = 64
 """The maximum number of attempts to store one batch of appends. The limit is reached only if another process appends
 under the same epochs.
@@ -61,11 +65,16 @@ _PARAMETERS: Final = """
     heads batch_head[], settled batch_settled[], streams batch_stream[], records batch_record[], changes batch_owed[],
     forms batch_form[], runs batch_note[]"""
 _CHECK: Final = """
-    RETURN QUERY WITH locked AS MATERIALIZED (
-            SELECT shard.*, was_epoch, was_head FROM unnest(heads) AS was JOIN shard USING (shard)
-            ORDER BY shard.shard FOR NO KEY UPDATE OF shard)
-        SELECT 'shard', shard FROM locked WHERE epoch <> was_epoch OR head <> was_head;
-    IF FOUND THEN RETURN; END IF;
+    -- Locks, checks and advances the shards in one pass. Both sides of the join are in the order for locking.
+    WITH updated AS (
+        UPDATE shard SET head = planned.head FROM (SELECT * FROM unnest(heads) ORDER BY shard) AS planned
+        WHERE shard.shard = planned.shard AND NOT (epoch <> was_epoch OR shard.head <> was_head)
+        RETURNING shard.shard)
+    SELECT ARRAY(SELECT shard FROM updated) INTO advanced;
+    IF cardinality(advanced) < cardinality(heads) THEN
+        RETURN QUERY SELECT 'shard', shard FROM unnest(heads) WHERE shard <> ALL(advanced);
+        EXIT storing;
+    END IF;
     IF cardinality(settled) > 0 THEN
         RETURN QUERY SELECT 'gone', wanted.n FROM unnest(settled) AS wanted
             WHERE CASE WHEN lane
@@ -75,15 +84,13 @@ _CHECK: Final = """
                     WHERE NOT due.lane AND due.stream = wanted.stream AND due.name = wanted.name
                         AND due.at_us = wanted.number)
                 END IS NULL;
-        IF FOUND THEN RETURN; END IF;
+        EXIT storing WHEN FOUND;
     END IF;"""
 _STORE: Final = """
+    IF cardinality(streams) > 0 THEN
+        INSERT INTO stream SELECT * FROM unnest(streams);
+    END IF;
     IF cardinality(records) > 0 THEN
-        UPDATE shard SET head = now.head FROM unnest(heads) AS now
-            WHERE shard.shard = now.shard AND now.head <> now.was_head;
-        IF cardinality(streams) > 0 THEN
-            INSERT INTO stream SELECT * FROM unnest(streams);
-        END IF;
         INSERT INTO record SELECT * FROM unnest(records);
     END IF;
     IF cardinality(changes) > 0 THEN
@@ -97,6 +104,17 @@ _STORE: Final = """
             ON CONFLICT (stream) DO UPDATE SET phase = excluded.phase, step = excluded.step,
                 changed_us = excluded.changed_us, tries = excluded.tries, why = excluded.why, shard = excluded.shard;
     END IF;"""
+_BODY: Final = """
+DECLARE
+    advanced integer[];
+BEGIN
+    <<storing>> BEGIN{}
+    RETURN;
+    END storing;
+    -- A check has failed. No other transaction has seen the advanced heads.
+    UPDATE shard SET head = was_head FROM unnest(heads) AS planned
+        WHERE shard.shard = planned.shard AND planned.shard = ANY(advanced);
+END """
 
 FUNCTIONS: Final = f"""
 -- Stores a batch as the client has planned it, if the shards are as the client remembers them and every message and
@@ -104,16 +122,13 @@ FUNCTIONS: Final = f"""
 -- changed, or each append whose message or reminder is 'gone'. If the batch is stored, the rows name the appends that
 -- sent a message which waits 'behind' others in its channel.
 CREATE OR REPLACE FUNCTION append({_PARAMETERS}
-) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $$
-BEGIN{_CHECK}{_STORE}
-END $$;
+) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $${_BODY.format(_CHECK + _STORE)}$$;
 
 -- The same for a batch that commits or fulfils promises. If nothing is stored, the rows may also give the index of each
 -- checked epoch that is 'outdated'.
 CREATE OR REPLACE FUNCTION append_with_promises({_PARAMETERS},{PROMISE_PARAMETERS}
-) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $$
-BEGIN{_CHECK}{CHECK_PROMISES}{_STORE}{STORE_PROMISES}
-END $$;
+) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql
+AS $${_BODY.format(_CHECK + CHECK_PROMISES + _STORE + STORE_PROMISES)}$$;
 """
 
 
@@ -126,6 +141,12 @@ class PostgresAppender:
         self._settings = settings
         self._shards: dict[int, KnownShard] = {}
         self._streams: dict[str, KnownStream] = {}
+        self._read_ahead: dict[str, KnownStream] = {}
+        """Streams that an activation has read, and that this appender has not written since the read began.
+
+        Here ``state`` is the newest state of any shard at the start of the read, or 0 until the read has returned. So
+        an entry is valid if the state of its shard is no greater.
+        """
         self._states = 0
         self._lock = asyncio.Lock()
         self._waiting = 0
@@ -143,6 +164,22 @@ class PostgresAppender:
                 return await self._append_valid(batch)
         finally:
             self._waiting -= 1
+
+    def expect_streams(self, names: Sequence[str]) -> Callable[[Iterable[tuple[int, int]]], None]:
+        """Let a read that is about to start replace the look-up before the first append to each of these streams.
+
+        Call the result with the id and the sequence of each stream, or with zeros for a stream that has no row.
+        """
+        state, entries = self._states, [KnownStream(name, 0, 0, 0) for name in names]
+        # A cached stream may have an append in flight, which the read would miss.
+        self._read_ahead.update({each.name: each for each in entries if each.name not in self._streams})
+        forget_oldest(self._read_ahead, _READ_AHEAD_MAX)
+
+        def fill(found: Iterable[tuple[int, int]]) -> None:
+            for entry, (id, sequence) in zip(entries, found, strict=True):
+                entry.id, entry.sequence, entry.state = id, sequence, state
+
+        return fill
 
     async def _append_valid(self, batch: Sequence[Append]) -> list[AppendResult]:
         """Store the batch. If one append makes the whole statement fail, find that append and store the others."""
@@ -248,6 +285,10 @@ class PostgresAppender:
                 wanted.add(append.shard)
             elif (stream := streams.get(append.stream)) is not None and stream.state == shard.state:
                 continue
+            elif (stream := self._read_ahead.pop(append.stream, None)) is not None and stream.state >= shard.state:
+                stream.state = shard.state
+                streams[append.stream] = stream
+                continue
             if append.expected != ANY or leaves_record(append):
                 names[append.stream] = append.shard
             else:
@@ -270,6 +311,7 @@ class PostgresAppender:
         for text, number in names.items():
             id, sequence = known.get(text.encode(), (0, 0))
             streams[text] = KnownStream(text, id, sequence, shards[number].state)
+            self._read_ahead.pop(text, None)
         return all(
             append.stream in names or streams[append.stream].state == shards[append.shard].state
             for append in batch

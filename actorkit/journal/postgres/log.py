@@ -15,8 +15,9 @@ from typing import Any, Final
 from actorkit.journal.archive.index import without_mark
 from actorkit.journal.checks import STARTS_MAX_BYTES
 from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.connections import Connections
-from actorkit.journal.postgres.names import names_of_type, stored_name
+from actorkit.journal.postgres.names import names_of_type, stored_name, stored_names
 from actorkit.journal.records import (
     DELETED_TYPE,
     OUTCOME_MAX_BYTES,
@@ -45,13 +46,10 @@ _READ_LOGS: Final = f"""
 """Reads a range of positions from each of several logs. Without the ``LIMIT`` the planner would expect to read most of
 the table.
 """
-_NEWEST_OF_KEY = """
-    SELECT * FROM (
-        SELECT record.* FROM record CROSS JOIN LATERAL generate_series(log, log)
-        WHERE stream = (SELECT id FROM stream WHERE name = {name}) AND key BETWEEN {key} AND {key}
-        ORDER BY key OFFSET 0) AS keyed
-    WHERE time_us >= {since_us} ORDER BY log DESC LIMIT 1"""
-"""Finds the newest record that has a given stream and idempotency key. It always uses the index ``record_key``.
+_WITH_KEY = """
+    SELECT record.* FROM record CROSS JOIN LATERAL generate_series(log, log)
+    WHERE stream = {id} AND key BETWEEN {key} AND {key} ORDER BY key OFFSET 0"""
+"""Finds the records that have a given stream and idempotency key. It always uses the index ``record_key``.
 
 While the planner's statistics show few keys, the index by time looks just as cheap, but it reads all keys of the
 stream. So the query asks for the order that only ``record_key`` has. The planner estimates the one-row
@@ -59,13 +57,18 @@ stream. So the query asks for the order that only ``record_key`` has. The planne
 """
 _FIND_KEY: Final = f"""
     SELECT log, $1::bytea, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
-    FROM ({_NEWEST_OF_KEY.format(name="$1::bytea", since_us="$2", key="$3")}) AS found"""  # noqa: S608
+    FROM ({_WITH_KEY.format(id="(SELECT id FROM stream WHERE name = $1)", key="$3")}) AS found
+    WHERE time_us >= $2 ORDER BY log DESC LIMIT 1"""  # noqa: S608 - our own constants
+_IDS = "ARRAY(SELECT coalesce((SELECT id FROM stream WHERE name = each), 0) FROM unnest($1::bytea[]) AS each)"
 _FIND_KEYS: Final = f"""
-    SELECT n, CASE WHEN octet_length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE outcome END
-    FROM unnest($1::bytea[], $2::bytea[], $3::bigint[]) WITH ORDINALITY AS asked(name, key, since_us, n)
-    CROSS JOIN LATERAL ({_NEWEST_OF_KEY.format(name="asked.name", since_us="since_us", key="asked.key")}) AS found
-    """  # noqa: S608 - our own constants
-"""Reads the stored outcome for each idempotency key. An outcome larger than ``OUTCOME_MAX_BYTES`` is returned empty."""
+    SELECT DISTINCT ON (n) n, CASE WHEN octet_length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE outcome END
+    FROM unnest($2::integer[], $3::bytea[]) WITH ORDINALITY AS asked(place, key, n)
+    CROSS JOIN LATERAL ({_WITH_KEY.format(id=f"({_IDS})[place]", key="asked.key")}) AS found
+    WHERE time_us >= ($4::bigint[])[n] ORDER BY n, log DESC"""  # noqa: S608 - our own constants
+"""Reads the newest outcome for each idempotency key. An outcome larger than ``OUTCOME_MAX_BYTES`` is returned empty.
+
+$1 names each stream once, and $2 gives the place in $1 of each key's stream. A new key costs one index seek.
+"""
 _SKIM_EVENTS: Final = f"""
     SELECT array_agg(time_us), string_agg(metadata, '') FROM record WHERE {_STREAM} AND sequence BETWEEN $2 AND $3"""  # noqa: S608
 _RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
@@ -97,7 +100,7 @@ _READ_STARTS: Final = """
         coalesce((SELECT max(sequence) FROM record WHERE stream = known.id), 0) AS head,
         event.sequence, event.type, event.version,
         CASE WHEN sum(octet_length(payload)) OVER (ORDER BY wanted.n, event.sequence) <= $3 THEN payload END,
-        event.time_us
+        event.time_us, known.id
     FROM (SELECT *, (SELECT true FROM snapshot WHERE stream = name LIMIT 1) AS snapshot
         FROM unnest($1::bytea[]) WITH ORDINALITY AS each(name, n)) AS wanted
     CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = wanted.name LIMIT 1) AS known
@@ -128,8 +131,9 @@ _COUNT_KEYS_MARKED: Final = _with_mark(_COUNT_KEYS, columns=1)
 class PostgresLog:
     """The ``DatabaseLog`` and ``StreamScan`` of a PostgreSQL journal. It leaves out archived records."""
 
-    def __init__(self, connections: Connections, *, replay_max_bytes: int) -> None:
+    def __init__(self, connections: Connections, appender: PostgresAppender, *, replay_max_bytes: int) -> None:
         self._read = connections.read
+        self._appender = appender
         self._replay_max_bytes = replay_max_bytes
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
@@ -140,7 +144,12 @@ class PostgresLog:
         return _page_of(rows)
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
-        rows = await self._read(_READ_STARTS, list(map(stored_name, streams)), max(limit, 0), STARTS_MAX_BYTES)
+        fill = self._appender.expect_streams(streams)
+        rows = await self._read(_READ_STARTS, stored_names(streams), max(limit, 0), STARTS_MAX_BYTES)
+        found = [(0, 0)] * len(streams)
+        for row in rows:
+            found[row["n"] - 1] = row["id"], row["head"]
+        fill(found)
         return _starts_of(len(streams), rows)
 
     async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
@@ -169,9 +178,12 @@ class PostgresLog:
         return recorded(rows[0]) if rows else None, has_archive
 
     async def find_keys(self, asked: Sequence[AskedKey]) -> tuple[list[bytes | None], bool]:
-        streams, keys = [stored_name(stream) for stream, _, _ in asked], [stored_name(key) for _, key, _ in asked]
-        times = [since_us for _, _, since_us in asked]
-        rows, has_archive = without_mark(await self._read(_FIND_KEYS_MARKED, streams, keys, times))
+        streams: dict[str, int] = {}
+        places = [streams.setdefault(stream, len(streams) + 1) for stream, _, _ in asked]
+        keys, times = stored_names([key for _, key, _ in asked]), [since_us for _, _, since_us in asked]
+        rows, has_archive = without_mark(
+            await self._read(_FIND_KEYS_MARKED, stored_names(streams), places, keys, times)
+        )
         found: list[bytes | None] = [None] * len(asked)
         for n, outcome in rows:
             found[n - 1] = outcome
@@ -223,7 +235,7 @@ def _starts_of(count: int, rows: Sequence[Sequence[Any]]) -> list[StreamStart]:
     for n, group in groupby(rows, key=itemgetter(0)):
         events: list[StoredEvent] = []
         snapshot, keyed, head = False, False, 0
-        for _, snapshot, keyed, head, sequence, type, version, payload, time_us in group:  # noqa: B007 - of the last row
+        for _, snapshot, keyed, head, sequence, type, version, payload, time_us, _ in group:  # noqa: B007 - last row
             if payload is not None:
                 events.append((sequence, type.decode(), version, payload, time_us))
         needs_own_read = snapshot or (head and not events)

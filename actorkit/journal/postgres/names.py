@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-__all__ = ["names_of_type", "stored_name"]
+from collections.abc import Iterable
+
+__all__ = ["names_of_type", "stored_name", "stored_names"]
 
 
 def stored_name(text: str) -> bytes:
     """Encode a name for a query. A name that is not valid Unicode was never stored, and so matches no row."""
     return text.encode(errors="surrogatepass")
+
+
+def stored_names(texts: Iterable[str]) -> list[bytes]:
+    """Do ``stored_name`` for many names, without a call for each."""
+    return [text.encode("utf-8", "surrogatepass") for text in texts]
 
 
 def names_of_type(type: str) -> tuple[str, str]:

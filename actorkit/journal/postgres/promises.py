@@ -55,14 +55,10 @@ CHECK_PROMISES: Final = """
         RETURN QUERY SELECT 'outdated', (n - 1)::integer
             FROM unnest(checked_shards, checked_epochs) WITH ORDINALITY AS was(shard, epoch, n)
             WHERE was.epoch IS DISTINCT FROM (SELECT nullif(epoch, 0) FROM shard WHERE shard.shard = was.shard);
-        IF FOUND THEN RETURN; END IF;
+        EXIT storing WHEN FOUND;
     END IF;"""
 
 STORE_PROMISES: Final = """
-    IF cardinality(records) = 0 THEN
-        -- Fires the trigger that requires a standby, if the journal has it.
-        UPDATE shard SET head = head WHERE false;
-    END IF;
     IF cardinality(fulfilled_shards) > 0 THEN
         -- Not a join, which might read the whole index with all its dead entries.
         DELETE FROM promise WHERE ctid = ANY(ARRAY(

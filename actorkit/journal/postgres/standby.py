@@ -24,8 +24,8 @@ _TABLES: Final = ("shard", "due", "run")
 """The tables that get the trigger for requiring a synchronous standby. They are listed in the order in which an append
 locks them.
 
-Every acknowledged write changes one of them. The table ``shard`` alone is not enough, because a command that only sets
-a reminder does not change it.
+Every acknowledged write changes one of them. The table ``shard`` alone is not enough, because the server functions of
+earlier releases do not change it for a command that only sets a reminder.
 """
 
 _SYNCHRONOUS: Final = "pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"

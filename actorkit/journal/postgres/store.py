@@ -106,12 +106,12 @@ class PostgresJournal(ComposedStore):
 
     def _build_parts(self, *, inbox_channel: str) -> None:
         database, general, settings = self._database, self._database.general, self._settings
-        recent = PostgresLog(general, replay_max_bytes=settings.replay_max_bytes)
+        self._appender = PostgresAppender(database.appends, shards=self.shards, settings=settings)
+        recent = PostgresLog(general, self._appender, replay_max_bytes=settings.replay_max_bytes)
         self.archive = ArchiveReader(self, PostgresArchiveIndex(general, recent), settings.archive)
         log = ArchivedLog(recent, self.archive)
         schemas = PostgresSchemas(general, FeatureMarker(self, self._mark))
         gap_tables = PostgresGapTables(general)
-        self._appender = PostgresAppender(database.appends, shards=self.shards, settings=settings)
         self._browser = PostgresBrowser(database.browsing)
         self._inbox = PostgresInbox(general, inbox_channel)
         self._members = PostgresMembers(database.members, sealed_files(settings.lock_directory, self.secret))
