@@ -8,7 +8,7 @@ without annotations.
 from __future__ import annotations
 
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from functools import cached_property
 from operator import length_hint
@@ -68,7 +68,9 @@ class EntityType:
             self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
         self.appliers = state.appliers | stream_start_appliers(state, self.state_encoding)
         """The function that applies an event to the state, by event class, including ``Deleted`` and ``Checkpoint``."""
-        self.emitted = {event: (event.event_name, event.event_version, state.appliers[event]) for event in events}
+        self.emitted: dict[type[Any], tuple[str, int, Callable[[Any, Any], object]]] = {
+            event: (event.event_name, event.event_version, state.appliers[event]) for event in events
+        }
         """Maps each event class that a command may emit to its stored name, its version and its ``@applies`` method."""
         self.handlers: dict[str, Handler] = {}
         """The commands and queries by the names of their methods."""

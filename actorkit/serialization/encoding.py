@@ -92,7 +92,7 @@ class Encoding:
             """Decode a value. Raises one of ``UNDECODABLE`` if the bytes are not a value of the type."""
             parts = list(_parts_of_type(declared))
         except (TypeError, NameError, DeclarationError) as error:
-            raise DeclarationError(f"{error_prefix}: {error}") from error
+            raise _caused(DeclarationError(f"{error_prefix}: {error}"), error)
         for part in parts:
             if isinstance(part, inspect.CustomType) and not issubclass(get_origin(part.cls) or part.cls, Foreign):
                 raise DeclarationError(f"{error_prefix}: {_why_unserializable(part.cls)}")
@@ -140,15 +140,15 @@ class Encoding:
             raise
         except _CODEC_ERRORS as error:
             if isinstance(error, RecursionError) or is_deeper_than(value, DEPTH_MAX):
-                raise _too_deep(name) from None
-            raise TypeError(_describe_failure(value, name, error)) from error
+                raise _caused(_too_deep(name), None)
+            raise _caused(TypeError(_describe_failure(value, name, error)), error)
         # The codec accepts a string where a date is declared, or a number for an enum, and decodes a different value.
         # Only a comparison finds that.
         if decoded is not value and not (type(value) in self._exact and value == decoded) and not self.is_plain(value):
             try:
                 why = find_alteration(value, decoded, name)
             except RecursionError:
-                raise _too_deep(name) from None
+                raise _caused(_too_deep(name), None)
             if why is not None:
                 raise TypeError(why)
         return data, decoded
@@ -177,6 +177,12 @@ def read_json(text: str | msgspec.Raw, declared: Any) -> Any:
                     object.__setattr__(part, field.name, getattr(part, field.name))
         pending += values_in(part) or ()
     return value
+
+
+def _caused(error: Exception, cause: Exception | None) -> Exception:
+    """Chain errors as ``raise ... from`` does. mypyc ignores that clause."""
+    error.__cause__ = cause
+    return error
 
 
 def _too_deep(name: str) -> ValueTooLarge:

@@ -19,7 +19,6 @@ from types import UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
 
 import msgspec
-from mypy_extensions import mypyc_attr
 
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
@@ -42,7 +41,6 @@ _CONCRETE_CLASSES: Final[dict[Any, type[Any]]] = {
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
 class Signature:
     """The parameters and the reply of one handler. Raises ``DeclarationError`` for a missing or unserializable type."""
 

@@ -1,5 +1,6 @@
 """Programs behave the same on the pure and the compiled form. `make test-compiled` runs this file on the latter."""
 
+import ast
 import asyncio
 import dataclasses
 import enum
@@ -26,10 +27,10 @@ from actorkit import (
     ActorSystem,
     Event,
     HandlerFailed,
-    PersistenceSettings,
     PersistentActor,
     Rejected,
     State,
+    SystemSettings,
     applies,
     command,
     query,
@@ -37,6 +38,7 @@ from actorkit import (
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.settings import WriterSettings
 from actorkit.persistence.calls import Call
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.serialization.encoding import Encoding
 from actorkit.sharding.settings import ShardingSettings
 from tests.compatibility.inventory import PUBLIC_MODULES
@@ -98,7 +100,7 @@ def test_the_listed_modules_have_the_expected_form(pytestconfig):
 
 def test_the_version_names_the_form(pytestconfig, tmp_path):
     """https://github.com/python/mypy/issues/6980: only the compiled form crashed on `--version`."""
-    shown = subprocess.check_output([sys.executable, "-m", "actorkit", "--version"], cwd=tmp_path, text=True)
+    shown = subprocess.check_output([Path(sys.executable).with_name("actorkit"), "--version"], cwd=tmp_path, text=True)
     assert shown.endswith(" (compiled)\n" if pytestconfig.getoption("compiled") else " (pure Python)\n")
 
 
@@ -107,6 +109,12 @@ def test_nothing_public_is_compiled():
     modules = [importlib.import_module(name) for name in PUBLIC_MODULES]
     public = [vars(module).get(name) for module in modules for name in getattr(module, "__all__", ())]
     assert [each for each in public if getattr(each, "__module__", None) in COMPILED] == []
+
+
+@pytest.mark.parametrize("name", COMPILED)
+def test_a_compiled_module_has_no_raise_from_which_mypyc_would_ignore(name):
+    source = Path(importlib.import_module(name).__file__).with_name(f"{name.rpartition('.')[2]}.py").read_text()
+    assert [node.lineno for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Raise) and node.cause] == []
 
 
 async def test_a_traceback_shows_the_handlers_line(tank):
@@ -150,13 +158,16 @@ async def test_numbers_of_other_classes_work_as_settings_and_options(convert):
     classes = {"persistence": PersistenceSettings, "sharding": ShardingSettings, "writer": WriterSettings}
     settings = {name: with_numbers(cls(), convert) for name, cls in classes.items()}
     key = enum.StrEnum("Key", ["first"]).first
-    async with ActorSystem(MemoryJournal(payload_max_bytes=convert(10**6)), **settings) as system:
+    async with ActorSystem(
+        MemoryJournal(payload_max_bytes=convert(10**6)), settings=SystemSettings(**settings)
+    ) as system:
         pour = system.get(Tank, "a").pour.options(idempotency_key=key, deadline_s=convert(30.0))
         assert [await pour(2), await pour(2), await system.get(Tank, "a").level()] == [2, 2, 2]
 
 
 async def test_infinity_works_as_a_limit():
-    async with ActorSystem("memory://", persistence=PersistenceSettings(calls_max=math.inf)) as system:
+    settings = SystemSettings(persistence=PersistenceSettings(calls_max=math.inf))
+    async with ActorSystem("memory://", settings=settings) as system:
         assert await asyncio.gather(*(system.get(Tank, "a").pour(1) for _ in range(2))) == [1, 2]
 
 
@@ -180,18 +191,19 @@ def test_a_value_that_contains_itself_does_not_overflow_the_stack():
         Encoding(record, "")
 
 
-async def test_calls_and_activations_leak_no_memory():
+def test_calls_and_activations_leak_no_memory():
     """https://github.com/mypyc/mypyc/issues/555: compiled objects leaked their dictionaries."""
 
-    async def blocks_after(entities):
+    async def use(entities):
         async with ActorSystem("memory://") as system:
             tanks = [system.get(Tank, str(number)) for number in range(entities)]
             calls = [(t.pour(1), t.pour(-1), t.pour.options(idempotency_key="k")(1), t.level()) for t in tanks]
             await asyncio.gather(*(call for each in calls for call in each), return_exceptions=True)
-        del system, tanks, calls
-        await asyncio.sleep(0)
+
+    def blocks_after(entities):
+        asyncio.run(use(entities))
         gc.collect()
         return sys.getallocatedblocks()
 
-    counts = [await blocks_after(1_000) for _ in range(4)]
+    counts = [blocks_after(1_000) for _ in range(4)]
     assert min(after - before for before, after in pairwise(counts)) < 500
