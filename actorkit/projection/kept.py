@@ -11,7 +11,6 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
-from sqlalchemy.sql.base import Executable
 
 __all__ = [
     "CURSOR",
@@ -123,7 +122,7 @@ class Followed(NamedTuple):
         return ("2:" if self.excludes_old else "") + self.journal + (f"!{self.stopped}" if self.stopped else "")
 
 
-def upsert(dialect: str, table: sa.Table, *, only_new: bool = False) -> Executable:
+def upsert(dialect: str, table: sa.Table, *, only_new: bool = False) -> sa.Insert:
     """Inserts rows, or replaces those with the same key."""
     insert: Callable[[sa.Table], Any] = postgresql.insert if dialect == "postgresql" else sqlite.insert
     statement = insert(table)

@@ -21,9 +21,10 @@ from actorkit.journal.protocols import Recorded
 from actorkit.projection.columns import Columns, is_text
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.fold import fold
-from actorkit.projection.kept import KEEPS_ROWS, STATE, is_passing, upsert
+from actorkit.projection.kept import KEEPS_ROWS, STATE, is_passing
 from actorkit.projection.names import quoted
 from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
+from actorkit.projection.row_store import RowStore
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table, deletes_rows
 from actorkit.transactions.shares import transaction_id
@@ -173,14 +174,9 @@ class Rows(Output):
 
     def store_as_json(self, columns: Collection[str]) -> None:
         self.columns = Columns(self._table, self._dialect, columns)
-        sql, key, version = self.columns.sql, self.columns.key, self.columns.version
-        self.tables, self.convertible = {self.name: sql}, self.columns.convertible
+        self.tables, self.convertible = {self.name: self.columns.sql}, self.columns.convertible
         self._has_new_columns = len(columns) < len(self.convertible)
-        wanted = key.in_(sa.bindparam("ids"))
-        self._delete = sa.delete(sql).where(wanted)
-        if version is not None:
-            wanted = sa.tuple_(key, version).in_(sa.select(key, sa.func.max(version)).where(wanted).group_by(key))
-        self._read_newest, self._upsert = sa.select(sql).where(wanted), upsert(self._dialect, sql)
+        self._store: RowStore | None = None
 
     async def take(self, db: AsyncConnection | None, records: Sequence[Recorded]) -> dict[str, FailedEvent]:
         assert db is not None
@@ -219,11 +215,8 @@ class Rows(Output):
     async def _take(
         self, db: AsyncConnection, by_id: Mapping[str, list[Recorded]], failures: dict[str, FailedEvent]
     ) -> None:
-        found = await db.execute(self._read_newest, {"ids": list(by_id)})
-        names = list(found.keys())
-        before = {
-            row[self._table.key_name]: row for row in (dict(zip(names, each, strict=True)) for each in found.all())
-        }
+        store = self._store = self._store or RowStore(self.columns, db.dialect)
+        before = await store.newest(db, by_id)
         rows: list[dict[str, Any]] = []
         deleted: list[str] = []
         for id, records in by_id.items():
@@ -234,9 +227,9 @@ class Rows(Output):
             if failure is not None:
                 failures[failure.record.stream] = failure
         if deleted:
-            await db.execute(self._delete, {"ids": deleted})
+            await store.delete(db, deleted)
         if rows:
-            await db.execute(self._upsert, rows)
+            await store.upsert(db, rows)
 
 
 class _Statements(Output):

@@ -17,6 +17,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.projection import Projections
 from actorkit.projection.columns import Columns
 from actorkit.projection.engine import engine_of
+from actorkit.projection.row_store import RowStore
 from tests.projection.boxes import Box, Put
 from tests.projection.kit import table
 
@@ -93,7 +94,7 @@ def test_plain_sql_finds_and_reads_what_was_stored(url, fields):
             async with engine.begin() as db:
                 await db.run_sync(columns.sql.drop, checkfirst=True)
                 await db.run_sync(columns.sql.create)
-                await db.execute(sa.insert(columns.sql), columns.to_sql(declared(id="a")))
+                await RowStore(columns, db.dialect).upsert(db, [columns.to_sql(declared(id="a"))])
                 row = columns.of_sql((await db.execute(sa.select(columns.sql))).mappings().one())
                 for n, (_, stored) in enumerate(fields):
                     assert getattr(row, f"c{n}") == stored
@@ -105,6 +106,25 @@ def test_plain_sql_finds_and_reads_what_was_stored(url, fields):
             await engine.dispose()
 
     asyncio.run(check())
+
+
+async def test_rows_are_found_and_deleted_by_any_id(url):
+    ids = ["", "1", "01", "1.0", "NULL", "null", '"', "'", "\\", "\\u0000", "{a,b}", "[1]", " a\n\x01", "é😀", "%s ?"]
+    engine, declared = engine_of(url), table(größe=(list[int] | None, None))
+    # On SQLite, release 0.1.1 stored a key of a NewType as JSON.
+    for as_json in [(), ("id",)] if engine.dialect.name == "sqlite" else [()]:
+        columns = Columns(declared, engine.dialect.name, as_json)
+        rows = {id: columns.to_sql(declared(id=id, größe=[n] if n else None)) for n, id in enumerate(ids)}
+        async with engine.begin() as db:
+            await db.run_sync(columns.sql.create)
+            store = RowStore(columns, db.dialect)
+            await store.upsert(db, list(rows.values()))
+            for id in ids:
+                assert await store.newest(db, [id]) == {id: rows.pop(id)}
+                await store.delete(db, [id])
+                assert await store.newest(db, ids) == rows
+            await db.run_sync(columns.sql.drop)
+    await engine.dispose()
 
 
 def test_given_events_there_are_these_rows(table_rows):
