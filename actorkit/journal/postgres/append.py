@@ -252,6 +252,12 @@ class PostgresAppender:
             "duplicate nodes."
         )
 
+    async def warm_up(self) -> None:
+        """Run the usual statements on no rows, so that the next batch finds a live connection with them prepared."""
+        await self._connections.read(_LOOK_UP, [], [])
+        await self._connections.read(_APPEND, *Plan({}, {}, set(), set()).arguments())
+        await self._connections.read(_APPEND_ONE, *[None] * 15)
+
     async def _keeps_attributes(self) -> bool:
         """Return whether the journal has the table of attributes. Runs must work without it, so this only warns."""
         if not (before := self._has_attribute_table):

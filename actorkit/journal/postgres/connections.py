@@ -53,6 +53,7 @@ class Database:
     """A journal's connection pool, with a quota for each kind of work so that no kind can starve another.
 
     Appends, leases and heartbeats are urgent: they go first, and may open two connections beyond ``connections_max``.
+    Appends use the pool's reserved session, because preparing them takes as long as many commits.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class Database:
     ) -> None:
         size = settings.connections_max
         pool = self.pool = Pool(Servers(address, schema, settings, password), settings, size=size, most=size + 2)
-        self.appends = Connections(pool, settings, most=1, urgent=True)
+        self.appends = Connections(pool, settings, most=1, urgent=True, reserve=True)
         self.leases = Connections(pool, settings, most=1, urgent=True)
         """The connection for writes to leases, and for the read of promises that follows. Acquiring a shard may wait
         for appends, so heartbeats must not share it.
@@ -74,12 +75,15 @@ class Database:
 class Connections:
     """One kind of work's share of the connection pool. At most ``most`` statements run at once; the others wait."""
 
-    def __init__(self, pool: Pool, settings: PostgresSettings, *, most: int, urgent: bool = False) -> None:
+    def __init__(
+        self, pool: Pool, settings: PostgresSettings, *, most: int, urgent: bool = False, reserve: bool = False
+    ) -> None:
         self.place = pool.servers.place
         self._pool = pool
         self._servers = pool.servers
         self._settings = settings
         self._urgent = urgent
+        self._reserve = reserve
         self._free = asyncio.Semaphore(most)
         self._waiting = 0
         self._notices: tuple[str, Callable[..., None]] | None = None
@@ -215,7 +219,8 @@ class Connections:
 
     async def _execute(self, statement: str, arguments: tuple[object, ...], writes: bool) -> list[Any]:
         pool = self._pool
-        session = await pool.take(urgent=self._urgent, patience_s=_PATIENCE_S if self._urgent else None)
+        patience_s = _PATIENCE_S if self._urgent else None
+        session = await pool.take(urgent=self._urgent, reserve=self._reserve, patience_s=patience_s)
         timer = asyncio.get_running_loop().call_later(self._settings.answer_timeout_s, self._give_up, session)
         usable = False
         try:
@@ -226,6 +231,8 @@ class Connections:
             rows = await session.run(statement, arguments)
             if writes and session.must_confirm:
                 await session.confirm()
+            # The warm-up of appends fires their triggers, but leaves nothing to confirm.
+            session.must_confirm = False
             usable = not session.standby_skipped and self._servers.is_current(session)
         except FAILURES as error:
             translated = self._translate(error)

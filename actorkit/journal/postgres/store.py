@@ -112,6 +112,7 @@ class PostgresJournal(ComposedStore):
         log = ArchivedLog(recent, self.archive)
         schemas = PostgresSchemas(general, FeatureMarker(self, self._mark))
         gap_tables = PostgresGapTables(general)
+        database.pool.warm_up = self._appender.warm_up
         self._browser = PostgresBrowser(database.browsing)
         self._inbox = PostgresInbox(general, inbox_channel)
         self._members = PostgresMembers(database.members, sealed_files(settings.lock_directory, self.secret))
