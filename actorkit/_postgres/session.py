@@ -68,6 +68,7 @@ _JOURNAL_SETTINGS: Final = {
     "enable_bitmapscan": "off",
     "enable_indexscan": "on",
     "enable_nestloop": "on",
+    "enable_tidscan": "on",
     "jit": "off",
     # actorkit enforces the time limit itself.
     "statement_timeout": "0",

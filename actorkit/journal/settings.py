@@ -113,7 +113,7 @@ class PostgresSettings(msgspec.Struct, frozen=True, kw_only=True):
     priority, and open up to two more if they would have to wait. Each connection uses 5 to 10 MiB on the server.
     """
     idle_timeout_s: float = 5.0
-    """The time after which an unused connection is closed."""
+    """The time after which an unused connection is closed. The connection for appends is checked instead."""
     connect_timeout_s: float = 3.0
     """The time limit for connecting, unless the URL has a ``connect_timeout``."""
     answer_timeout_s: float = 8.0

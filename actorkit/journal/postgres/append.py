@@ -82,7 +82,7 @@ _CHECK: Final = """
                     WHERE sender = wanted.stream AND target = wanted.name AND message.number = wanted.number)
                 ELSE (SELECT true FROM due
                     WHERE NOT due.lane AND due.stream = wanted.stream AND due.name = wanted.name
-                        AND due.at_us = wanted.number)
+                        AND due.at_us + 0 = wanted.number) -- The sum rules out a scan of the index due_at.
                 END IS NULL;
         EXIT storing WHEN FOUND;
     END IF;"""

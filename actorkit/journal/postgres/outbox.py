@@ -72,7 +72,7 @@ _UNACKNOWLEDGED: Final = """
     SELECT CASE WHEN name IS NULL
         THEN (SELECT true FROM message WHERE sender = wanted.sender AND message.number = wanted.number LIMIT 1)
         ELSE (SELECT true FROM due
-            WHERE NOT lane AND due.stream = wanted.sender AND due.name = wanted.name AND at_us = wanted.number)
+            WHERE NOT lane AND due.stream = wanted.sender AND due.name = wanted.name AND at_us + 0 = wanted.number)
         END IS NOT NULL
     FROM unnest($1::bytea[], $2::bigint[], $3::bytea[]) WITH ORDINALITY AS wanted(sender, number, name, n) ORDER BY n"""
 
@@ -123,7 +123,9 @@ BEGIN
         WHEN 'delete' THEN
             DELETE FROM due WHERE NOT lane AND stream = op.stream;
             DELETE FROM snapshot WHERE stream = op.stream;
-            DELETE FROM run WHERE stream = op.stream;
+            -- Only the primary key has this order. A plain condition could scan the index by phase.
+            DELETE FROM run WHERE ctid = (
+                SELECT ctid FROM run WHERE stream BETWEEN op.stream AND op.stream ORDER BY stream LIMIT 1);
         WHEN 'wait' THEN
             UPDATE due SET at_us = op.at_us, tries = op.number WHERE lane AND stream = op.stream AND name = op.name
                 AND EXISTS (SELECT FROM message WHERE sender = op.stream AND target = op.name);

@@ -1,0 +1,74 @@
+"""Appends keep a prepared connection, and plans that were made for empty tables stay cheap."""
+
+import asyncio
+from contextlib import nullcontext
+
+import pytest
+
+from actorkit.journal.postgres import PostgresJournal, append, outbox
+from actorkit.journal.records import Appended
+from actorkit.journal.settings import PostgresSettings
+from actorkit.testing.contract.journal import some_append, take_shards
+from tests.journal.test_postgres import asking, opened
+from tests.support.pgbouncer import running_pgbouncer
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=["direct", "smallest pool", "pgbouncer"])
+async def journal(request, postgres, monkeypatch):
+    monkeypatch.setattr("actorkit._postgres.pool._TICK_S", 0.01)
+    monkeypatch.setattr("actorkit._postgres.pool._LEND_AFTER_S", 100)
+    monkeypatch.setattr("actorkit.journal.postgres.connections._PATIENCE_S", 100)
+    settings = PostgresSettings(connections_max=1 if request.param == "smallest pool" else 4, idle_timeout_s=0.2)
+    is_pooled = request.param == "pgbouncer"
+    with running_pgbouncer(postgres, "transaction") if is_pooled else nullcontext(postgres.url) as url:
+        journal = PostgresJournal(url, schema=postgres.new_schema(), settings=settings)
+        await journal.open(4)
+        await take_shards(journal, [0], owner="me")
+        await journal.append([some_append(0)])
+        yield journal
+        await journal.close()
+
+
+def prepared(journal, statement):
+    pool = journal._database.pool
+    return [each for each in pool._since_s if statement in each._statements and not each.raw.is_closed()]
+
+
+async def test_appends_stay_on_their_connection_beside_reads(journal):
+    """Each connection introspects types anew: https://github.com/MagicStack/asyncpg/issues/1206"""
+    before = prepared(journal, append._APPEND)
+    for n in range(1, 21, 2):
+        await asyncio.gather(journal.status(), journal.append([some_append(n, b"a", b"b")]))
+        assert prepared(journal, append._APPEND) == before
+
+
+async def test_the_idle_connection_is_checked_and_kept(journal):
+    """https://github.com/MagicStack/asyncpg/issues/1268"""
+    before = prepared(journal, append._APPEND)
+    assert await until(lambda: prepared(journal, append._APPEND_ONE)) == before
+    assert await journal.append([some_append(1)]) == [Appended(2)]
+
+
+async def test_a_lost_connection_is_prepared_before_the_next_append(journal):
+    """https://github.com/transact-rs/sqlx/issues/3051"""
+    prepared(journal, append._APPEND)[0].raw.terminate()
+    await until(lambda: prepared(journal, append._APPEND))
+    assert await journal.append([some_append(1)]) == [Appended(2)]
+
+
+async def test_plans_for_empty_tables_do_not_scan_a_secondary_index(postgres):
+    """https://github.com/MagicStack/asyncpg/issues/76"""
+    schema = postgres.new_schema()
+    settings = PostgresSettings(connections_max=1)
+    async with opened(postgres, schema, settings) as journal, asking(postgres, schema) as beside:
+        await beside.execute("VACUUM ANALYZE run, due")
+        run = journal._database.general.read
+        await run("""SELECT owe(ARRAY[json_populate_record(NULL::batch_owed, '{"kind": "delete", "stream": "a"}')])""")
+        await run(outbox._UNACKNOWLEDGED, [b"a"], [1], [b"r"])
+        await run("SELECT pg_stat_force_next_flush()")
+        used = "SELECT array_agg(indexrelname) FROM pg_stat_user_indexes WHERE schemaname = $1 AND idx_scan > 0"
+        names = await beside.fetchval(f"{used} AND relname IN ('run', 'due')", schema)
+        assert sorted(names) == ["due_pkey", "run_pkey"]
