@@ -2,6 +2,7 @@
 
 ``peers.py`` lists the peers, ``programs/`` has their programs, ``measuring.py`` runs one, and ``page.py`` renders.
 ``transfers.py`` measures the ways to move money between accounts, and ``jobs.py`` the job queues.
+``large.py`` compares a large journal with an empty one.
 """
 
 from __future__ import annotations
@@ -10,9 +11,9 @@ import argparse
 import json
 import subprocess
 import sys
-import tempfile
 import time
 import traceback
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -20,10 +21,11 @@ from bench.compare import machine
 from bench.compare.environments import BUILD, ROOT, NotInstalled, conda_forge
 from bench.compare.job_systems import SYSTEMS
 from bench.compare.jobs import measure_jobs
-from bench.compare.measuring import measure
+from bench.compare.large import measure_large
+from bench.compare.measuring import Comparison
 from bench.compare.page import write_page
 from bench.compare.peers import BY_NAME, PEERS, baseline_of, interpreter
-from bench.compare.processes import TEMPORAL, PeerFailed, kill_with_descendants
+from bench.compare.processes import TEMPORAL, PeerFailed, kill_with_descendants, scratch
 from bench.compare.transfers import measure_transfers
 
 RESULTS = Path(__file__).with_name("results.json")
@@ -31,7 +33,8 @@ REPORT = "report"
 REPORT_MAX_S = 1_800
 TRANSFERS = "transfers"
 JOBS = "jobs"
-PARTS = [*BY_NAME, TRANSFERS, JOBS, REPORT]
+LARGE = "large"
+PARTS = [*BY_NAME, LARGE, TRANSFERS, JOBS, REPORT]
 GROUPS = {peer.group: [each.name for each in PEERS if each.group == peer.group] for peer in PEERS}
 
 
@@ -40,7 +43,7 @@ def _install(part: str) -> None:
         for system in SYSTEMS:
             interpreter(system.environment)
         return
-    if part in (REPORT, TRANSFERS):
+    if part in (LARGE, REPORT, TRANSFERS):
         interpreter("actorkit")
         return
     baseline_of(BY_NAME[part]).command()
@@ -65,25 +68,21 @@ def _measure_report(directory: Path, *, quick: bool) -> dict[str, Any]:
     return {"figures": json.loads(output.read_text())}
 
 
-def _measure_part(part: str, data: Path, *, quick: bool) -> dict[str, Any]:
+def _measure_part(part: str, data: Path, comparison: Comparison, *, quick: bool) -> dict[str, Any]:
     """The part's results, or the reason why there are none."""
     try:
         _install(part)
-        with tempfile.TemporaryDirectory(prefix="compare-", dir=data, ignore_cleanup_errors=True) as name:
-            directory = Path(name)
-            directory.chmod(0o755)  # Under root, PostgreSQL runs as another user.
-            described = machine.describe(directory)
-            if part == REPORT:
-                return {"machine": described, **_measure_report(directory, quick=quick)}
-            if part == JOBS:
-                return {"machine": described, **measure_jobs(directory, quick=quick)}
-            if part == TRANSFERS:
-                return {"machine": described, **measure_transfers(directory, quick=quick)}
-            return {"machine": described, **measure(BY_NAME[part], directory, quick=quick)}
+        if part in BY_NAME:
+            return comparison.measure(BY_NAME[part])
+        comparison.close()
+        measure = {LARGE: measure_large, TRANSFERS: measure_transfers, JOBS: measure_jobs, REPORT: _measure_report}
+        with scratch(data) as directory:
+            return {"machine": machine.describe(directory), **measure[part](directory, quick=quick)}
     except NotInstalled as error:
         problem = f"could not be installed: {error}"
     except Exception as error:  # noqa: BLE001 - one peer's failure must not lose the others' results
         traceback.print_exc()
+        comparison.close()  # The shared programs may be what failed.
         problem = f"failed: {error}"
     return {"problem": problem.replace(f"{ROOT}/", "")}
 
@@ -120,12 +119,14 @@ def main() -> int:
     docs.mkdir(parents=True, exist_ok=True)
     results = json.loads(file.read_text()) if file.exists() else {}
     parts = [] if arguments.render else arguments.parts
-    for number, part in enumerate(parts, 1):
-        print(f"[{number}/{len(parts)}] {part}", flush=True)
-        begin_s = time.monotonic()
-        results[part] = _measure_part(part, arguments.data.resolve(), quick=arguments.quick)
-        file.write_text(json.dumps(results, indent=1, allow_nan=False) + "\n")
-        print(f"    {results[part].get('problem', 'measured')} ({time.monotonic() - begin_s:.0f} s)", flush=True)
+    data = arguments.data.resolve()
+    with closing(Comparison(data, quick=arguments.quick)) as comparison:
+        for number, part in enumerate(parts, 1):
+            print(f"[{number}/{len(parts)}] {part}", flush=True)
+            begin_s = time.monotonic()
+            results[part] = _measure_part(part, data, comparison, quick=arguments.quick)
+            file.write_text(json.dumps(results, indent=1, allow_nan=False) + "\n")
+            print(f"    {results[part].get('problem', 'measured')} ({time.monotonic() - begin_s:.0f} s)", flush=True)
     print(f"wrote {write_page(results, docs).relative_to(ROOT)}")
     return int(any(results[part].get("problem", "").startswith("failed") for part in parts))
 

@@ -18,6 +18,8 @@ IDLE_S = 0.05
 class Link(Protocol):
     def exchange(self, requests: list[Request], wait_s: float) -> list[Reply]: ...
 
+    def close(self) -> None: ...
+
 
 class Driver:
     """Requests go to the entities in turn. With ``new_keys``, for workflows, each request has a key of its own."""
@@ -40,6 +42,10 @@ class Driver:
             schedule.record([(id - first, status) for id, status in replies if id >= first], self._clock() - begin_s)
             self.acknowledged.update([id % keys for id, status in replies if status == DONE])
         self.next_id += schedule.count
+
+    def disconnect(self) -> None:
+        """Gives up the requests in flight. The next request connects again."""
+        self._link.close()
 
     def status_of(self, units: int, timeout_s: float) -> int | None:
         """Sends one command, and returns its status, or ``None`` after the timeout."""

@@ -9,6 +9,13 @@ from bench.compare.peers import PEERS, Peer
 
 Result = dict[str, Any]
 LOADS = ("light", "half", "full")
+SHAPES = {
+    "many": "1,000 entities",
+    "many_keyed": "1,000 entities, with keys",
+    "one": "one entity",
+    "one_keyed": "one entity, with keys",
+}
+"""The titles of the loads under which throughput is measured."""
 
 
 def measured(results: dict[str, Result], *groups: str) -> list[tuple[Peer, Result]]:
@@ -17,10 +24,13 @@ def measured(results: dict[str, Result], *groups: str) -> list[tuple[Peer, Resul
     return [(peer, results[peer.name]) for peer in peers if "peak" in results.get(peer.name, {})]
 
 
-def ratios(result: Result, shape: str) -> list[float]:
-    """actorkit's throughput divided by the peer's, for each interleaved round."""
-    rates = result["peak"][shape]
-    return [ours / theirs for ours, theirs in zip(rates["baseline"], rates["own"], strict=True)]
+def ratios(result: Result, shape: str, side: str = "baseline", by: str = "own") -> list[float]:
+    """One side's throughput divided by another's, for each interleaved round. By default, actorkit's by the peer's.
+
+    Empty if that was not measured.
+    """
+    rates = result["peak"].get(shape, {})
+    return [ours / theirs for ours, theirs in zip(rates[side], rates[by], strict=True)] if side in rates else []
 
 
 def transfer_ratios(case: Result, way: str) -> list[float]:

@@ -7,7 +7,17 @@ from pathlib import Path
 from statistics import median
 
 from bench.compare import plots
-from bench.compare.figures import LOADS, Result, job_ratios, measured, median_resumed_s, number, ratios, transfer_ratios
+from bench.compare.figures import (
+    LOADS,
+    SHAPES,
+    Result,
+    job_ratios,
+    measured,
+    median_resumed_s,
+    number,
+    ratios,
+    transfer_ratios,
+)
 from bench.compare.job_systems import ISOLATED, SHARED, SYSTEMS, JobSystem
 from bench.compare.peers import PEERS, Peer, baseline_of
 from bench.compare.transfers import WAYS, Way
@@ -32,13 +42,25 @@ write is synced to disk. actorkit's authors wrote all the programs, and ran them
 METHOD = """\
 ## Method
 
-- **Databases.** Each peer except Temporal starts on a new PostgreSQL server, reached over loopback TCP. The driver, the
-  program and the database share the machine's cores. A slower disk favours systems that combine writes in one commit.
+- **Databases.** The peers of a section share a new PostgreSQL server, reached over loopback TCP, and each has its own
+  database. Temporal uses SQLite. The driver, the program and the database share the machine's cores. A slower disk
+  favours systems that combine writes in one commit.
+- **Checkpoints.** For commands and workflows, PostgreSQL starts a checkpoint every 30 s, ten times as often as by
+  default. Checkpoints and autovacuum run during the rounds of both sides. The last tables count the checkpoints.
+- **Warm-up.** actorkit first takes over a million commands, with keys except behind FastAPI. Each of the 1,000 entities
+  then has more keys than its cache holds (1,024), so every key is looked up in the journal. Each has also passed its
+  snapshot interval (1,000 events). Pekko gets at least as many commands. For workflows, actorkit first finishes more
+  runs than its cache of stream ids holds (100,000). Commands reach that limit, and the limit of 100,000 active
+  entities, only in the last load on the large journal. No key gets old enough to expire, and no retention runs. The
+  other peers get a short warm-up, so their tables stay smaller than actorkit's.
 - **Python.** All Python programs run on conda-forge's optimised interpreter, with uvloop and the garbage collector
   settings of `actorkit.run`. Ray's actor process keeps Ray's defaults.
 - **Peak throughput** is measured after a warm-up. Each caller calls again as soon as it has its reply. A peer's rounds
   alternate with rounds of actorkit on the same server, and each ratio is the median over these pairs. actorkit's own
-  row is a separate run, so dividing two rows gives a slightly different ratio.
+  row has separate rounds, so dividing two rows gives a slightly different ratio. One actorkit process serves all peers
+  of a section, so the later peers meet it with a larger journal.
+- **CPU time** is that of the program with its child processes, and that of all PostgreSQL processes during its round.
+  It leaves out the driver and Temporal's server.
 - **Latency** comes from one open-loop driver in another process. It sends requests at a fixed rate, whatever the
   replies do, and counts from the time at which a request was due. Queueing and the driver's own delay are included.
   Errors, timeouts and requests beyond the driver's backlog limit count as failed, and rank as slower than any reply.
@@ -46,11 +68,15 @@ METHOD = """\
   that a web server does not hide their differences.
 - **Full load** is the rate that the same driver reached in a closed loop just before. A system has no reserve at this
   rate, so its queue can grow for the whole run. Expect these latencies to vary widely between runs.
-- **Tail latency** comes from runs of a few seconds. A single stall of a tenth of a second, in the program, the
-  database or the machine, decides the 99th percentile of such a run.
-- **Durability check.** At the end, each program is killed at full load. A new process then counts the stored commands
-  of each entity, or lists the finished workflows. A peer fails if anything acknowledged is missing. The database is
-  never killed, so this check does not test its syncing."""
+- **Tail latency.** The light load starts after a vacuum and a checkpoint, and lasts until the next checkpoint is due. A
+  single stall, in the program, the database or the machine, can decide its 99.9th percentile. For workflows, that is
+  the slowest run. Half and full load last a few seconds, so one stall can decide their 99th percentile.
+- **Durability check.** Each program is killed at full load: a peer at the end, and actorkit before its warm-up. A new
+  process then counts the stored commands of each entity, or lists the finished workflows. actorkit counts again at
+  the end, without a kill. A program fails if anything acknowledged is missing. The database is never killed, so this
+  check does not test its syncing.
+- **Deduplication check.** A program gets one key twice at once, and twice more after its kills and its warm-up. It
+  fails unless it stores one command and always gives the same reply."""
 
 REPEAT = """\
 ## Repeat the measurements
@@ -74,23 +100,30 @@ def _table(head: list[str], rows: Iterable[list[str]], *, figures: bool = True) 
 
 def _spread(values: list[float]) -> str:
     span = f" ({number(min(values))} to {number(max(values))})" if len(values) > 1 else ""
-    return number(median(values)) + span
+    return _median(values) + span
+
+
+def _median(values: list[float]) -> str:
+    return number(median(values)) if values else ""
+
+
+def _cpu(result: Result, shape: str, side: str) -> str:
+    return " + ".join(map(number, result["cpu_us"].get(shape, {}).get(side, ())))
 
 
 def _distinct(values: Iterable[object]) -> str:
     return " or ".join(dict.fromkeys(map(str, values)))
 
 
-def _shapes(peer: Peer, result: Result) -> dict[str, str]:
-    """The loads under which the peer's throughput was measured, with their titles."""
-    plan = result["plan"]
-    many = f"{plan['entities']:,} entities" if plan["entities"] else "concurrent runs"
-    return {"many": many, "one": "one entity"} if peer.group == "commands" else {"many": many}
+def _shapes(peer: Peer) -> dict[str, str]:
+    """The loads of the peer's group, with their titles."""
+    return {"commands": SHAPES, "http": {"many": SHAPES["many"]}, "workflows": {"many": "concurrent runs"}}[peer.group]
 
 
 def _absent(results: Results) -> Iterator[str]:
     titles = {peer.name: peer.title for peer in PEERS}
     titles |= {"transfers": "The comparison of transfers", "jobs": "The comparison of job queues"}
+    titles["large"] = "The large journal"
     titles["report"] = "The comparison of snapshots and actors"
     for name, title in titles.items():
         if problem := results.get(name, {"problem": "has not been measured"}).get("problem"):
@@ -100,47 +133,47 @@ def _absent(results: Results) -> Iterator[str]:
 def _summary(results: Results) -> Iterator[str]:
     yield "## Summary"
     yield "Each figure is actorkit's peak throughput divided by the peer's. Above one, actorkit is faster."
+    shapes = "many", "one", "many_keyed", "one_keyed"
     rows = [
         [peer.title, "workflows" if peer.group == "workflows" else "commands"]
-        + [number(median(ratios(result, shape))) if shape in result["peak"] else "" for shape in ("many", "one")]
+        + [_median(ratios(result, shape)) for shape in shapes]
         for peer, result in measured(results)
-        if peer is not baseline_of(peer)
+        if not peer.is_ours
     ]
     if cases := [case for case in results.get("transfers", {}).get("cases", ()) if case["processes"] == 1]:
         rows += [
-            [way.title, "transfers", *(number(median(transfer_ratios(case, way.name))) for case in cases)]
+            [way.title, "transfers", *(number(median(transfer_ratios(case, way.name))) for case in cases), "", ""]
             for way in WAYS[1:]
         ]
     if "systems" in (jobs := results.get("jobs", {})):
         rows += [
-            [peer.title, f"jobs ({ours.title})", number(median(job_ratios(jobs, ours.name, peer.name))), ""]
+            [peer.title, f"jobs ({ours.title})", number(median(job_ratios(jobs, ours.name, peer.name))), "", "", ""]
             for peer in SYSTEMS
             if peer.is_peer
             for ours in (ISOLATED, SHARED)
         ]
-    yield _table(["against", "work", "many entities or runs", "one entity"], rows)
+    yield _table(["against", "work", "many entities or runs", "one entity", "many, with keys", "one, with keys"], rows)
     if absent := list(_absent(results)):
         yield "Missing from this page:"
         yield "\n".join(absent)
     machines = {peer.title: result["machine"] for peer, result in measured(results)}
     if cases:
         machines["transfers"] = results["transfers"]["machine"]
+    if "peak" in results.get("large", {}):
+        machines["the large journal"] = results["large"]["machine"]
     if "systems" in jobs:
         machines["jobs"] = jobs["machine"]
     if busy := [title for title, machine in machines.items() if machine["busy_percent"] > BUSY_MAX_PERCENT]:
         yield f"**Other work was using the machine** when these measurements began: {', '.join(busy)}."
 
 
-def _throughput(rows: plots.Rows, unit: str) -> str:
-    shapes = _shapes(*rows[0])
-    head = ["", *(text for title in shapes.values() for text in (f"{unit}/s, {title}", "actorkit ÷ peer"))]
-
+def _throughput(rows: plots.Rows, shape: str, title: str, unit: str) -> str:
     def cells(peer: Peer, result: Result) -> Iterator[str]:
-        yield peer.title
-        for shape in shapes:
-            yield _spread(result["peak"][shape]["own"])
-            yield "" if peer is baseline_of(peer) else _spread(ratios(result, shape))
+        yield from (peer.title, _spread(result["peak"].get(shape, {}).get("own", [])))
+        yield _spread(ratios(result, shape))
+        yield _cpu(result, shape, "own")
 
+    head = [title, f"{unit}/s", "actorkit ÷ peer", "CPU µs each, program + server"]
     return _table(head, (list(cells(*row)) for row in rows))
 
 
@@ -150,12 +183,13 @@ def _latency(rows: plots.Rows) -> str:
         yield peer.title
         yield number(loads[-1]["rate"])
         for load in loads:
-            yield " / ".join("failed" if load[name] is None else number(load[name]) for name in ("p50_ms", "p99_ms"))
+            names = ("p50_ms", "p99_ms", "p999_ms") if load is loads[0] else ("p50_ms", "p99_ms")
+            yield " / ".join("failed" if load[name] is None else number(load[name]) for name in names if name in load)
         failed = sum(load["errors"] + load["timeouts"] + load["dropped"] for load in loads)
         yield f"{failed:,} of {sum(load['requests'] for load in loads):,}"
         yield f"{loads[-1]['driver_cpu']:.0%}"
 
-    light = f"at {rows[0][1]['plan']['light_rate']:,}/s"
+    light = "at {light_rate:,}/s for {light_s:g} s".format(**rows[0][1]["plan"])
     head = ["", "full load, per second", light, "at half load", "at full load", "failed", "driver's use of a core"]
     return _table(head, (list(cells(*row)) for row in rows))
 
@@ -166,18 +200,49 @@ def _group(results: Results, images: Path, group: str, heading: str, text: str) 
     unit = "workflows" if group == "workflows" else "commands"
     yield f"## {heading}"
     yield text.format(**rows[0][1]["plan"])
-    plots.throughput(rows, _shapes(*rows[0]), unit, images / f"compare-{group}-throughput.svg")
+    shapes = _shapes(rows[0][0])
+    plots.throughput(rows, shapes, unit, images / f"compare-{group}-throughput.svg")
     yield f"![{heading}: peak throughput](images/compare-{group}-throughput.svg)"
-    yield "The table has the median of the rounds, and their range in parentheses."
-    yield _throughput(rows, unit)
+    yield "Each figure is the median of the rounds, with their range in parentheses."
+    yield from (_throughput(rows, shape, title, unit) for shape, title in shapes.items())
+    if group == "commands":
+        keys = ([peer.title, peer.keys or "None."] for peer in PEERS if peer.group == group)
+        yield _table(["", "idempotency keys"], keys, figures=False)
     plots.latency(rows, images / f"compare-{group}-latency.svg")
     yield f"![{heading}: latency at light, half and full load](images/compare-{group}-latency.svg)"
     yield (
-        "Latencies are in milliseconds, as median / 99th percentile. The light load is the same for all. "
+        "Latencies are in milliseconds, as median / 99th percentile. The light load is the same for all, and also has "
+        "the 99.9th percentile. "
         "Half and full load refer to each system's own capacity through the driver. That capacity is measured once, "
         "apart from the rounds above, so it can be lower or higher than their median."
     )
     yield _latency(rows)
+
+
+def _large(result: Result) -> Iterator[str]:
+    yield "## A large journal"
+    yield (
+        "The same commands run in pure Python on two journals. One starts empty. The other starts with {events:,} "
+        "events of {entities:,} entities, and takes {gb:g} GB. SQL copies these events from ones that actorkit wrote. "
+        "Half of them have a key, and each entity's events are spread over the whole table. The indexes are built "
+        "afterwards, so they are denser than grown ones. PostgreSQL has {shared_buffers} of buffers, and the machine "
+        "has {memory_gib} GiB. A journal that exceeds the machine's memory is not measured.\n\n"
+        "The two nodes alternate for {rounds} rounds of {round_s:g} s per load. Both look up every key in the journal. "
+        "In the last load, each call picks any entity at random, after a warm-up that fills the node with active "
+        "entities. Most calls then recover an entity from the large journal, or create one in the other. By the end, "
+        "the empty journal has grown to {empty:,} events."
+    ).format_map(result["plan"] | result["journal"] | result["postgres"] | result["machine"] | result["added"])
+    titles, sides = SHAPES | {"spread": "all entities"}, ("empty", "large")
+
+    def cells(shape: str) -> Iterator[str]:
+        yield from (titles[shape], *(_spread(result["peak"][shape][side]) for side in sides))
+        yield _spread(ratios(result, shape, "large", "empty"))
+        yield from (*(_cpu(result, shape, side) for side in sides), str(result["checkpoints"][shape]))
+
+    head = ["calls to", *(f"commands/s, {side}" for side in sides), "large ÷ empty"]
+    head += [*(f"CPU µs, {side}: program + server" for side in sides), "checkpoints"]
+    yield _table(head, (list(cells(shape)) for shape in result["peak"]))
+    yield _measured_on(result, result["versions"])
 
 
 def _transfers(result: Result) -> Iterator[str]:
@@ -314,7 +379,8 @@ def _recovery(rows: plots.Rows, images: Path) -> Iterator[str]:
         "second node stands by. Service has resumed when the first request that was due after the kill succeeds. "
         "Requests wait in the driver during the outage; those in flight at the kill fail. The time to finish an "
         "interrupted workflow is not measured. The kills come before the other measurements, so that all histories "
-        "are short."
+        "are short. actorkit notices a crash on the same host at once. After the loss of a host it waits for the "
+        "lease to expire, which this table does not show."
     )
     plots.recovery(rows, images / "compare-recovery.svg")
     yield "![Time until service resumes](images/compare-recovery.svg)"
@@ -343,11 +409,14 @@ def _setups(rows: plots.Rows) -> Iterator[str]:
         yield ", ".join(f"{name} {value}" for name, value in result["versions"].items())
         yield _settings(result["settings"]) or "defaults"
         yield (
-            f"{plan['in_flight']:,} in flight, warm-up {plan['warm_up_s']:g} s, {plan['rounds']} rounds of "
-            f"{plan['round_s']:g} s, {plan['load_s']:g} s per load, timeout {plan['timeout_s']:g} s"
+            f"{plan['in_flight']:,} in flight, {plan['rounds']} rounds of "
+            f"{plan['round_s']:g} s, {plan['load_s']:g} s at half and full load, timeout {plan['timeout_s']:g} s"
         )
+        yield f"{result['warm_up_calls']:,}" if "warm_up_calls" in result else ""
+        yield " + ".join(map(str, result["checkpoints"].values()))
 
-    yield _table(["", "versions", "settings", "measurement"], (list(cells(*row)) for row in rows), figures=False)
+    head = ["", "versions", "settings", "measurement", "calls in the warm-up", "checkpoints in the rounds, by load"]
+    yield _table(head, (list(cells(*row)) for row in rows), figures=False)
     machines = [result["machine"] for _, result in rows]
     facts = {
         "hardware": (f"{each['cores']} cores of {each['processor']}, {each['memory_gib']} GiB" for each in machines),
@@ -362,8 +431,9 @@ def _setups(rows: plots.Rows) -> Iterator[str]:
 
 def _measured_advantages(result: Result, ours: Result | None) -> Iterator[str]:
     for shape, text in (("many", "higher peak throughput"), ("one", "higher throughput on one entity")):
-        if shape in result["peak"] and median(ratios(result, shape)) < 1:
-            yield text
+        for name, suffix in ((shape, ""), (f"{shape}_keyed", " with keys")):
+            if name in result["peak"] and median(ratios(result, name)) < 1:
+                yield text + suffix
     if ours is None:
         return
     pairs = {
@@ -402,9 +472,11 @@ def _blocks(results: Results, images: Path) -> Iterator[str]:
         "Commands",
         "A command takes units from a stock, or is rejected if too few are left. It stores one event, and replies "
         "after the commit. Peak throughput is measured inside the program, with {in_flight:,} calls in flight. The "
-        "latency runs use {entities:,} entities. On one entity, every actorkit command has a random idempotency key, "
-        "and the entity has collected keys for 20 s before the first round. The peers do not deduplicate.",
+        "latency runs use {entities:,} entities and no keys. In the loads with keys, every command has a new random "
+        "idempotency key.",
     )
+    if "peak" in results.get("large", {}):
+        yield from _large(results["large"])
     yield from _group(
         results,
         images,

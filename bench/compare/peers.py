@@ -21,6 +21,7 @@ REQUIREMENTS = {
     "temporal": ["temporalio==1.38.0", UVLOOP],
 }
 """By environment. ``requirements.lock`` pins what has no version here."""
+UNIQUE_KEY = "A unique index on the key. After a violation, the program reads the first reply."
 JVM_OPTIONS = ("-XX:+UseParallelGC", "-Xms2g")
 
 
@@ -49,6 +50,12 @@ class Peer:
     source: str
     setup: str
     better: str = ""
+    keys: str = ""
+    """How the program deduplicates commands by idempotency key. Empty if it does not."""
+
+    @property
+    def is_ours(self) -> bool:
+        return self.name == baseline_of(self).name
 
 
 PEERS = (
@@ -60,6 +67,7 @@ PEERS = (
         "actorkit_commands.py",
         "One node with the default settings, which include snapshots and fenced writes. A restarted node sees from "
         "a lock file that the killed one has died. On another host it would wait 3 s for the lease.",
+        keys="Built in. The key is stored with the event, and looked up in an index of the journal.",
     ),
     Peer(
         "pekko",
@@ -71,6 +79,8 @@ PEERS = (
         "runs without Cluster Sharding and takes no snapshots. That saves work per command, but leaves out routing and "
         "protection against a second node. An entity waits for each commit before it takes its next command.",
         "Uses all cores in one process. Has many journal plugins, streams, and Akka's long history in production.",
+        keys="Not built in. The key is in the event, and the state maps every key to its reply. That needs no read and "
+        "no index, but memory for each key.",
     ),
     Peer(
         "row-locks",
@@ -82,6 +92,7 @@ PEERS = (
         "updates the row and inserts the reservation.",
         "Needs no framework. Offers interactive transactions, and SQL queries on the current state. Processes hold no "
         "state, so a restarted one has nothing to reload.",
+        keys=UNIQUE_KEY,
     ),
     Peer(
         "one-statement",
@@ -91,6 +102,7 @@ PEERS = (
         "one_statement.py",
         "The same tables, but a conditional `UPDATE` decides and inserts the reservation in one round trip.",
         "The simplest choice where the decision can be written in SQL.",
+        keys=UNIQUE_KEY,
     ),
     Peer(
         "eventsourcing",
@@ -102,6 +114,7 @@ PEERS = (
         "each commit, to keep one global order of events.",
         "Works in synchronous code, with no cluster or event loop. Saves several aggregates in one transaction, and "
         "supports more databases.",
+        keys="The key is in the event, and the aggregate maps every key to its reply.",
     ),
     Peer(
         "casty",
@@ -110,7 +123,8 @@ PEERS = (
         _python("casty", "casty_commands"),
         "casty_commands.py",
         "One node without a cluster, with durable actors on its SQL store. It overwrites the actor's state, and stores "
-        "neither an event nor the reservation.",
+        "neither an event nor the reservation. It is not measured with idempotency keys, because every command "
+        "would write all earlier keys again with the state.",
         "Can replicate state in memory, with no database. Handlers can await. Has distributed collections, and "
         "supports MySQL.",
     ),
@@ -125,6 +139,7 @@ PEERS = (
         "one call would be faster. The kill hits the actor's process only. Ray restarts it and resends the open calls, "
         "which can then take effect twice.",
         "Distributes heavy computation, GPUs and large objects over many machines. Restarts its own workers.",
+        keys=UNIQUE_KEY,
     ),
     Peer(
         "fastapi-actorkit",

@@ -11,15 +11,16 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
 from bench.compare.figures import LOADS, Result, median_resumed_s, number
-from bench.compare.peers import Peer, baseline_of
+from bench.compare.peers import Peer
 
 Rows = list[tuple[Peer, Result]]
 OURS, THEIRS = "#0b6bcb", "#8b929a"
 
 
 def _panels(rows: Rows, titles: list[str]) -> tuple[Figure, list[Axes]]:
-    figure = Figure(figsize=(9, 1.1 + 0.32 * len(rows)), layout="constrained", facecolor="white")
-    panels = list(figure.subplots(1, len(titles), sharey=True, squeeze=False)[0])
+    lines = 2 if len(titles) == 4 else 1
+    figure = Figure(figsize=(9, lines * (1.1 + 0.32 * len(rows))), layout="constrained", facecolor="white")
+    panels = list(figure.subplots(lines, len(titles) // lines, sharey=True, squeeze=False).flat)
     for panel, title in zip(panels, titles, strict=True):
         panel.set_title(title, loc="left", fontsize=11)
         panel.set_yticks(range(len(rows)), [peer.title for peer, _ in rows])
@@ -32,7 +33,7 @@ def _panels(rows: Rows, titles: list[str]) -> tuple[Figure, list[Axes]]:
 
 
 def _colour(peer: Peer) -> str:
-    return OURS if peer is baseline_of(peer) else THEIRS
+    return OURS if peer.is_ours else THEIRS
 
 
 def _plain_ticks(panel: Axes) -> None:
@@ -40,12 +41,13 @@ def _plain_ticks(panel: Axes) -> None:
     panel.xaxis.set_minor_formatter(NullFormatter())
 
 
-def _bars(panel: Axes, rows: Rows, values: list[float | None], label: str) -> None:
+def _bars(panel: Axes, rows: Rows, values: list[float | None], label: str, absent: str) -> None:
     bars = panel.barh(
         range(len(rows)), [value or 0 for value in values], 0.6, color=[_colour(peer) for peer, _ in rows]
     )
-    panel.bar_label(bars, ["did not resume" if value is None else number(value) for value in values], padding=3)
+    panel.bar_label(bars, [absent if value is None else number(value) for value in values], padding=3)
     panel.margins(x=0.2)
+    panel.set_xlim(left=0)
     panel.locator_params(axis="x", nbins=5)
     panel.set_xlabel(label)
     _plain_ticks(panel)
@@ -60,8 +62,8 @@ def throughput(rows: Rows, titles: dict[str, str], unit: str, file: Path) -> Non
     """One panel for each shape of load in ``titles``."""
     figure, panels = _panels(rows, list(titles.values()))
     for panel, shape in zip(panels, titles, strict=True):
-        rates = [median(result["peak"][shape]["own"]) for _, result in rows]
-        _bars(panel, rows, rates, f"{unit} per second (higher is better)")
+        rates = [median(result["peak"][shape]["own"]) if shape in result["peak"] else None for _, result in rows]
+        _bars(panel, rows, rates, f"{unit} per second (higher is better)", "not measured")
     _save(figure, file)
 
 
@@ -86,5 +88,5 @@ def latency(rows: Rows, file: Path) -> None:
 
 def recovery(rows: Rows, file: Path) -> None:
     figure, (panel,) = _panels(rows, ["Time until service resumes after kill -9"])
-    _bars(panel, rows, [median_resumed_s(result) for _, result in rows], "seconds (lower is better)")
+    _bars(panel, rows, [median_resumed_s(result) for _, result in rows], "seconds (lower is better)", "did not resume")
     _save(figure, file)

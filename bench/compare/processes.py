@@ -7,6 +7,7 @@ import os
 import re
 import select
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -20,7 +21,14 @@ from bench.processes import free_port
 from tests.support.postgres import PostgresServer
 
 ANSWER_MAX_S = 120.0
-POSTGRES_SETTINGS = ("server_version", "fsync", "synchronous_commit", "wal_sync_method", "shared_buffers")
+POSTGRES_SETTINGS = (
+    "server_version",
+    "fsync",
+    "synchronous_commit",
+    "wal_sync_method",
+    "shared_buffers",
+    "checkpoint_timeout",
+)
 TEMPORAL = "temporalio-cli ==1.7.0"
 TEMPORAL_PRAGMAS = ("journal_mode=WAL", "synchronous=FULL")
 TEMPORAL_CONFIG = (
@@ -62,15 +70,23 @@ def program_environment(directory: Path) -> dict[str, str]:
     return {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), "TMPDIR": str(directory)}
 
 
+@contextmanager
+def scratch(data: Path) -> Iterator[Path]:
+    """A temporary directory in ``data``, for databases and logs."""
+    with tempfile.TemporaryDirectory(prefix="compare-", dir=data, ignore_cleanup_errors=True) as name:
+        Path(name).chmod(0o755)  # Under root, PostgreSQL runs as another user.
+        yield Path(name)
+
+
 class Postgres:
     """A new PostgreSQL server, which syncs every commit. Each program gets a database of its own."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, **options: str) -> None:
         directory.mkdir()
         self._port = free_port()
         os.environ["PGPORT"] = str(self._port)  # For the server, pg_isready and psql.
         self._server = PostgresServer(directory)
-        self._server.options["listen_addresses"] = "127.0.0.1"
+        self._server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on", **options}
 
     def __enter__(self) -> Postgres:
         self._server.start()
@@ -88,10 +104,24 @@ class Postgres:
         """The CPU time of all the server's processes so far, including those that have exited."""
         return family_cpu_s(int((self._server.data / "postmaster.pid").read_text().split()[0]))
 
+    def checkpoints(self) -> int:
+        """The number of checkpoints that the server has completed."""
+        return (self._server.directory / "log").read_bytes().count(b"checkpoint complete")
+
+    def run(self, database: str, *statements: str) -> list[str]:
+        """Runs SQL, and returns the lines of its output."""
+        psql = [self._server.programs / "psql", "-XAtq", "-vON_ERROR_STOP=1", database]
+        return subprocess.check_output([*psql, *(f"-c{each}" for each in statements)], text=True).splitlines()
+
+    def settle(self) -> None:
+        """Does the background work that earlier loads have left, so that the next load does not pay for it."""
+        vacuum = [self._server.programs / "vacuumdb", "--all", "--analyze", "--quiet"]
+        subprocess.run([*vacuum, f"--maintenance-db={self._server.url}"], check=True)
+        self.run(self._server.url, "CHECKPOINT")
+
     def settings(self) -> dict[str, str]:
-        psql = [self._server.programs / "psql", "-XAt", self._server.url]
-        values = subprocess.check_output([*psql, *(f"-cSHOW {name}" for name in POSTGRES_SETTINGS)], text=True)
-        return dict(zip(POSTGRES_SETTINGS, values.splitlines(), strict=True))
+        values = self.run(self._server.url, *(f"SHOW {name}" for name in POSTGRES_SETTINGS))
+        return dict(zip(POSTGRES_SETTINGS, values, strict=True))
 
 
 @contextmanager

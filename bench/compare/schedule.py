@@ -13,7 +13,7 @@ from typing import Any
 ENTITIES = 1_000
 DONE, REJECTED, FAILED = range(3)
 """The statuses of a reply. A request whose connection broke has failed."""
-PERCENTILES = {"p50_ms": 0.5, "p99_ms": 0.99, "max_ms": 1.0}
+PERCENTILES = {"p50_ms": 0.5, "p99_ms": 0.99, "p999_ms": 0.999, "max_ms": 1.0}
 
 
 def percentile(ordered: list[float], fraction: float) -> float:

@@ -1,7 +1,6 @@
 """actorkit: one entity per stock, with the default settings."""
 
 import asyncio
-import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -48,7 +47,8 @@ async def start(database: str) -> AsyncIterator[Program]:
 
         yield Program(
             call=lambda key, units: stocks[key].reserve(units),
-            contended_call=lambda key, units: stocks[key].reserve.options(idempotency_key=str(uuid.uuid4()))(units),
+            keyed_call=lambda key, units, request: stocks[key].reserve.options(idempotency_key=request)(units),
+            spread_call=lambda key, units: system.get(Stock, f"stock-{key}").reserve(units),
             stored=stored,
             rejection=Rejected,
             versions={"actorkit": actorkit.__version__},

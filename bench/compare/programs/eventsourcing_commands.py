@@ -28,30 +28,35 @@ class Stock(Aggregate):
     def __init__(self, key: int) -> None:
         self.key = key
         self.free = STOCK
+        self.replies: dict[str, str] = {}
 
     @staticmethod
     def create_id(key: int) -> uuid.UUID:
         return uuid.UUID(int=key + 1)
 
-    def reserve(self, units: int) -> str:
+    def reserve(self, units: int, request: str | None) -> str:
+        if request in self.replies:
+            return self.replies[request]
         if units > self.free:
             raise SoldOut
         reservation = uuid.uuid4().hex
-        self._reserved(reservation, units)
+        self._reserved(reservation, units, request)
         return reservation
 
     @event("Reserved")
-    def _reserved(self, reservation: str, units: int) -> None:
+    def _reserved(self, reservation: str, units: int, request: str | None) -> None:
         self.free -= units
+        if request is not None:
+            self.replies[request] = reservation
 
 
 class Stocks(Application[uuid.UUID]):
-    def reserve(self, key: int, units: int) -> str:
+    def reserve(self, key: int, units: int, request: str | None) -> str:
         try:
             stock = self.repository.get(Stock.create_id(key))
         except AggregateNotFoundError:
             stock = Stock(key)
-        reservation = stock.reserve(units)
+        reservation = stock.reserve(units, request)
         self.save(stock)
         return reservation
 
@@ -65,9 +70,9 @@ async def start(database: str) -> AsyncIterator[Program]:
     locks = [asyncio.Lock() for _ in KEYS]
     loop = asyncio.get_running_loop()
 
-    async def call(key: int, units: int) -> str:
+    async def call(key: int, units: int, request: str | None = None) -> str:
         async with locks[key]:
-            return await loop.run_in_executor(threads, stocks.reserve, key, units)
+            return await loop.run_in_executor(threads, stocks.reserve, key, units, request)
 
     async def stored() -> dict[int, int]:
         with psycopg.connect(database) as reader:
@@ -75,7 +80,13 @@ async def start(database: str) -> AsyncIterator[Program]:
             return {id.int - 1: events - 1 for id, events in rows}  # The first event creates the aggregate.
 
     with ThreadPoolExecutor(THREADS) as threads:
-        yield Program(call, stored, packages=["eventsourcing", "psycopg"], settings={"threads": THREADS, **SETTINGS})
+        yield Program(
+            call,
+            stored,
+            keyed_call=call,
+            packages=["eventsourcing", "psycopg"],
+            settings={"threads": THREADS, **SETTINGS},
+        )
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import itertools
 import json
 import os
 import platform
+import random
 import sys
 import time
 import traceback
@@ -54,8 +55,10 @@ class Program:
     """The versions of what is not an installed package."""
     victim: Callable[[], Awaitable[int]] | None = None
     """The process to kill, if the peer restarts that process itself."""
-    contended_call: Callable[[int, int], Awaitable[object]] | None = None
-    """Replaces ``call`` when all callers use one entity."""
+    keyed_call: Callable[[int, int, str], Awaitable[object]] | None = None
+    """Like ``call``, with an idempotency key. A repeat stores nothing, and returns the first reply."""
+    spread_call: Callable[[int, int], Awaitable[object]] | None = None
+    """Like ``call``, for any number of entities."""
 
 
 class _Connection(asyncio.Protocol):
@@ -101,9 +104,12 @@ class Control:
     def __init__(self, program: Program) -> None:
         self._program = program
 
-    async def peak(self, first_key: int, entities: int, callers: int, for_ms: int) -> dict[str, Any]:
-        """Each caller calls again after each reply. With 0 entities, every call has a new key."""
-        call = (self._program.contended_call if entities == 1 else None) or self._program.call
+    async def peak(self, first_key: int, entities: int, keyed: int, callers: int, for_ms: int) -> dict[str, Any]:
+        """Each caller calls again after each reply. If ``keyed``, every call has a random idempotency key.
+
+        With 0 entities, every call starts a new run. With more than ``ENTITIES``, every call picks one at random.
+        """
+        call, keyed_call, spread_call = self._program.call, self._program.keyed_call, self._program.spread_call
         running = True
         acknowledged: Counter[int] = Counter()
         new_keys = itertools.count(first_key)
@@ -111,7 +117,7 @@ class Control:
         async def same_key(key: int) -> None:
             replies = 0
             while running:
-                await call(key, 1)
+                await (keyed_call(key, 1, random.randbytes(16).hex()) if keyed else call(key, 1))
                 replies += 1
             acknowledged[key] += replies
 
@@ -120,12 +126,24 @@ class Control:
                 await call(key := next(new_keys), 1)
                 acknowledged[key] += 1
 
+        async def random_key() -> None:
+            while running:
+                await spread_call(key := random.randrange(entities), 1)
+                acknowledged[key] += 1
+
+        def caller(number: int) -> Awaitable[None]:
+            return random_key() if entities > ENTITIES else same_key(number % entities) if entities else new_key()
+
         begin_s = time.perf_counter()
-        calls = asyncio.gather(*(same_key(number % entities) if entities else new_key() for number in range(callers)))
+        calls = asyncio.gather(*map(caller, range(callers)))
         await asyncio.sleep(for_ms / 1000)
         running = False
         await calls
         return {"seconds": time.perf_counter() - begin_s, "acknowledged": acknowledged}
+
+    async def repeat(self) -> list[object]:
+        """The replies to two concurrent commands to entity 0, which always have the same idempotency key."""
+        return await asyncio.gather(*(self._program.keyed_call(0, 1, "repeated") for _ in range(2)))
 
     async def stored(self) -> dict[int, int]:
         return await self._program.stored()

@@ -8,8 +8,8 @@ from bench.compare.programs import row_locks
 from bench.compare.programs.harness import SoldOut, serve
 
 
-async def take(connection: asyncpg.Connection, key: int, units: int) -> str:
-    reservation = await connection.fetchval(row_locks.TAKE, key, units, uuid.uuid4())
+async def take(connection: asyncpg.Connection, key: int, units: int, request: str | None) -> str:
+    reservation = await connection.fetchval(row_locks.TAKE, key, units, uuid.uuid4(), request)
     if reservation is None:
         raise SoldOut
     return str(reservation)

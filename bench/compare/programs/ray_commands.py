@@ -7,7 +7,7 @@ import asyncio
 import os
 import uuid
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import asyncpg
 
@@ -18,8 +18,12 @@ CONNECTIONS = 10
 OPTIONS = {"max_restarts": -1, "max_task_retries": -1, "max_concurrency": 1_000, "enable_task_events": False}
 TABLE = """
 CREATE TABLE IF NOT EXISTS event(
-    stock int, sequence bigint, reservation uuid NOT NULL, units bigint NOT NULL, PRIMARY KEY (stock, sequence))
+    stock int, sequence bigint, reservation uuid NOT NULL, units bigint NOT NULL, request text,
+    PRIMARY KEY (stock, sequence));
+CREATE UNIQUE INDEX IF NOT EXISTS event_request ON event(stock, request) WHERE request IS NOT NULL;
 """
+INSERT = "INSERT INTO event VALUES ($1, $2, $3, $4, $5)"
+EARLIER = "SELECT reservation FROM event WHERE stock = $1 AND request = $2"
 
 
 async def no_reset(connection: asyncpg.Connection) -> None:
@@ -42,19 +46,20 @@ class Stocks:
                 await self._pool.execute(TABLE)
         return self._pool
 
-    async def reserve(self, key: int, units: int) -> str | None:
+    async def reserve(self, key: int, units: int, request: str | None) -> str | None:
         pool = self._pool or await self._open()
         async with self._locks[key], self._in_order:
             # The state is put back only after a commit. After a restart or an error it is read again.
             events, taken = self._states.pop(key, None) or await pool.fetchrow(
                 "SELECT count(*), coalesce(sum(units), 0)::bigint FROM event WHERE stock = $1", key
             )
-            if units > STOCK - taken:
-                return None
-            reservation = uuid.uuid4()
-            await pool.execute("INSERT INTO event VALUES ($1, $2, $3, $4)", key, events, reservation, units)
-            self._states[key] = (events + 1, taken + units)
-            return reservation.hex
+            if units <= STOCK - taken:
+                with suppress(asyncpg.UniqueViolationError):
+                    await pool.execute(INSERT, key, events, reservation := uuid.uuid4(), units, request)
+                    self._states[key] = (events + 1, taken + units)
+                    return reservation.hex
+            earlier = await pool.fetchval(EARLIER, key, request)
+            return earlier and earlier.hex
 
     async def stored(self) -> dict[int, int]:
         pool = await self._open()
@@ -70,14 +75,15 @@ async def start(database: str) -> AsyncIterator[Program]:
         stocks = ray.remote(Stocks).options(**OPTIONS).remote(database)
         await stocks.pid.remote()
 
-        async def call(key: int, units: int) -> str:
-            reservation = await stocks.reserve.remote(key, units)
+        async def call(key: int, units: int, request: str | None = None) -> str:
+            reservation = await stocks.reserve.remote(key, units, request)
             if reservation is None:
                 raise SoldOut
             return reservation
 
         yield Program(
             call,
+            keyed_call=call,
             stored=stocks.stored.remote,
             victim=stocks.pid.remote,
             packages=["ray", "asyncpg"],

@@ -12,20 +12,22 @@ from bench.compare.programs.harness import ENTITIES, STOCK, Program, SoldOut, se
 CONNECTIONS = 10
 TABLES = f"""
 CREATE TABLE IF NOT EXISTS stock(id int PRIMARY KEY, free bigint NOT NULL);
-CREATE TABLE IF NOT EXISTS reservation(id uuid PRIMARY KEY, stock int NOT NULL, units bigint NOT NULL);
+CREATE TABLE IF NOT EXISTS reservation(id uuid PRIMARY KEY, stock int NOT NULL, units bigint NOT NULL, request text);
+CREATE UNIQUE INDEX IF NOT EXISTS reservation_request ON reservation(stock, request) WHERE request IS NOT NULL;
 INSERT INTO stock SELECT generate_series(0, {ENTITIES - 1}), {STOCK} ON CONFLICT DO NOTHING;
 """
 TAKE = """
 WITH taken AS (UPDATE stock SET free = free - $2 WHERE id = $1 AND free >= $2 RETURNING id)
-INSERT INTO reservation SELECT $3, id, $2 FROM taken RETURNING id
+INSERT INTO reservation SELECT $3, id, $2, $4 FROM taken RETURNING id
 """
+EARLIER = "SELECT id FROM reservation WHERE stock = $1 AND request = $2"
 
 
-async def lock_and_take(connection: asyncpg.Connection, key: int, units: int) -> str:
+async def lock_and_take(connection: asyncpg.Connection, key: int, units: int, request: str | None) -> str:
     async with connection.transaction():
         if units > await connection.fetchval("SELECT free FROM stock WHERE id = $1 FOR UPDATE", key):
             raise SoldOut
-        return str(await connection.fetchval(TAKE, key, units, uuid.uuid4()))
+        return str(await connection.fetchval(TAKE, key, units, uuid.uuid4(), request))
 
 
 async def no_reset(connection: asyncpg.Connection) -> None:
@@ -34,20 +36,25 @@ async def no_reset(connection: asyncpg.Connection) -> None:
 
 @asynccontextmanager
 async def start(
-    database: str, reserve: Callable[[asyncpg.Connection, int, int], Awaitable[str]] = lock_and_take
+    database: str, reserve: Callable[[asyncpg.Connection, int, int, str | None], Awaitable[str]] = lock_and_take
 ) -> AsyncIterator[Program]:
     async with asyncpg.create_pool(database, min_size=CONNECTIONS, max_size=CONNECTIONS, reset=no_reset) as pool:
         await pool.execute(TABLES)
         in_order = asyncio.Semaphore(CONNECTIONS)  # The pool alone lets newcomers overtake the callers that wait.
 
-        async def call(key: int, units: int) -> str:
+        async def call(key: int, units: int, request: str | None = None) -> str:
             async with in_order, pool.acquire() as connection:
-                return await reserve(connection, key, units)
+                try:
+                    return await reserve(connection, key, units, request)
+                except (asyncpg.UniqueViolationError, SoldOut):
+                    if earlier := await connection.fetchval(EARLIER, key, request):
+                        return str(earlier)
+                    raise
 
         async def stored() -> dict[int, int]:
             return dict(await pool.fetch("SELECT stock, count(*) FROM reservation GROUP BY stock"))
 
-        yield Program(call, stored, packages=["asyncpg"], settings={"connections": CONNECTIONS})
+        yield Program(call, stored, keyed_call=call, packages=["asyncpg"], settings={"connections": CONNECTIONS})
 
 
 if __name__ == "__main__":

@@ -50,7 +50,7 @@ public class Harness {
       var requests = new BufferedReader(new InputStreamReader(socket.getInputStream()));
       for (String line; (line = requests.readLine()) != null; ) {
         var words = line.split(" ");
-        stocks.reserve(stocks.get(Integer.parseInt(words[1])), Long.parseLong(words[2]))
+        stocks.reserve(stocks.get(Integer.parseInt(words[1])), Long.parseLong(words[2]), Stocks.NO_KEY)
             .whenCompleteAsync((id, failure) -> {
               int status = failure != null ? FAILED : id.equals(Stocks.SOLD_OUT) ? REJECTED : DONE;
               replies.add(words[0] + " " + status + "\n");
@@ -63,32 +63,38 @@ public class Harness {
   static class Caller {
     long replies;
 
-    void call(ActorRef<Stocks.Reserve> stock, long untilNs, CountDownLatch finished) {
-      stocks.reserve(stock, 1).whenCompleteAsync((id, failure) -> {
+    void call(ActorRef<Stocks.Reserve> stock, boolean keyed, long untilNs, CountDownLatch finished) {
+      stocks.reserve(stock, 1, keyed ? Stocks.newId() : Stocks.NO_KEY).whenCompleteAsync((id, failure) -> {
         if (failure != null) {
           failure.printStackTrace();
           Runtime.getRuntime().halt(1);
         }
         replies++;
-        if (System.nanoTime() < untilNs) call(stock, untilNs, finished);
+        if (System.nanoTime() < untilNs) call(stock, keyed, untilNs, finished);
         else finished.countDown();
       }, Runnable::run); // Scala's whenComplete is asynchronous: on two cores, a new thread for each reply.
     }
   }
 
-  static String peak(int entities, int count, long forMs) throws InterruptedException {
+  static String peak(int entities, boolean keyed, int count, long forMs) throws InterruptedException {
     var callers = new Caller[count];
     var finished = new CountDownLatch(count);
     long beginNs = System.nanoTime();
     for (int number = 0; number < count; number++) {
       callers[number] = new Caller();
-      callers[number].call(stocks.get(number % entities), beginNs + forMs * 1_000_000, finished);
+      callers[number].call(stocks.get(number % entities), keyed, beginNs + forMs * 1_000_000, finished);
     }
     finished.await();
     double seconds = (System.nanoTime() - beginNs) / 1e9;
     var acknowledged = new TreeMap<Integer, Long>();
     for (int number = 0; number < count; number++) acknowledged.merge(number % entities, callers[number].replies, Long::sum);
     return "{\"seconds\": " + seconds + ", \"acknowledged\": " + json(acknowledged) + "}";
+  }
+
+  static String repeat() {
+    var first = stocks.reserve(stocks.get(0), 1, "repeated").toCompletableFuture();
+    var second = stocks.reserve(stocks.get(0), 1, "repeated").toCompletableFuture();
+    return "[\"%s\", \"%s\"]".formatted(first.join(), second.join());
   }
 
   static String stored(String url) throws SQLException {
@@ -145,8 +151,9 @@ public class Harness {
       System.out.println(switch (input.next()) {
         case "peak" -> {
           input.nextLong(); // Only workflows use the first key.
-          yield peak(input.nextInt(), input.nextInt(), input.nextLong());
+          yield peak(input.nextInt(), input.nextInt() != 0, input.nextInt(), input.nextLong());
         }
+        case "repeat" -> repeat();
         case "stored" -> stored(url);
         case "victim" -> "null";
         default -> throw new IllegalArgumentException("unknown request");

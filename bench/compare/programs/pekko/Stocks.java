@@ -1,6 +1,7 @@
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
@@ -18,37 +19,54 @@ import org.apache.pekko.serialization.JSerializer;
 
 /** Pekko: one event-sourced actor per stock, started by its first command. Harness.java runs it. */
 public class Stocks {
-  static final String SOLD_OUT = "";
+  static final String SOLD_OUT = "", NO_KEY = "";
+  static final int ID_CHARS = 32;
 
-  record Reserve(long units, ActorRef<String> replyTo) {}
+  /** The request is the idempotency key. */
+  record Reserve(long units, String request, ActorRef<String> replyTo) {}
 
-  record Reserved(String reservation, long units) {}
+  record Reserved(String reservation, long units, String request) {}
 
-  /** The state is the number of free units. */
-  static class Stock extends EventSourcedBehavior<Reserve, Reserved, Long> {
+  /** Mutable, which Pekko allows and which saves a copy per event. */
+  static class State {
+    long free = 1_000_000_000_000L;
+    final HashMap<String, String> replies = new HashMap<>();
+  }
+
+  static String newId() {
+    var token = new byte[ID_CHARS / 2];
+    ThreadLocalRandom.current().nextBytes(token);
+    return HexFormat.of().formatHex(token);
+  }
+
+  static class Stock extends EventSourcedBehavior<Reserve, Reserved, State> {
     Stock(int key) {
       super(PersistenceId.of("Stock", Integer.toString(key)));
     }
 
     @Override
-    public Long emptyState() {
-      return 1_000_000_000_000L;
+    public State emptyState() {
+      return new State();
     }
 
     @Override
-    public CommandHandler<Reserve, Reserved, Long> commandHandler() {
-      return (free, command) -> {
-        if (command.units() > free) return Effect().reply(command.replyTo(), SOLD_OUT);
-        var token = new byte[16];
-        ThreadLocalRandom.current().nextBytes(token);
-        var id = HexFormat.of().formatHex(token);
-        return Effect().persist(new Reserved(id, command.units())).thenReply(command.replyTo(), after -> id);
+    public CommandHandler<Reserve, Reserved, State> commandHandler() {
+      return (state, command) -> {
+        var earlier = command.request().isEmpty() ? null : state.replies.get(command.request());
+        if (earlier != null) return Effect().reply(command.replyTo(), earlier);
+        if (command.units() > state.free) return Effect().reply(command.replyTo(), SOLD_OUT);
+        var event = new Reserved(newId(), command.units(), command.request());
+        return Effect().persist(event).thenReply(command.replyTo(), after -> event.reservation());
       };
     }
 
     @Override
-    public EventHandler<Long, Reserved> eventHandler() {
-      return (free, event) -> free - event.units();
+    public EventHandler<State, Reserved> eventHandler() {
+      return (state, event) -> {
+        state.free -= event.units();
+        if (!event.request().isEmpty()) state.replies.put(event.request(), event.reservation());
+        return state;
+      };
     }
   }
 
@@ -66,15 +84,16 @@ public class Stocks {
     @Override
     public byte[] toBinary(Object object) {
       var event = (Reserved) object;
-      var id = event.reservation().getBytes(StandardCharsets.UTF_8);
-      return ByteBuffer.allocate(Long.BYTES + id.length).putLong(event.units()).put(id).array();
+      var ids = event.reservation().concat(event.request()).getBytes(StandardCharsets.UTF_8);
+      return ByteBuffer.allocate(Long.BYTES + ids.length).putLong(event.units()).put(ids).array();
     }
 
     @Override
     public Object fromBinaryJava(byte[] bytes, Class<?> manifest) {
       var buffer = ByteBuffer.wrap(bytes);
       long units = buffer.getLong();
-      return new Reserved(StandardCharsets.UTF_8.decode(buffer).toString(), units);
+      var ids = StandardCharsets.UTF_8.decode(buffer).toString();
+      return new Reserved(ids.substring(0, ID_CHARS), units, ids.substring(ID_CHARS));
     }
   }
 
@@ -86,7 +105,7 @@ public class Stocks {
     return stocks.computeIfAbsent(key, absent -> Adapter.spawnAnonymous(system, new Stock(key)));
   }
 
-  CompletionStage<String> reserve(ActorRef<Reserve> stock, long units) {
-    return AskPattern.ask(stock, replyTo -> new Reserve(units, replyTo), Duration.ofMinutes(1), scheduler);
+  CompletionStage<String> reserve(ActorRef<Reserve> stock, long units, String request) {
+    return AskPattern.ask(stock, replyTo -> new Reserve(units, request, replyTo), Duration.ofMinutes(1), scheduler);
   }
 }

@@ -1,0 +1,70 @@
+"""The comparison fills actorkit's caches, checks deduplication, and fills a journal that actorkit accepts."""
+
+import sys
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from actorkit import ActorSystem
+from actorkit.journal.settings import PostgresSettings
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.sharding.settings import ShardingSettings
+from actorkit.transactions.verifying import verify_journal
+from bench.compare.driver import Driver
+from bench.compare.filling import EVENTS_EACH, fill
+from bench.compare.peers import BY_NAME
+from bench.compare.plans import WARM_COMMANDS, WARM_STREAMS, Load, Plan
+from bench.compare.processes import PeerFailed
+from bench.compare.programs.actorkit_commands import Stock
+from bench.compare.programs.harness import STOCK
+from bench.compare.schedule import ENTITIES
+from bench.compare.subject import Subject, running
+
+
+@pytest.fixture
+def database(postgres):
+    postgres.make_database(name := postgres.new_schema())
+    return postgres.url.replace("/postgres?", f"/{name}?")
+
+
+def test_the_warm_up_exceeds_the_default_limits():
+    persistence = PersistenceSettings()
+    assert max(persistence.keys_in_memory, persistence.snapshot_every_events) * ENTITIES < WARM_COMMANDS
+    assert max(PostgresSettings().streams_cached_max, ShardingSettings().entities_max) < WARM_STREAMS
+
+
+@pytest.mark.parametrize(("replies", "stored"), [(["a", "b"], 1), (["a", "a"], 2)])
+def test_a_second_reply_or_a_second_event_fails_the_deduplication_check(replies, stored):
+    answers = iter([{}, replies, {"0": stored}])
+    program = SimpleNamespace(description=dict, ask=lambda method: next(answers))
+    with pytest.raises(PeerFailed):
+        Subject(BY_NAME["pekko"], Plan(), program, Driver(None, new_keys=False)).check_deduplication()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["actorkit", "row-locks", "one-statement"])
+def test_a_program_stores_every_new_key_and_no_repeated_one(name, database, tmp_path):
+    module = "bench.compare.programs." + BY_NAME[name].source.removesuffix(".py")
+    peer = replace(BY_NAME[name], command=lambda: [sys.executable, "-m", module])
+    with running(peer, Plan(in_flight=4), database, tmp_path) as subject:
+        subject.check_deduplication()
+        subject.peak(Load(1, keyed=True), 0.05)
+        subject.check_deduplication()
+        assert subject.stored()[0] == subject.acknowledged > 4
+
+
+@pytest.mark.slow
+async def test_actorkit_verifies_reads_and_extends_a_filled_journal(database):
+    await fill(database, 300)
+    async with ActorSystem(database) as system:
+        stock = system.get(Stock, "stock-299")
+        records = await system.store.read_stream("Stock/stock-299", after=0, limit=100)
+        assert len({record.payload for record in records}) == EVENTS_EACH
+        keyed = [record for record in records if record.key]
+        assert len(keyed) == EVENTS_EACH // 2
+        assert (await stock.reserve.options(idempotency_key=keyed[0].key)(1)).encode() in keyed[0].payload
+        await stock.reserve(1)
+        assert await stock.free() == STOCK - EVENTS_EACH - 1
+        survey = (await verify_journal(system.store, lambda *progress: None)).survey
+    assert (survey.faults, survey.records) == ([], 300 * EVENTS_EACH + 1)
