@@ -24,7 +24,7 @@ from bench.compare.jobs import measure_jobs
 from bench.compare.large import measure_large
 from bench.compare.measuring import Comparison
 from bench.compare.page import write_page
-from bench.compare.peers import BY_NAME, PEERS, baseline_of, interpreter
+from bench.compare.peers import BY_NAME, PEERS, baseline_of, compiled_side, interpreter
 from bench.compare.processes import TEMPORAL, PeerFailed, kill_with_descendants, scratch
 from bench.compare.transfers import measure_transfers
 
@@ -48,6 +48,8 @@ def _install(part: str) -> None:
         return
     baseline_of(BY_NAME[part]).command()
     BY_NAME[part].command()
+    if compiled := compiled_side(BY_NAME[part]):
+        compiled.command()
     if part == "temporal":
         conda_forge(TEMPORAL)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from statistics import median
 from typing import Any
 
-from bench.compare.peers import PEERS, Peer
+from bench.compare.peers import COMPILED, PEERS, Peer
 
 Result = dict[str, Any]
 LOADS = ("light", "half", "full")
@@ -19,9 +19,19 @@ SHAPES = {
 
 
 def measured(results: dict[str, Result], *groups: str) -> list[tuple[Peer, Result]]:
-    """The peers of these groups, or of all, that have results."""
+    """The peers of these groups, or of all, that have results. The compiled actorkit follows the pure one."""
     peers = [peer for peer in PEERS if not groups or peer.group in groups]
-    return [(peer, results[peer.name]) for peer in peers if "peak" in results.get(peer.name, {})]
+    rows = []
+    for peer in peers:
+        if "peak" in (result := results.get(peer.name, {})):
+            rows.append((peer, result))
+        if peer.is_ours and "compiled" in result:
+            rounds = {
+                name: {shape: {"own": sides["compiled"]} for shape, sides in result[name].items()}
+                for name in ("peak", "cpu_us")
+            }
+            rows.append((COMPILED[peer.name], result | result["compiled"] | rounds))
+    return rows
 
 
 def ratios(result: Result, shape: str, side: str = "baseline", by: str = "own") -> list[float]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 from bench.compare import machine
-from bench.compare.peers import Peer, baseline_of
+from bench.compare.peers import Peer, baseline_of, compiled_side
 from bench.compare.plans import CHECKPOINT_TIMEOUT, Load, Plan, loads_of, plan_for
 from bench.compare.processes import Postgres, scratch, temporal_server
 from bench.compare.subject import Rounds, Subject, running
@@ -40,12 +41,16 @@ class Comparison:
         result = {"machine": machine.describe(self._directory), "plan": asdict(plan)}
         result["postgres"] = self._postgres.settings()
         sides = {"own": peer} if peer.is_ours else {"own": peer, "baseline": baseline_of(peer)}
+        if compiled := compiled_side(peer):
+            sides["compiled"] = compiled
         with ExitStack() as stack:
             new = [side for side in sides.values() if side not in self._started]
             for side in new:
                 self._start(side, self._stack if side.is_ours else stack)
-            for side in new:
-                self._warm_up(side)
+            with ThreadPoolExecutor() as threads:  # Each form of actorkit needs only one core.
+                list(threads.map(self._warm_up, [side for side in new if side.is_ours]))
+            if not peer.is_ours:
+                self._warm_up(peer)
             subjects = {name: self._started[side][0] for name, side in sides.items()}
             for subject in subjects.values():
                 subject.check_deduplication()  # This also activates entities that have been idle for long.
@@ -53,8 +58,11 @@ class Comparison:
             for shape, load in loads_of(peer, plan).items():
                 rounds.play(shape, load)
             result |= rounds.result | self._finish(peer, plan)
-            for name in subjects.keys() - {"own"}:
-                subjects[name].check_stored()
+            if not peer.is_ours:
+                for name in subjects.keys() - {"own"}:
+                    subjects[name].check_stored()
+            elif compiled:
+                result["compiled"] = self._finish(compiled, plan)
         return result
 
     def _open(self, group: str) -> None:

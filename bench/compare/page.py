@@ -55,6 +55,8 @@ METHOD = """\
   other peers get a short warm-up, so their tables stay smaller than actorkit's.
 - **Python.** All Python programs run on conda-forge's optimised interpreter, with uvloop and the garbage collector
   settings of `actorkit.run`. Ray's actor process keeps Ray's defaults.
+- **Pure and compiled.** actorkit runs as pure Python unless a figure says compiled. On a machine with a C compiler, the
+  compiled wheel joins the rounds of actorkit, Pekko and DBOS, in a process and a database of its own.
 - **Peak throughput** is measured after a warm-up. Each caller calls again as soon as it has its reply. A peer's rounds
   alternate with rounds of actorkit on the same server, and each ratio is the median over these pairs. actorkit's own
   row has separate rounds, so dividing two rows gives a slightly different ratio. One actorkit process serves all peers
@@ -135,10 +137,11 @@ def _summary(results: Results) -> Iterator[str]:
     yield "Each figure is actorkit's peak throughput divided by the peer's. Above one, actorkit is faster."
     shapes = "many", "one", "many_keyed", "one_keyed"
     rows = [
-        [peer.title, "workflows" if peer.group == "workflows" else "commands"]
-        + [_median(ratios(result, shape)) for shape in shapes]
+        [peer.title, ("workflows" if peer.group == "workflows" else "commands") + form]
+        + [_median(ratios(result, shape, side)) for shape in shapes]
         for peer, result in measured(results)
-        if not peer.is_ours
+        for side, form in (("baseline", ""), ("compiled", " (actorkit compiled)"))
+        if side in result["peak"]["many"] and not peer.is_ours
     ]
     if cases := [case for case in results.get("transfers", {}).get("cases", ()) if case["processes"] == 1]:
         rows += [
@@ -168,12 +171,16 @@ def _summary(results: Results) -> Iterator[str]:
 
 
 def _throughput(rows: plots.Rows, shape: str, title: str, unit: str) -> str:
+    sides = {"baseline": "actorkit ÷ peer"}
+    if any(ratios(result, shape, "compiled") for _, result in rows):
+        sides["compiled"] = "compiled actorkit ÷ this"
+
     def cells(peer: Peer, result: Result) -> Iterator[str]:
         yield from (peer.title, _spread(result["peak"].get(shape, {}).get("own", [])))
-        yield _spread(ratios(result, shape))
+        yield from (_spread(ratios(result, shape, side)) for side in sides)
         yield _cpu(result, shape, "own")
 
-    head = [title, f"{unit}/s", "actorkit ÷ peer", "CPU µs each, program + server"]
+    head = [title, f"{unit}/s", *sides.values(), "CPU µs each, program + server"]
     return _table(head, (list(cells(*row)) for row in rows))
 
 
@@ -457,7 +464,9 @@ def _advantages(results: Results) -> Iterator[str]:
         return [peer.title, found or "nothing", peer.better]
 
     yield _table(
-        ["", "in these measurements", "by design"], [cells(peer) for peer in PEERS if peer.better], figures=False
+        ["", "in these measurements, against pure Python", "by design"],
+        [cells(peer) for peer in PEERS if peer.better],
+        figures=False,
     )
     yield "[The comparison of designs](explanation/comparison.md) says when to choose which system."
 

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from os import pathsep
 from pathlib import Path
 
-from bench.compare.environments import actorkit_requirements, pekko_class_path, python_with
+from bench.compare.environments import (
+    actorkit_requirements,
+    compiled_python,
+    has_compiler,
+    pekko_class_path,
+    python_with,
+)
 
 UVLOOP = "uvloop==0.24.0"
 REQUIREMENTS = {
@@ -52,6 +58,7 @@ class Peer:
     better: str = ""
     keys: str = ""
     """How the program deduplicates commands by idempotency key. Empty if it does not."""
+    is_compiled: bool = False
 
     @property
     def is_ours(self) -> bool:
@@ -193,3 +200,17 @@ BY_NAME = {peer.name: peer for peer in PEERS}
 
 def baseline_of(peer: Peer) -> Peer:
     return next(each for each in PEERS if each.group == peer.group)
+
+
+def _compiled(peer: Peer) -> Peer:
+    arguments = "-m", f"bench.compare.programs.{Path(peer.source).stem}"
+    peer = replace(peer, title=f"{peer.title}, compiled", setup="The same program, on the wheel from `make wheel`.")
+    return replace(peer, command=lambda: [*compiled_python(), *arguments], is_compiled=True)
+
+
+COMPILED = {name: _compiled(BY_NAME[name]) for name in ("actorkit", "actorkit-workflows")}
+
+
+def compiled_side(peer: Peer) -> Peer | None:
+    """The compiled actorkit that joins the peer's rounds, if any does."""
+    return COMPILED[baseline_of(peer).name] if peer.name in (*COMPILED, "pekko", "dbos") and has_compiler() else None

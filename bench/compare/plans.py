@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from bench.compare.peers import Peer
+from bench.compare.peers import Peer, compiled_side
 from bench.compare.schedule import ENTITIES
 
 CHECKPOINT_TIMEOUT = "30s"
@@ -67,6 +67,8 @@ _PLANS = {
 
 def plan_for(peer: Peer, *, quick: bool) -> Plan:
     plan = _PLANS.get(peer.name, Plan())
+    if peer.is_ours and compiled_side(peer):
+        plan = replace(plan, round_s=round(plan.round_s / 2, 1))  # The two forms share the time.
     return plan.quick() if quick else plan
 
 

@@ -35,7 +35,7 @@ def test_the_page_reports_a_faster_peer_failures_and_missing_peers(tmp_path):
     text = write_page(results, tmp_path).read_text()
 
     assert "| casty | 4,000 (2,000 to 8,000) | 0.50 (0.25 to 0.50) |" in text
-    assert "| casty | 10.0 | 7.00 | 30.0 + 12.0 |" in text
+    assert "| casty | 10.0 | 7.00 | 30.0 + 12.0 |" in text.replace("|  |", "|")
     assert "| casty | commands | 0.50 | 7.00 |  | 0.50 |" in text
     assert " / 4,321 |" in text
     assert "| casty | higher peak throughput, higher throughput on one entity with keys |" in text
@@ -56,3 +56,18 @@ def test_the_page_divides_the_rate_on_the_large_journal_by_that_on_the_empty_one
     text = write_page({"large": large}, tmp_path).read_text()
     assert "50,000 events of 5,000 entities" in text
     assert "| all entities | 400 | 300 | 0.75 | 100 + 200 | 300 + 400 | 2 |" in text
+
+
+def test_the_page_shows_the_compiled_form_beside_the_pure_one(tmp_path):
+    stored = json.loads(RESULTS.read_text())
+    ours = {
+        "peak": {"many": {"own": [400], "compiled": [600]}},
+        "cpu_us": {"many": {"own": [300, 100], "compiled": [200, 100]}},
+        "compiled": {"verified": 98_765},
+    }
+    pekko = {"peak": {"many": {"own": [800], "baseline": [400], "compiled": [600]}}}
+    text = write_page({"actorkit": stored["actorkit"] | ours, "pekko": stored["pekko"] | pekko}, tmp_path).read_text()
+    assert "| actorkit | 400 |  | 1.50 | 300 + 100 |\n| actorkit, compiled | 600 |  |  | 200 + 100 |" in text
+    assert "| Pekko | 800 | 0.50 | 0.75 |" in text
+    assert "| Pekko | commands (actorkit compiled) | 0.75 |" in text
+    assert text.count("| 98,765 |") == 1

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import actorkit
 from actorkit import ActorSystem, Run, step, workflow
+from actorkit._util.version import is_compiled
 from bench.compare.programs.harness import Program, serve
 
 
@@ -28,7 +29,13 @@ async def start(database: str) -> AsyncIterator[Program]:
         async def stored() -> dict[int, int]:
             return {int(run.id): 1 async for run in system.runs(three_steps, phase="done")}
 
-        yield Program(call, stored, versions={"actorkit": actorkit.__version__}, packages=["asyncpg"], settings={})
+        yield Program(
+            call,
+            stored,
+            versions={"actorkit": actorkit.__version__},
+            packages=["asyncpg"],
+            settings={"compiled": is_compiled()},
+        )
 
 
 if __name__ == "__main__":
