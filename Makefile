@@ -150,7 +150,7 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 COMPILED_TESTS ?= tests/compiled tests/persistence tests/workflow tests/compatibility tests/serialization \
 	tests/transactions tests/cpython tests/journal/test_postgres_contract.py
 test-compiled: $(COMPILED)/.ready
-	cp -R bench deploy docs examples tests *.md pyproject.toml $(COMPILED)/tree
+	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
 		-m 'not long' -k 'not slow or compatibility or test_postgres_contract' \
 		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)

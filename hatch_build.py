@@ -29,7 +29,7 @@ class CompileHook(BuildHookInterface):
             [*_MYPY_OPTIONS, *self.config["modules"]],
             opt_level="2",
             debug_level="0",
-            group_name="actorkit._compiled",
+            group_name="_actorkit",  # Inside the package, the shared library would give the modules a wrong __file__.
             target_dir=str(scratch / "c"),
         )
         build = Distribution({"ext_modules": extensions, "packages": []}).get_command_obj("build_ext")

@@ -10,6 +10,7 @@ from tests.workflow.model.switches import RACE_SWITCHES, SWITCHES
 
 @pytest.mark.verifies("P15")
 @pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.fault.replace(" ", "-"))
+@pytest.mark.pure
 def test_the_model_finds_the_fault(switch):
     model = model_of(switch.scenario)
     assert differences(switch.scenario, model) == []
