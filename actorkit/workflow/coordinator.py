@@ -36,7 +36,6 @@ from actorkit.serialization.encoding import UNDECODABLE, check_size
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.answers import request_id
 from actorkit.workflow.calls import run_call
-from actorkit.workflow.causes import trace_of_run
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.defects import escaping_defect
 from actorkit.workflow.deterministic_loop import NEVER_US
@@ -333,7 +332,7 @@ class RunCoordinator:
                 "after those steps, or terminate the run."
             )
         self._saver.add(StepOutcome(CANCELLED, OVERTAKING, b"", self._services.clock.wall_us()), cancel)
-        self._saver.save(None, Activity(), lambda _: self.start_over())
+        self._saver.save(None, Activity(), lambda *_: self.start_over(), Phase.RUNNING, {})
         return True
 
     async def _replay(self, summary: HistorySummary) -> HistoryReader:
@@ -363,7 +362,7 @@ class RunCoordinator:
         )
         self._saver.key_scopes = scopes_of(began, rules)
         self._saver.began_seed = began.seed
-        trace = trace_of_run(self._stream, began.cause)
+        trace = execution.trace
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
         if not is_trial:
             self._attach(execution)
@@ -475,6 +474,8 @@ class RunCoordinator:
         if activity is None:
             step = next(iter(execution.open.values()), None)
             activity = Activity("" if step is None else storable(step.label))
+        if not (execution.waits or execution.loop.timers or self._steps.has_followed or self._steps.delayed):
+            return activity
         slots: Iterable[str] = (step.wanted for step in self._steps.queued) if self._steps.queued else ()
         if self._steps.delayed:
             slots = chain(slots, describe_delays(self._steps.delayed))
@@ -492,7 +493,7 @@ class RunCoordinator:
         execution, steps = self._execution, self._steps
         if not self.is_live or execution is None:
             return
-        if steps.is_lost and execution.ending is None and not steps.outcomes:
+        if not steps.outcomes and execution.ending is None and steps.is_lost:
             self.start_over()
             return
         while True:
@@ -503,7 +504,7 @@ class RunCoordinator:
             if execution.ending is not None:
                 self._end(execution, execution.ending)
                 return
-            if steps.is_busy and self._is_too_long(execution):
+            if execution.outcome_count > self._services.settings.outcomes_max and self._is_too_long(execution):
                 self._hold(
                     f"{TOO_LONG} (WorkflowSettings.outcomes_max). Add run.again(...) and retry the run, or cancel it."
                 )
@@ -514,32 +515,35 @@ class RunCoordinator:
                 steps.begin(execution.outcome_count)
             if not steps.outcomes:
                 break
-        self._services.set_idle(self._stream, steps.only_follows)
+        if steps.has_followed or self._was_asked:
+            self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
         elif steps.is_paused and not steps.has_attempts:
             self._pause(execution)
         elif steps.is_busy or steps.is_paused:
-            self._stay_in_memory(execution, is_awaited=steps.has_blocked)
+            self._stay_in_memory(execution, is_awaited=bool(steps.blocked))
         else:
             self._wait_or_passivate(execution)
 
     def _deliver_outcomes(self, execution: FunctionExecution) -> None:
         steps, signals, after_rewind = self._steps, self._signals, self._replayed.after_rewind
         while True:
-            asked = execution.asked()
-            steps.add(asked if after_rewind is None else after_rewind.admit(execution, asked))
-            for step in asked:
-                if step.suspect is not None and step.suspect not in self._checked:
-                    self._suspects.add(step.suspect)
-            for step in execution.abandoned():
-                steps.abandon(step)
+            if execution.newly_asked or after_rewind is not None:
+                asked = execution.asked()
+                steps.add(asked if after_rewind is None else after_rewind.admit(execution, asked))
+                for step in asked:
+                    if step.suspect is not None and step.suspect not in self._checked:
+                        self._suspects.add(step.suspect)
+            if execution.newly_abandoned:
+                for step in execution.abandoned():
+                    steps.abandon(step)
             if execution.ending is not None:
                 return
             delivery = None
             if steps.is_paused and not steps.outcomes and not steps.has_attempts:
                 return
-            if signals.pending or not steps.outcomes:
+            if signals.pending or (execution.loop.timers and not steps.outcomes):
                 delivery = signals.next_outcome(
                     execution,
                     self._services.clock.wall_us(),
@@ -586,12 +590,12 @@ class RunCoordinator:
         return step.is_command and execution.loop.next_timer_us is None
 
     def _is_too_long(self, execution: FunctionExecution) -> bool:
-        """Return True if the run has more outcomes than ``outcomes_max`` allows.
+        """Return True if the run has more outcomes than ``outcomes_max`` allows, and is still busy.
 
         A run that is ending may have more, so that it can compensate each step.
         """
         counted = execution.outcome_count - max(self._extended_at, 2 * (execution.winds_up_since or 0))
-        return counted > self._services.settings.outcomes_max and self._signals.cancel is None
+        return counted > self._services.settings.outcomes_max and self._steps.is_busy and self._signals.cancel is None
 
     def _stay_in_memory(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
         """Keep the run in memory: save its progress if that is due, and schedule the workflow's next timer.
@@ -600,7 +604,8 @@ class RunCoordinator:
         """
         if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_unsaved(execution):
             self._save()
-        self._set_timer(execution.loop.next_timer_us)
+        if execution.loop.timers or self._timer is not None:
+            self._set_timer(execution.loop.next_timer_us)
 
     def _wait_or_passivate(self, execution: FunctionExecution) -> None:
         """Handle a run that has no running step. Keep it in memory for a short wait, or else store it as waiting."""
@@ -708,10 +713,9 @@ class RunCoordinator:
             self._last_saved = phase
             if self._steps.tickets is not None:
                 self._steps.tickets.is_halted = True
-        self._saver.save(execution, activity, partial(self._saved, phase), phase, **more)
+        self._saver.save(execution, activity, self._saved, phase, more)
 
-    def _saved(self, phase: str, answer: asyncio.Future[bool]) -> None:
-        error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
+    def _saved(self, phase: str, error: BaseException | None, continues: bool) -> None:
         if self._closed:
             return
         if isinstance(error, CancelledBefore) and (execution := self._execution) is not None:
@@ -726,7 +730,7 @@ class RunCoordinator:
         elif phase != Phase.RUNNING:
             if self.last_phase == Phase.DONE and self._signals.pending:
                 self._log_unreceived()
-            self._leave(continues=answer.result(), parks=phase == Phase.WAITING and self._may_park)
+            self._leave(continues=continues, parks=phase == Phase.WAITING and self._may_park)
         else:
             self._proceed()
 

@@ -114,7 +114,8 @@ class DeterministicLoop(BareLoop):
         self._outer_error: BaseException | None = None
         self._made_ahead: dict[object, asyncio.Task[Any]] = {}
         self._ready: deque[Scheduled] = deque()
-        self._timers: list[tuple[int, int, Scheduled]] = []
+        self.timers: list[tuple[int, int, Scheduled]] = []
+        """The heap of timers, including cancelled ones."""
         self._number = crc32(name.encode()) << 24
 
     # ------------------------------------------------------------------------------------------ called by the execution
@@ -127,9 +128,9 @@ class DeterministicLoop(BareLoop):
         """Move the clock forward. Each timer keeps its remaining time."""
         skipped_us = max(now_us - self.now_us, 0)
         self.now_us += skipped_us
-        for _, _, call in self._timers:
+        for _, _, call in self.timers:
             call.when_us = min(call.when_us + skipped_us, NEVER_US)
-        self._timers = sorted((call.when_us, number, call) for _, number, call in self._timers)
+        self.timers = sorted((call.when_us, number, call) for _, number, call in self.timers)
 
     def run_until_waiting(self) -> None:
         """Run all ready callbacks. Raises ``RuntimeError`` for a busy loop that never waits."""
@@ -156,7 +157,7 @@ class DeterministicLoop(BareLoop):
     @property
     def next_timer_us(self) -> int | None:
         """The time of the first timer in microseconds since 1970 UTC, or ``None`` if there is no timer."""
-        timers = self._timers
+        timers = self.timers
         while timers and timers[0][2].callback is None:
             heappop(timers)
         return timers[0][0] if timers else None
@@ -165,7 +166,7 @@ class DeterministicLoop(BareLoop):
         """Fire the timers that are due at ``until_us``. Return False if there are none."""
         any_due = False
         while (next_us := self.next_timer_us) is not None and next_us <= until_us:
-            self._ready.append(heappop(self._timers)[2])
+            self._ready.append(heappop(self.timers)[2])
             any_due = True
         return any_due
 
@@ -223,7 +224,7 @@ class DeterministicLoop(BareLoop):
         if self.tasks:
             self._close_tasks()
         self.generators.take_all()
-        for collection in (self.tasks, self.cleanups, self._made_ahead, self._ready, self._timers):
+        for collection in (self.tasks, self.cleanups, self._made_ahead, self._ready, self.timers):
             collection.clear()
         # Without cycles the memory of an evicted run is freed at once.
         self.owner = self._outer_error = None
@@ -265,7 +266,7 @@ class DeterministicLoop(BareLoop):
             self._ready.append(call)
         else:
             self._number += 1
-            heappush(self._timers, (when_us, self._number, call))
+            heappush(self.timers, (when_us, self._number, call))
         return call
 
     def create_future(self) -> asyncio.Future[Any]:

@@ -21,7 +21,7 @@ from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
-from functools import cache, cached_property, partial
+from functools import cache
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgspec
@@ -69,6 +69,8 @@ _NONE: Final = Encoding(None, "the end of forwarding")
 
 class Follower(ABC):
     """Base class of the objects that can wait for a run's end: a node, a client, or the execution of another run."""
+
+    __slots__ = ()
 
     @abstractmethod
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
@@ -136,10 +138,53 @@ class Again(BaseException):
 class FunctionExecution(Follower):
     """One call of a workflow function, which receives outcomes one at a time."""
 
-    fork_points: dict[int, Callable[[], None]] | None = None
-    """In a fork, the callbacks that change the run's identity, by the number of outcomes. See ``fork_points``."""
-    is_forked = False
-    """True while the function has the identity of a fork, which may share children with its original."""
+    # CPython looks up the attributes and methods of an object much more slowly once its dict has over 30 keys.
+    __slots__ = (
+        "__weakref__",
+        "_abandoned_waits",
+        "_awaiting",
+        "_claim",
+        "_context",
+        "_counts",
+        "_defect_at",
+        "_is_cancelled_late",
+        "_main",
+        "_matcher",
+        "_memory",
+        "attached",
+        "attributes",
+        "began_attributes",
+        "committed",
+        "committed_after",
+        "compensations",
+        "defect",
+        "depends_on",
+        "ending",
+        "fork_points",
+        "function",
+        "handle",
+        "is_closed",
+        "is_forked",
+        "last_step",
+        "loop",
+        "name",
+        "newly_abandoned",
+        "newly_asked",
+        "on_answer",
+        "on_publish",
+        "on_rewind",
+        "open",
+        "outcome_count",
+        "permits",
+        "rules",
+        "seed",
+        "started",
+        "suspended",
+        "trace",
+        "waits",
+        "waits_changes",
+        "winds_up_since",
+    )
 
     def __init__(
         self,
@@ -197,6 +242,10 @@ class FunctionExecution(Follower):
         self.began_attributes: dict[str, str] | None = None
         self.attributes: dict[str, str | None] | None = None
         """All that the function has passed to ``run.set_attributes``. Each change makes a new dict."""
+        self.fork_points: dict[int, Callable[[], None]] | None = None
+        """In a fork, the callbacks that change the run's identity, by the number of outcomes. See ``fork_points``."""
+        self.is_forked = False
+        """True while the function has the identity of a fork, which may share children with its original."""
         self.is_closed = False
         self.function: Callable[..., Any] | None = None
         """The workflow function that this execution runs."""
@@ -212,13 +261,15 @@ class FunctionExecution(Follower):
         """The blocks under a limit that the function has entered."""
         self.suspended: set[object] = set()
         """The permits that the run must acquire again after a rewind. Steps in the blocks that they guard must wait."""
-        self._asked: list[Step[Any]] = []
-        self._abandoned: list[Step[Any]] = []
+        self.newly_asked: list[Step[Any]] = []
+        self.newly_abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
         """The ``run.wait`` steps that were cancelled, each with the hash of its subject (``about=``).
 
         An earlier release delivered signals to such steps, and its histories must still replay.
         """
+        self._awaiting: dict[asyncio.Future[Any], Step[Any]] = {}
+        """The steps that the function can still abandon, by their futures."""
         self._counts: dict[str, int] = {}
         self._claim: Compensation | None = None
         """The compensation that ``run.do`` has registered for the next step to be requested."""
@@ -228,21 +279,21 @@ class FunctionExecution(Follower):
 
         The workflow function itself had already ended by then.
         """
-        self._trace = trace
+        self.trace = trace
         self._context = Context()
         self._context.run(ambient.set, trace)
         if tracing.tracer is not None:
             self._context.run(tracing.tracer.enter_workflow, trace, is_replaying)
         self._main: asyncio.Task[Any] | None = None
+        self._memory: Memory | None = None
+        self._matcher: Matcher | None = None
 
-    @cached_property
+    @property
     def memory(self) -> Memory:
         """Finds the workflow function's variables. It is used to check that closures and tools do not change them."""
-        return Memory(self.function)
-
-    @cached_property
-    def _matcher(self) -> Matcher:
-        return Matcher()
+        if self._memory is None:
+            self._memory = Memory(self.function)
+        return self._memory
 
     # ---------------------------------------------------------------------------------------- called by the coordinator
 
@@ -266,13 +317,13 @@ class FunctionExecution(Follower):
         loop.now_us = max(loop.now_us, outcome.at_us)
         repeatable = False
         step: Step[Any] | None = None
-        if outcome.is_time:
+        if not outcome.digest and outcome.is_time:
             if not loop.pass_time(msgspec.msgpack.decode(outcome.reply, type=int) if outcome.reply else loop.now_us):
                 raise self.mismatch("the history has a timer here, but the code does not sleep")
-        elif outcome.is_cancel:
+        elif not outcome.digest and outcome.is_cancel:
             self._wind_up()
             self._is_cancelled_late = not main.cancel()
-        elif outcome.is_rewind:
+        elif not outcome.digest and outcome.is_rewind:
             self.seed = msgspec.msgpack.decode(outcome.reply, type=int)
             for renew in self.on_rewind:
                 loop.call_soon(renew, context=self._context)
@@ -280,8 +331,10 @@ class FunctionExecution(Follower):
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or not step.has_digest(outcome.digest):
                 raise self.mismatch(self._difference(outcome, step))
-            if step.request is not None and (difference := self._matcher.difference(outcome, step.request)):
-                raise self.mismatch(difference)
+            if step.request is not None:
+                self._matcher = self._matcher or Matcher()
+                if difference := self._matcher.difference(outcome, step.request):
+                    raise self.mismatch(difference)
             repeatable = step.is_repeatable(outcome)
             self._complete(step, outcome)
         if self.fork_points:
@@ -301,7 +354,7 @@ class FunctionExecution(Follower):
 
     def asked(self) -> list[Step[Any]]:
         """Return the unfinished steps that the workflow function has requested since this method was last called."""
-        asked, self._asked = self._asked, []
+        asked, self.newly_asked = self.newly_asked, []
         return [step for step in asked if step.outcome is None]
 
     def abandoned(self) -> list[Step[Any]]:
@@ -309,7 +362,7 @@ class FunctionExecution(Follower):
 
         A cancelled ``run.wait`` is not included.
         """
-        abandoned, self._abandoned = self._abandoned, []
+        abandoned, self.newly_abandoned = self.newly_abandoned, []
         return [step for step in abandoned if step.outcome is None]
 
     def close(self) -> None:
@@ -318,7 +371,8 @@ class FunctionExecution(Follower):
         self.on_publish = self.on_answer = _nothing
         self.loop.drop()
         self.compensations.drop()
-        for collection in (self.open, self.waits, self.started, self.attached, self._asked, self._abandoned):
+        self._awaiting.clear()
+        for collection in (self.open, self.waits, self.started, self.attached, self.newly_asked, self.newly_abandoned):
             collection.clear()
         self.on_rewind, self.suspended, self.permits = [], set(), set()
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = self.fork_points = None
@@ -330,7 +384,9 @@ class FunctionExecution(Follower):
     def _complete(self, step: Step[Any], outcome: StepOutcome) -> None:
         step.outcome = outcome
         future = step.future
-        if isinstance(step.work, Wait):
+        future.remove_done_callback(self._awaited)
+        self._awaiting.pop(future, None)
+        if type(step.work) is Wait:
             self._end_wait(step, step.work)
         if outcome.rejection:
             if step.surely_rejected:
@@ -349,8 +405,9 @@ class FunctionExecution(Follower):
         if step.outcome_future is not None:
             step.outcome_future.set_result(None)
 
-    def _awaited(self, step: Step[Any], future: asyncio.Future[Any]) -> None:
-        if not future.cancelled() or step.outcome is not None or self.is_closed:
+    def _awaited(self, future: asyncio.Future[Any]) -> None:
+        step = self._awaiting.pop(future, None)
+        if step is None or not future.cancelled() or self.is_closed:
             return
         if isinstance(step.work, Wait):
             del self.open[step.name, step.number]
@@ -358,7 +415,7 @@ class FunctionExecution(Follower):
             self.compensations.needless(step)
             self._end_wait(step, step.work)
         else:
-            self._abandoned.append(step)
+            self.newly_abandoned.append(step)
 
     def _end_wait(self, step: Step[Any], wait: Wait) -> None:
         same = self.waits[wait.signal, wait.about]
@@ -445,15 +502,18 @@ class FunctionExecution(Follower):
         number = self._counts[name] = self._counts.get(name, 0) + 1
         step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.depends_on)
         step.asked_at, step.committed = self.outcome_count, self.committed
-        trace = work.trace if isinstance(work, Call) else capture.trace()
+        if isinstance(work, FunctionCall) or not isinstance(work, Call):
+            trace = capture.trace()
+        else:
+            trace, step.is_command = work.trace, work.handler.kind.writes
         # A call may have been made outside of the function, where the context is that of another caller.
-        step.trace = trace if trace.correlation == self._trace.correlation else self._trace
-        if step.trace.trace_parent != self._trace.trace_parent and not step.trace.is_sampled:
+        step.trace = trace if trace.correlation == self.trace.correlation else self.trace
+        if step.trace.trace_parent != self.trace.trace_parent and not step.trace.is_sampled:
             # A replay is not sampled, but the steps that it leaves open are.
-            step.trace = msgspec.structs.replace(step.trace, trace_parent=self._trace.trace_parent)
-        step.future.add_done_callback(partial(self._awaited, step), context=self._context)
-        self.open[name, number] = step
-        self._asked.append(step)
+            step.trace = msgspec.structs.replace(step.trace, trace_parent=self.trace.trace_parent)
+        step.future.add_done_callback(self._awaited, context=self._context)
+        self.open[name, number] = self._awaiting[step.future] = step
+        self.newly_asked.append(step)
         if isinstance(work, Wait):
             self.waits_changes += 1
             self.waits.setdefault((work.signal, work.about), {})[step] = self.waits_changes

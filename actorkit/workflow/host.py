@@ -30,7 +30,7 @@ from actorkit.workflow.descendants import Sweeper
 from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.environment import RunEnvironment
-from actorkit.workflow.events import Answered, Began, Ended, PauseRequested, Resumed, Rewound, Superseded
+from actorkit.workflow.events import Answered, Began, Ended, PauseRequested, Progressed, Resumed, Rewound, Superseded
 from actorkit.workflow.grace import Grace
 from actorkit.workflow.history_reads import HistoryReads
 from actorkit.workflow.part_streamer import PartStreamer
@@ -247,8 +247,11 @@ class RunHost:
         self._waiting.pop(stream, None)
         if note.phase in (Phase.WAITING, Phase.PAUSED):
             self._note_waiting(stream)
-        events = {event.type: event for event in append.events}
         coordinator = self._coordinators.get(stream)
+        if coordinator is not None and len(append.events) == 1 and append.events[0].type == Progressed.event_name:
+            coordinator.is_wanted = note.phase == Phase.RUNNING
+            return
+        events = {event.type: event for event in append.events}
         if coordinator is not None and (PauseRequested.event_name in events or Resumed.event_name in events):
             coordinator.set_pause(PauseRequested.event_name in events)
             coordinator = self._coordinators.get(stream)
@@ -270,7 +273,8 @@ class RunHost:
         if coordinator is None:
             if note.phase == Phase.RUNNING:
                 event = events.get(Began.event_name)
-                self._execute(stream, _decoded(event) if event is not None and append.expected == 0 else None)
+                began = _decoded(event) if event is not None and append.expected == 0 else None
+                self._execute(stream, began, shard=self.region.shards[append.shard])
         elif Rewound.event_name in events:
             coordinator.start_over()
         else:
@@ -288,14 +292,16 @@ class RunHost:
                 self.region.memory.remove(entity)
         self._waiting[stream] = None
 
-    def _execute(self, stream: str, began: Began | None = None, signals_after: int = 1 << 62) -> None:
+    def _execute(
+        self, stream: str, began: Began | None = None, signals_after: int = 1 << 62, shard: Shard | None = None
+    ) -> None:
         """Create a coordinator for a run that has none. With ``began``, the run is new and needs no replay."""
         if self._closed or stream in self._coordinators:
             return
         if not self.pauses.is_known:
             self.pauses.learn()
             return
-        shard = self.region.shard_of(stream)
+        shard = shard or self.region.shard_of(stream)
         if not shard.direct:
             if shard.epoch:
                 # The shard's epoch is being raised, or it is being handed off, which may still be called off.

@@ -51,10 +51,10 @@ class Job:
         "verdict",
     )
 
-    def __init__(self, step: Step[Any], *, is_replayed: bool) -> None:
+    def __init__(self, step: Step[Any]) -> None:
         self.step = step
         self.limit = step.work.attempts if isinstance(step.work, FunctionCall) else None
-        self.is_replayed = is_replayed
+        self.is_replayed = False
         """True if the step was already pending when the run was replayed or woken, so it may have started before."""
         self.failed = 0
         self.interrupted = 0

@@ -40,9 +40,10 @@ def store_progress(state: RunState, progress: RunProgress, emit: Callable[[Any],
     for start in range(0, len(progress.outcomes), PIECE_BYTES):
         end = start + PIECE_BYTES
         emit(Progressed(progress.count if end >= len(progress.outcomes) else 0, progress.outcomes[start:end], RULES))
-    for start in range(0, max(len(progress.attempts), len(progress.compensations)), _RECORDS_PER_EVENT):
-        piece = slice(start, start + _RECORDS_PER_EVENT)
-        emit(Progressed(0, b"", RULES, progress.attempts[piece], progress.compensations[piece]))
+    if progress.attempts or progress.compensations:
+        for start in range(0, max(len(progress.attempts), len(progress.compensations)), _RECORDS_PER_EVENT):
+            piece = slice(start, start + _RECORDS_PER_EVENT)
+            emit(Progressed(0, b"", RULES, progress.attempts[piece], progress.compensations[piece]))
     for number in progress.consumed:
         emit(SignalConsumed(number))
     for answer in progress.answers:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final, TypedDict, Unpack
+from typing import Final, TypeAlias, TypedDict
 
 import structlog
 
 from actorkit.ids import NO_TRACE, PersistenceId
+from actorkit.persistence.calls import Call
 from actorkit.sharding.region import Region
 from actorkit.workflow.beginnings import Beginning
-from actorkit.workflow.calls import run_call
+from actorkit.workflow.calls import run_handler
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.events import Answered, Attempts, PendingSignal
 from actorkit.workflow.execution import FunctionExecution
@@ -31,7 +32,10 @@ _UNSAVED_MAX_BYTES: Final = 1 << 16
 _IN_FLIGHT_MAX: Final = 4
 """A run has at most this many saves in flight. Further progress waits until one ends, and is sent as one save."""
 _MANY_OUTCOMES: Final = 10_000
-_ADVANCE: Final = RunEntity.advance
+_ADVANCE: Final = run_handler(RunEntity.advance)
+
+Saved: TypeAlias = Callable[[str, BaseException | None, bool], None]
+"""Takes the phase of a save, its error if it has failed, and whether the run must continue at once."""
 
 
 class ProgressFields(TypedDict, total=False):
@@ -46,6 +50,7 @@ class ProgressFields(TypedDict, total=False):
     again: Beginning
     leaves_limits: bool
     resumes: int
+    waits: tuple[tuple[str, bytes], ...]
     answers: tuple[Answered, ...]
     attributes: tuple[tuple[str, str | None], ...]
     consumed: tuple[int, ...]
@@ -191,11 +196,11 @@ class ProgressSaver:
         self,
         execution: FunctionExecution | None,
         activity: Activity,
-        saved: Callable[[asyncio.Future[bool]], None],
-        phase: str = Phase.RUNNING,
-        **more: Unpack[ProgressFields],
+        saved: Saved,
+        phase: str,
+        more: ProgressFields,
     ) -> None:
-        """Send all buffered progress to the run's entity, and call ``saved`` with the future of the reply.
+        """Send all buffered progress to the run's entity, together with ``more``, and then call ``saved``.
 
         If ``execution`` is ``None``, leave out the run's commit and its new waits, attempts, compensations and parts.
         """
@@ -206,28 +211,29 @@ class ProgressSaver:
         if execution is not None:
             if phase == Phase.WAITING:
                 self._answers += self._unless_held
-            more.update(self._progress_of(execution, is_end=phase == Phase.DONE))
+            self._collect(execution, more, phase == Phase.DONE)
         if self._consumed:
             more["consumed"] = tuple(signal.number for signal in self._consumed)
             more["checksums"] = tuple(signal.checksum for signal in self._consumed)
+        if self._waits:
+            more["waits"] = self._waits
         encoded = encode_outcomes(outcomes) if outcomes else b""
-        advance = RunProgress(
-            self.began_at, self._chain, phase, activity, len(outcomes), encoded, waits=self._waits, **more
-        )
+        advance = RunProgress(self.began_at, self._chain, phase, activity, len(outcomes), encoded, **more)
         self._sent += len(outcomes)
         self._chain = chained(self._chain, encoded)
-        confirmed = partial(self._answered, self._sent, self._commit_is_sent, self._after_stored, saved)
+        confirmed = partial(self._answered, self._sent, self._commit_is_sent, self._after_stored, saved, phase)
         self._outcomes, self._outcomes_bytes, self._consumed, self._attempts, self._after_stored = [], 0, [], {}, []
         self.is_wanted = False
         self.in_flight += 1
-        call = run_call(self._region, self._pid, _ADVANCE, advance)
-        call.trace = self.trace
+        call: Call[bool] = Call(self._region, self._pid, _ADVANCE, (advance,), None, None, self.trace)
         # The entity rejects the call if another node owns the run by the time it arrives.
         call.fence = self._fence
         self._region.begin(call).add_done_callback(confirmed)
 
-    def _progress_of(self, execution: FunctionExecution, *, is_end: bool) -> ProgressFields:
-        progress: ProgressFields = {"channels": self._channels.store()} if self._channels.tails else {}
+    def _collect(self, execution: FunctionExecution, progress: ProgressFields, is_end: bool) -> None:
+        """Add the unsaved changes other than outcomes to ``progress``."""
+        if self._channels.tails:
+            progress["channels"] = self._channels.store()
         if execution.committed and not self._commit_is_sent:
             progress["committed_after"], self._commit_is_sent = execution.committed_after, True
         if execution.waits_changes != self._waits_changes:
@@ -241,12 +247,13 @@ class ProgressSaver:
             progress["returned"] = tuple(ticket for key in keys for ticket in self._to_return.pop(key, ()))
             self._after_stored.append(partial(self._returned, progress["returned"]))
         if not is_end:
-            progress["attempts"] = tuple(self._attempts.values())
-            progress["compensations"] = self._changed_compensations(execution)
+            if self._attempts:
+                progress["attempts"] = tuple(self._attempts.values())
+            if execution.compensations.changed:
+                progress["compensations"] = self._changed_compensations(execution)
         elif execution.compensations.called:
             # This lets a timeline tell compensations from other steps. The end of the run clears them from its state.
             progress["compensations"] = tuple(execution.compensations.called)
-        return progress
 
     def _changed_compensations(self, execution: FunctionExecution) -> tuple[tuple[str, str], ...]:
         pending, changed = execution.compensations.pending, execution.compensations.changed
@@ -260,18 +267,20 @@ class ProgressSaver:
         count: int,
         committed: bool,
         after_stored: list[Callable[[], None]],
-        saved: Callable[[asyncio.Future[bool]], None],
+        saved: Saved,
+        phase: str,
         answer: asyncio.Future[bool],
     ) -> None:
         self.in_flight -= 1
-        if not answer.cancelled() and answer.exception() is None:
+        error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
+        if error is None:
             self.stored, self.commit_is_stored = count, committed
             for then in after_stored:
                 then()
             if self._channels.tails:
                 # A reader that was behind can find these parts in the journal from here on.
                 self._channels.changed(None)
-        saved(answer)
+        saved(phase, error, error is None and answer.result())
 
     def close(self) -> None:
         self._after_stored = []

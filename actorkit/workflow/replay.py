@@ -116,8 +116,9 @@ def prepare(
             f"The run has version {began.version}, and this node has version {workflow.version} of {workflow.name}. "
             "It waits for a node with the newer code."
         )
-    trace = trace_of_run(str(pid), began.cause)
-    execution = FunctionExecution(str(pid), began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
+    stream = str(pid)
+    trace = trace_of_run(stream, began.cause)
+    execution = FunctionExecution(stream, began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
     execution.function, execution.began_attributes = workflow.function, began.attributes
     try:
         # A fork always has an attribute, so most runs save the call.

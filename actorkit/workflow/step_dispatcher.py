@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final, cast
 
@@ -61,6 +61,7 @@ class StepDispatcher:
         self._services = services
         self._stream = stream
         self._fence = fence
+        self._shard = services.region.shards[fence[0]]
         self._saver = saver
         self._channels = channels
         self.changed: Callable[[], None] = _nothing
@@ -85,13 +86,15 @@ class StepDispatcher:
         """The steps that only wait for a slot of a pool."""
         self.delayed: dict[Job, None] = {}
         """The steps that only wait for the stored time of their next attempt."""
+        self.has_followed = False
+        """True once a step has followed another run or a pool. Until then, ``children`` and ``queued`` are empty."""
         self.pooled: dict[Job, PooledStep] = {}
         self.tickets: RunTickets | None = None
         self._jobs: dict[Step[Any], Job] = {}
         self._forwarding: set[Job] = set()
         self._notable: dict[Job, None] = {}
         """The steps to show first in the run's status. They have failed, or were abandoned and keep running."""
-        self._blocked: deque[Job] = deque()
+        self.blocked: deque[Job] = deque()
         """The steps that wait for earlier outcomes to be stored, in the order in which they can start."""
         self._dropped: dict[str, bytes] = {}
         self._is_halted = False
@@ -134,13 +137,9 @@ class StepDispatcher:
         return 0 < len(self._jobs) == len(self.children) + len(self.queued) + len(self._forwarding)
 
     @property
-    def has_blocked(self) -> bool:
-        return bool(self._blocked)
-
-    @property
     def is_lost(self) -> bool:
         """True if another node may have continued the run, or is about to."""
-        shard = self._services.region.shards[self._fence[0]]
+        shard = self._shard
         return not shard.epoch or shard.draining or shard.tenure != self._fence[1]
 
     def activity(self) -> Activity | None:
@@ -151,7 +150,7 @@ class StepDispatcher:
         step, why = job.step, ""
         if self._exhausted:
             why = self.why_exhausted
-        elif step.is_abandoned and step.is_needed:
+        elif step.is_needed and step.is_abandoned:
             why = storable(f"{step.key} was abandoned, but keeps running because its compensation needs its result")
         elif step.is_abandoned:
             why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
@@ -169,8 +168,12 @@ class StepDispatcher:
         self.surely_new = outcome_count + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
         after_crash = self._services.seen_alive.pop(self._stream, None) != self._fence[1]
         self._resumed_at = outcome_count if after_crash else -1
-        for job in self._add(steps, is_replayed=True):
-            record = attempts.get(job.step.key)
+        for step in steps:
+            if type(step.work) is Wait:
+                continue
+            job = self._jobs[step] = Job(step)
+            self.blocked.append(job)
+            job.is_replayed, record = True, attempts.get(job.step.key)
             if not self._add_to_pool(job, record):
                 job.resume(record, after_crash=after_crash)
             if job.failed:
@@ -178,22 +181,19 @@ class StepDispatcher:
 
     def add(self, steps: Iterable[Step[Any]]) -> None:
         """Queue steps that the workflow function has just requested. ``begin`` starts them."""
-        for job in self._add(steps, is_replayed=False):
-            work = job.step.work
-            is_local = isinstance(work, FunctionCall) and (work.on is None or not self._add_to_pool(job, None))
-            if is_local and job.step.depends_on <= self._resumed_at:
-                job.resume(None, after_crash=True)
-
-    def _add(self, steps: Iterable[Step[Any]], *, is_replayed: bool) -> Iterator[Job]:
         for step in steps:
-            if not isinstance(step.work, Wait):
-                job = self._jobs[step] = Job(step, is_replayed=is_replayed)
-                self._blocked.append(job)
-                yield job
+            work = step.work
+            if type(work) is Wait:
+                continue
+            job = self._jobs[step] = Job(step)
+            self.blocked.append(job)
+            is_local = isinstance(work, FunctionCall) and (work.on is None or not self._add_to_pool(job, None))
+            if is_local and step.depends_on <= self._resumed_at:
+                job.resume(None, after_crash=True)
 
     def begin(self, outcome_count: int) -> None:
         """Start the queued steps in order. Stop at the first one that must wait for more progress to be stored."""
-        saver, blocked = self._saver, self._blocked
+        saver, blocked = self._saver, self.blocked
         while blocked:
             job = blocked[0]
             step = job.step
@@ -255,7 +255,7 @@ class StepDispatcher:
         for job in reversed(exhausted):
             job.failed, job.interrupted, job.is_exhausted = 0, 0, False
             self._saver.add_attempts(job.record(running=False))
-            self._blocked.appendleft(job)
+            self.blocked.appendleft(job)
         self._services.loop.call_soon(self.changed)
 
     def halt(self, *, records_all: bool = False) -> None:
@@ -290,7 +290,7 @@ class StepDispatcher:
                 job.cancel()
             elif job.current is not None:
                 job.current.is_cancelled = True
-        for collection in (self._blocked, self._notable, self._forwarding, self._deferred, self.children):
+        for collection in (self.blocked, self._notable, self._forwarding, self._deferred, self.children):
             collection.clear()
         self.pooled = {}
 
@@ -340,22 +340,23 @@ class StepDispatcher:
         job.attempt, job.is_exhausted = job.spent + 1, False
         if self.is_paused and not (job in self.pooled and self.pooled[job].may_be_entered):
             self._deferred.append(job)
+        elif isinstance(work, FunctionCall):
+            if job in self.pooled:
+                self._follow_on_pool(job)
+            elif job.interrupted > 1:
+                self._start_suspect(job)
+            else:
+                self._request_slot(job)
         elif isinstance(work, Call):
             self._call(job, work)
-        elif isinstance(work, ChildWait):
-            if not work.has_ended and not job.is_replayed:
+        else:
+            # These take no slot, or they could take all slots from the steps that they wait for.
+            self.has_followed = True
+            if not isinstance(work, ChildWait):
+                self._forwarding.add(job)
+            elif not work.has_ended and not job.is_replayed:
                 self.children[job.step] = str(work.pid)
             self._begin_task(job)
-        elif isinstance(work, PartForwarding | AnswerWait):
-            # These take no slot, or they could take all slots from the steps that they wait for.
-            self._forwarding.add(job)
-            self._begin_task(job)
-        elif job in self.pooled:
-            self._follow_on_pool(job)
-        elif job.interrupted > 1:
-            self._start_suspect(job)
-        else:
-            self._request_slot(job)
 
     def _start_again(self, job: Job) -> None:
         self._start(job)
@@ -367,7 +368,7 @@ class StepDispatcher:
         job.timer.cancel()
         job.timer = None
         self.delayed.pop(job, None)
-        self._blocked.appendleft(job)
+        self.blocked.appendleft(job)
         self._services.loop.call_soon(self.changed)
 
     def _failed(self, job: Job, raised: BaseException) -> None:
@@ -455,17 +456,29 @@ class StepDispatcher:
         del self._jobs[step]
         if job in self.pooled:
             self.pooled.pop(job).leave(with_outcome=True)
-        self._forwarding.discard(job)
+        if self.has_followed:
+            self._forwarding.discard(job)
+            self.children.pop(step, None)
         self._notable.pop(job, None)
-        self.children.pop(step, None)
-        self._channels.ended(step.key, again=False)
+        if self._channels.tails:
+            self._channels.ended(step.key, again=False)
         now_us = self._services.clock.wall_us()
         took_us = None
         if job.began_s is not None and rejection is not _ABANDONED:
             took_us = int((self._services.loop.time() - job.began_s) * 1e6)
-        shown = took_us, job.failed, step.compensates
         self.outcomes.append(
-            StepOutcome(step.name, step.number, step.digest, now_us, reply, rejection, step.request, *shown)
+            StepOutcome(
+                step.name,
+                step.number,
+                step.digest,
+                now_us,
+                reply,
+                rejection,
+                step.request,
+                took_us,
+                job.failed,
+                step.compensates,
+            )
         )
 
     def _hold(self, job: Job, why: str, error: str) -> None:
@@ -492,7 +505,7 @@ class StepDispatcher:
         A command takes effect once, because its reply is stored under the step's key.
         """
         services, step = self._services, job.step
-        if self.is_lost or not services.region.shards[self._fence[0]].lease_is_valid():
+        if self.is_lost or not self._shard.lease_is_valid():
             # Another node may execute the run by now.
             job.timer = services.loop.call_later(services.settings.retry_first_s, self._start_again, job)
             return
@@ -582,7 +595,7 @@ class StepDispatcher:
             self._free_slot(job)
             self._deferred.append(job)
             return False
-        if not self._services.region.shards[self._fence[0]].lease_is_valid():
+        if not self._shard.lease_is_valid():
             # Another node may have paused or ended the run by now.
             self._free_slot(job)
             job.timer = self._services.loop.call_later(_LEASE_POLL_S, self._start_again, job)
@@ -675,7 +688,7 @@ class StepDispatcher:
         if job.step not in self._jobs:
             return
         self.children.pop(job.step, None)
-        if isinstance(reply, tuple | Rejected) and not is_interrupted:
+        if isinstance(reply, (tuple, Rejected)) and not is_interrupted:
             self._store(job, reply)
         elif job.is_stopped:
             self._finish(job, rejection=_ABANDONED)
@@ -716,6 +729,7 @@ class StepDispatcher:
         if not isinstance(work, FunctionCall) or work.on is None or not services.workers.uses_workers(work.on.pool):
             return False
         if self.tickets is None:
+            self.has_followed = True
             run = services, self._stream, self._fence, self._saver, self._channels
             self.tickets = RunTickets(*run, self.changed, self.queued, is_paused=self.is_paused)
         job.resume(record, after_crash=False, is_pooled=True)

@@ -14,6 +14,8 @@ _OWN_CODE: Final = str(Path(__file__).parent.parent / "_")[:-1]
 
 def storable(text: str) -> str:
     """Shorten a text, and escape NUL (PostgreSQL rejects it) and lone surrogates (UTF-8 has none)."""
+    if len(text) <= _TEXT_MAX_CHARS and text.isascii() and "\0" not in text:
+        return text
     escaped = text[:_TEXT_MAX_CHARS].encode(errors="backslashreplace").decode().replace("\0", "\\x00")
     return escaped[:_TEXT_MAX_CHARS]
 

@@ -143,8 +143,10 @@ class Step(Generic[T]):
         "earlier_digests",
         "future",
         "in_handler",
+        "is_command",
         "is_idempotent",
         "is_needed",
+        "key",
         "name",
         "number",
         "outcome",
@@ -171,6 +173,7 @@ class Step(Generic[T]):
     ) -> None:
         self.name = name
         self.number = number
+        self.key = f"{name}#{number}"
         self.digest = digest
         self.earlier_digests: Callable[[], Iterable[bytes]] | None = None
         """Returns other hashes that the history may have stored for the same arguments. Entity calls do not use it.
@@ -181,6 +184,7 @@ class Step(Generic[T]):
         self.request: Request | None = None
         """The hashes of the undeclared inputs of a closure or of an LLM agent's step, which a replay compares."""
         self.work = work
+        self.is_command = False
         self.reply = reply
         """The encoding of the step's result."""
         self.future = future
@@ -214,14 +218,10 @@ class Step(Generic[T]):
         """The future that ``wait_for_outcome`` awaits. It completes even if ``future`` was cancelled."""
 
     @property
-    def key(self) -> str:
-        return f"{self.name}#{self.number}"
-
-    @property
     def label(self) -> str:
         """The step's name without the id of an entity, so that it is the same for all runs at this step."""
         work = self.work
-        if not isinstance(work, Call):
+        if isinstance(work, FunctionCall) or not isinstance(work, Call):
             return self.name
         return transaction_label(work) if work.handler.kind.is_transaction else f"{work.pid.type}.{work.handler.name}"
 
@@ -252,10 +252,6 @@ class Step(Generic[T]):
         return self.outcome
 
     @property
-    def is_command(self) -> bool:
-        return isinstance(self.work, Call) and self.work.handler.kind.writes
-
-    @property
     def transaction(self) -> StepTransaction[Any] | None:
         return self.work.transaction if isinstance(self.work, FunctionCall) else None
 
@@ -269,6 +265,4 @@ class Step(Generic[T]):
 
     def is_repeatable(self, outcome: StepOutcome) -> bool:
         """Return True if starting the step again would give the same outcome."""
-        if not self.is_command:
-            return False
-        return not outcome.rejection or decode_rejection(outcome.rejection).remembered
+        return self.is_command and (not outcome.rejection or decode_rejection(outcome.rejection).remembered)

@@ -113,10 +113,10 @@ async def a_ticket_is_dropped_while_its_run_is_saved_as_waiting(world):
     """The node then crashes before it has loaded the run again."""
     save, owner = ProgressSaver.save, world.owner("sp_run/plain-2")
 
-    def saving(saver, *arguments, **more):
+    def saving(saver, execution, activity, saved, phase, more):
         for _, id in more.get("tickets", ()):
             saver._region.begin(run_call(saver._region, saver._pid, RunEntity.ticket_dropped, id))
-        save(saver, *arguments, **more)
+        save(saver, execution, activity, saved, phase, more)
 
     for n in range(3):
         await world.start(f"plain-{n}", 8 * (n < 2))
