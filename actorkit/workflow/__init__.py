@@ -33,7 +33,7 @@ Executing the runs of a node:
 - The coordinator connects the execution to the ``step_dispatcher``, to ``signals`` and to the ``progress_saver``. It
   recovers through ``replay``, and caches waiting executions in ``parking``. ``defects`` keeps cleanup steps from
   running after a bug.
-- Replays that begin together share their ``history_reads``.
+- Replays that begin together share their ``history_reads``. Runs that are ready together advance in ``cohorts``.
 - The dispatcher has one of its ``jobs`` for each step. It runs ``attempts``, with their ``scope``, ``time_limit``,
   ``threads`` and ``django_connections``. ``failures`` classifies errors, and ``texts`` makes them storable. ``grace``
   delays a hand-off for running steps, and ``quarantine`` finds a step that kills its node.

@@ -21,7 +21,7 @@ point. It also ends at ``StepDispatcher.surely_new`` outcomes, which is the furt
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
@@ -36,6 +36,7 @@ from actorkit.serialization.encoding import UNDECODABLE, check_size
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.answers import request_id
 from actorkit.workflow.calls import run_call
+from actorkit.workflow.cohorts import Stages
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.defects import escaping_defect
 from actorkit.workflow.deterministic_loop import NEVER_US
@@ -141,7 +142,7 @@ class RunCoordinator:
         fence = shard.number, shard.tenure
         self._saver = ProgressSaver(services.region, pid, fence, channels)
         self._steps = StepDispatcher(services, self._stream, fence, self._saver, channels)
-        self._steps.changed = self._proceed
+        self._steps.changed, self._steps.proceed_after = self._proceed, self._proceed_after
         self._signals = Signals()
         self._execution: FunctionExecution | None = None
         self._signals_after = _NEVER
@@ -192,19 +193,19 @@ class RunCoordinator:
             self._services.begin_task(self._recover())
         else:
             # The entity is still handling its commit, and the user's code must not run inside that.
-            self._services.loop.call_soon(self._begin, began)
+            self._proceed_after(self._begin, began)
 
-    def _begin(self, began: Began) -> None:
+    def _begin(self, began: Began) -> bool:
         if self._closed:
-            return
+            return False
         self._saver.began_at = began.at
         try:
             self._run(began.rules, began, False)
         except NonDeterminismError as error:
             self._hold(str(error))
-            return
+            return False
         self.is_live = True
-        self._proceed()
+        return True
 
     def close(self, *, cancel: bool = True, parks: bool = False) -> None:
         """Remove the run from memory.
@@ -488,6 +489,36 @@ class RunCoordinator:
 
     # -------------------------------------------------------------------------------------------------- making progress
 
+    def _proceed_after(self, event: Callable[..., bool], *args: object) -> None:
+        """Call ``event`` in the next cohort, and then proceed if it returns True."""
+        self._services.cohorts.add(self._stream, self._stages(event, args))
+
+    def _stages(self, event: Callable[..., bool], args: tuple[object, ...]) -> Stages:
+        """Do the work of ``_proceed_after``.
+
+        Between two stages, a step of another run may call this run's entity. That call is then ahead of the save, as if
+        both had been queued at the entity.
+        """
+        if not event(*args) or not self.is_live or (execution := self._execution) is None:
+            return
+        if execution.waits or execution.ending is not None or self._steps.why_held:
+            # The entity accepts signals by the stored waits, so those should not lag behind the function.
+            self._proceed()
+            return
+        yield True
+        if self.is_live and self._steps.outcomes:
+            self._deliver_outcomes(execution)
+            self._note_ending(execution)
+            yield True
+        self._saver.is_corked = True
+        try:
+            self._proceed()
+        finally:
+            self._saver.is_corked = False
+        if self._saver.unsent:
+            yield True
+            self._saver.send()
+
     def _proceed(self) -> None:
         """Deliver all new outcomes, start the requested steps, and save the outcomes that those steps depend on."""
         execution, steps = self._execution, self._steps
@@ -741,13 +772,16 @@ class RunCoordinator:
             why = "The run has returned without waiting for these signals."
             _log.warning("workflow.signals_not_received", run=self._stream, signals=names, why=why)
 
+    def _note_ending(self, execution: FunctionExecution) -> None:
+        if execution.ending is not None and isinstance(execution.ending, (Returned, FunctionRejected)):
+            self.last_phase = Phase.DONE if isinstance(execution.ending, Returned) else Phase.REFUSED
+
     def _end(self, execution: FunctionExecution, ending: Ending) -> None:
         """Store how the workflow function has ended, once its cancelled steps have stopped."""
         if isinstance(ending, Failed):
             self._hold(located_error_text(ending.error))
             return
-        if not isinstance(ending, Replaced):
-            self.last_phase = Phase.DONE if isinstance(ending, Returned) else Phase.REFUSED
+        self._note_ending(execution)
         if not self._steps.stop_all():
             self._set_timer(None)
             return

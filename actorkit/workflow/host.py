@@ -24,6 +24,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.cohorts import Cohorts
 from actorkit.workflow.coordinator import AGAIN_S, RunCoordinator
 from actorkit.workflow.dependencies import Dependencies, Dependency
 from actorkit.workflow.descendants import Sweeper
@@ -102,6 +103,7 @@ class RunHost:
             slots={"task": Slots(settings.functions_max), "thread": Slots(settings.threads_max)},
             dependencies=Dependencies({**overrides, step_region: region}, threads, settings.open_timeout_s),
             threads=threads,
+            cohorts=Cohorts(self.loop),
             grace=Grace(self.loop, settings.stop_timeout_s),
             quarantine=Quarantine(self.loop),
             workers=workers,

@@ -65,6 +65,41 @@ class ProgressFields(TypedDict, total=False):
 class ProgressSaver:
     """Buffers the unsaved progress of one run, and tracks how much of it the entity has confirmed."""
 
+    __slots__ = (
+        "_after_stored",
+        "_answers",
+        "_attempts",
+        "_attributes",
+        "_chain",
+        "_channels",
+        "_commit_is_sent",
+        "_consumed",
+        "_fence",
+        "_outcomes",
+        "_outcomes_bytes",
+        "_pid",
+        "_region",
+        "_sent",
+        "_to_return",
+        "_unless_held",
+        "_waits",
+        "_waits_changes",
+        "began_at",
+        "began_seed",
+        "commit_is_stored",
+        "compensated",
+        "in_flight",
+        "is_corked",
+        "is_wanted",
+        "key_scopes",
+        "requests",
+        "returning",
+        "rewinds",
+        "stored",
+        "trace",
+        "unsent",
+    )
+
     def __init__(self, region: Region, pid: PersistenceId, fence: tuple[int, int], channels: Channels) -> None:
         self._region = region
         self._pid = pid
@@ -80,6 +115,9 @@ class ProgressSaver:
         """The number of outcomes that the entity has confirmed as stored."""
         self.commit_is_stored = False
         self.in_flight = 0
+        self.is_corked = False
+        """True while saves stay in ``unsent``, until the next stage of the run's cohort calls ``send``."""
+        self.unsent: list[tuple[Call[bool], Callable[[asyncio.Future[bool]], None]]] = []
         self.is_wanted = False
         """True if the next save should be soon, because a step waits for it or operators should see it."""
         self._outcomes: list[StepOutcome] = []
@@ -228,7 +266,14 @@ class ProgressSaver:
         call: Call[bool] = Call(self._region, self._pid, _ADVANCE, (advance,), None, None, self.trace)
         # The entity rejects the call if another node owns the run by the time it arrives.
         call.fence = self._fence
-        self._region.begin(call).add_done_callback(confirmed)
+        self.unsent.append((call, confirmed))
+        if not self.is_corked:
+            self.send()
+
+    def send(self) -> None:
+        while self.unsent:
+            call, confirmed = self.unsent.pop(0)
+            self._region.begin(call).add_done_callback(confirmed)
 
     def _collect(self, execution: FunctionExecution, progress: ProgressFields, is_end: bool) -> None:
         """Add the unsaved changes other than outcomes to ``progress``."""

@@ -12,6 +12,7 @@ from actorkit._util.clock import Clock, Randomness
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
+from actorkit.workflow.cohorts import Cohorts
 from actorkit.workflow.dependencies import Dependencies
 from actorkit.workflow.end_watcher import EndWatcher
 from actorkit.workflow.grace import Grace
@@ -42,14 +43,13 @@ class Slots:
 
         ``take`` returns False if it does not need the slot.
         """
-        self._waiting.append(take)
-        self._hand_out()
+        if not self._free or self._waiting:
+            self._waiting.append(take)
+        elif take():
+            self._free -= 1
 
     def give_back(self) -> None:
         self._free += 1
-        self._hand_out()
-
-    def _hand_out(self) -> None:
         while self._free and self._waiting:
             if self._waiting.popleft()():
                 self._free -= 1
@@ -70,6 +70,7 @@ class RunServices:
     slots: dict[Slot, Slots]
     dependencies: Dependencies
     threads: StepThreads
+    cohorts: Cohorts
     grace: Grace
     quarantine: Quarantine
     workers: WorkerLinks

@@ -70,6 +70,8 @@ class StepDispatcher:
         It is called when there is a new outcome, progress to save or a reason to hold the run, and when the shard is
         lost.
         """
+        self.proceed_after: Callable[..., None] = _nothing
+        """Takes a function and its arguments. It calls the function soon, and does ``changed`` if that returns True."""
         self.outcomes: deque[StepOutcome] = deque()
         """The outcomes of finished steps, queued until they are delivered to the workflow function."""
         self.why_held = ""
@@ -271,7 +273,7 @@ class StepDispatcher:
         With ``cancel``, also cancel running step functions, since they may start again elsewhere. Attempts on workers
         continue in any case.
         """
-        self._is_halted, self.changed = True, _nothing
+        self._is_halted, self.changed, self.proceed_after = True, _nothing, _nothing
         if self.tickets is not None:
             self.tickets.is_halted, self.tickets.changed = True, _nothing
             self.tickets.by_id.clear()
@@ -527,15 +529,14 @@ class StepDispatcher:
             services.loop.call_soon(self.changed)
         else:
             self._remote += 1
-            answer.add_done_callback(partial(self._answered, job))
+            answer.add_done_callback(partial(self.proceed_after, self._answered, job))
 
-    def _answered(self, job: Job, answer: asyncio.Future[Any]) -> None:
+    def _answered(self, job: Job, answer: asyncio.Future[Any]) -> bool:
+        """Take the reply to a call. Return True if the run must proceed."""
         error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
         self._remote -= 1
         if job.is_stopped:
-            if self.is_paused:
-                self.changed()
-            return
+            return self.is_paused
         if error is None:
             self._finish(job, job.step.reply.encode(answer.result()))
         elif isinstance(error, IdempotencyKeyReused):
@@ -545,7 +546,7 @@ class StepDispatcher:
             self._finish(job, rejection=rejection_as_stored(error))
         else:
             self._failed(job, error)
-        self.changed()
+        return True
 
     # ------------------------------------------------------------------------------------ functions and waits for runs
 
@@ -630,7 +631,7 @@ class StepDispatcher:
                 job.began_s = self._services.loop.time()
             job.task = self._services.begin_task(self._attempt(job))
             # A callback sees every end, also a cancellation before the task's first turn.
-            job.task.add_done_callback(partial(self._attempted, job))
+            job.task.add_done_callback(partial(self.proceed_after, self._attempted, job))
 
     async def _attempt(self, job: Job) -> None:
         work = job.step.work
@@ -677,7 +678,8 @@ class StepDispatcher:
             self._services.loop.call_soon(self.changed)
         return await ends.follow(work.pid, has_ended=False, through_replacement=True)
 
-    def _attempted(self, job: Job, _: asyncio.Task[None]) -> None:
+    def _attempted(self, job: Job, _: asyncio.Task[None]) -> bool:
+        """Take the end of an attempt's task. Return True if the run must proceed."""
         reply, job.reply, job.task = job.reply, None, None
         is_interrupted, job.is_interrupted = job.is_interrupted, False
         if job.current is not None:
@@ -686,7 +688,7 @@ class StepDispatcher:
             job.current.is_cancelled, job.current, self._has_results = True, None, True
         self._free_slot(job)
         if job.step not in self._jobs:
-            return
+            return False
         self.children.pop(job.step, None)
         if isinstance(reply, (tuple, Rejected)) and not is_interrupted:
             self._store(job, reply)
@@ -699,11 +701,11 @@ class StepDispatcher:
             if isinstance(reply, SystemExit):
                 # The step is ending the process. Its attempt stays stored as running, as after any other crash.
                 job.timer = self._services.loop.call_later(self._services.settings.retry_max_s, self._start_again, job)
-                return
+                return False
             self._failed(job, reply if isinstance(reply, BaseException) else asyncio.CancelledError())
         if self._fence[0] in self._services.grace.leaving:
             self.flush()
-        self.changed()
+        return True
 
     def _store(self, job: Job, reply: tuple[object] | Rejected) -> None:
         step = job.step
@@ -805,5 +807,5 @@ class StepDispatcher:
             self._count_failure(job, failure_on_worker(end, job.retry))
 
 
-def _nothing() -> None:
+def _nothing(*_: object) -> None:
     pass
