@@ -288,7 +288,10 @@ def _exact_classes(info: inspect.Type) -> frozenset[type[Any]]:
     A value must have exactly such a class. Instances of subclasses need the full check.
     """
     if isinstance(info, inspect.StructType):
-        return frozenset((info.cls,) if all(_is_exact(field.type, models=True) for field in info.fields) else ())
+        # actorkit marks those of its own records that it builds from checked values.
+        is_own = getattr(info.cls, "__equality_is_exact__", False)
+        is_exact = is_own or all(_is_exact(field.type, models=True) for field in info.fields)
+        return frozenset((info.cls,) if is_exact else ())
     return _plain_classes(info) if _is_exact(info) else frozenset()
 
 

@@ -35,6 +35,8 @@ __all__ = ["EndWatcher"]
 
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
+_TICK_S: Final = 0.02
+"""Callers whose next polls fall into the same such interval share a timer."""
 _FOLLOWED_MAX: Final = 100_000
 """The most runs for which this node remembers other nodes that wait. For any further run, those nodes must poll."""
 
@@ -98,6 +100,7 @@ class EndWatcher(Follower):
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers on this node that wait for a run's end, by the run's stream."""
+        self._timers: dict[float, tuple[asyncio.TimerHandle, dict[_Waiter, None]]] = {}
         self._followed: dict[str, dict[str, int]] = {}
         """The other nodes that wait for each run's end, as ``{stream: {address: protocol version}}``."""
         remoting.register(RunFollowed, self._on_followed)
@@ -139,7 +142,7 @@ class EndWatcher(Follower):
         try:
             while True:
                 if wait_s and waiter.ending is None:
-                    await self._wait(stream, waiter, wait_s)
+                    await self._wait(pid, waiter, wait_s)
                 if waiter.ending is not None:
                     return waiter.ending
                 wait_s = min(max(2 * wait_s, _ASK_FIRST_S), _ASK_MAX_S)
@@ -158,16 +161,29 @@ class EndWatcher(Follower):
         """
         return self._region.begin(run_call(self._region, pid, RunEntity.ending))
 
-    async def _wait(self, stream: str, waiter: _Waiter, within_s: float) -> None:
-        """Register with the run's owner, and wait for its notification for at most ``within_s``."""
+    async def _wait(self, pid: PersistenceId, waiter: _Waiter, within_s: float) -> None:
+        """Register with the run's owner, and wait for its notification for about ``within_s``."""
         waiter.woken = self._loop.create_future()
-        if (owner := self._region.routing.owner(self._region.shard_of(stream))) is not None:
-            self._remoting.send(owner, RunFollowed(stream))
-        timer = self._loop.call_later(within_s, waiter.wake)
+        entity = self._region.memory.here.get(pid)
+        is_local = entity is not None and entity.shard.direct
+        if not is_local and (owner := self._region.routing.owner(self._region.shard_of(str(pid)))) is not None:
+            self._remoting.send(owner, RunFollowed(str(pid)))
+        tick = (self._loop.time() + within_s) // _TICK_S
+        if tick not in self._timers:
+            self._timers[tick] = self._loop.call_later(within_s, self._wake, tick), {}
+        timer, waiters = self._timers[tick]
+        waiters[waiter] = None
         try:
             await waiter.woken
         finally:
-            timer.cancel()
+            del waiters[waiter]
+            if not waiters:
+                timer.cancel()
+                del self._timers[tick]
+
+    def _wake(self, tick: float) -> None:
+        for waiter in self._timers[tick][1]:
+            waiter.wake()
 
     def superseded(self, stream: str) -> None:
         """Notify the waiting callers that ``replace`` was called on the run ``stream``."""

@@ -89,6 +89,7 @@ class RunEnvironment:
     requests_max: int
     sweep: Callable[[PersistenceId, str, int], None]
     """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""
+    journal_id: str
     _has_warned: bool = False
 
     async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:

@@ -106,6 +106,8 @@ class _SparseEvent(Event, omit_defaults=True):
 class Began(_SparseEvent):
     """A new history of the run has begun: at its start, after ``run.again``, or after ``replace``."""
 
+    __equality_is_exact__ = True
+
     version: int
     arguments: bytes
     digest: bytes
@@ -143,6 +145,8 @@ class Began(_SparseEvent):
 
 class Progressed(_SparseEvent, name="Told"):
     """The run has made progress: new outcomes, attempts or compensations."""
+
+    __equality_is_exact__ = True
 
     count: int
     """The number of outcomes. It is 0 if the event has none, or if their bytes continue in the next event."""

@@ -138,7 +138,7 @@ class Again(BaseException):
 class FunctionExecution(Follower):
     """One call of a workflow function, which receives outcomes one at a time."""
 
-    # CPython looks up the attributes and methods of an object much more slowly once its dict has over 30 keys.
+    # CPython looks up the attributes and methods of an object much more slowly once its dict has 30 keys.
     __slots__ = (
         "__weakref__",
         "_abandoned_waits",

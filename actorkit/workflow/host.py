@@ -19,6 +19,7 @@ from actorkit._util.stalls import stall_watch
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
+from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import Append, Appended, NewEvent
 from actorkit.persistence.declaration import EntityType
 from actorkit.remoting.remoting import Remoting
@@ -137,6 +138,7 @@ class RunHost:
                 self.pauses.read,
                 settings.requests_max,
                 Sweeper(region, self._begin_task, settings.call_deadline_s).begin,
+                journal_id(store),
             )
         )
         region.provide(workers)

@@ -55,6 +55,40 @@ class StepDispatcher:
     It does not handle ``run.wait`` steps.
     """
 
+    __slots__ = (
+        "_channels",
+        "_deferred",
+        "_dropped",
+        "_exhausted",
+        "_fence",
+        "_forwarding",
+        "_has_results",
+        "_is_halted",
+        "_jobs",
+        "_notable",
+        "_remote",
+        "_resumed_at",
+        "_saver",
+        "_services",
+        "_shard",
+        "_stream",
+        "blocked",
+        "changed",
+        "children",
+        "delayed",
+        "flushes",
+        "has_followed",
+        "is_paused",
+        "outcomes",
+        "pooled",
+        "proceed_after",
+        "queued",
+        "running",
+        "surely_new",
+        "tickets",
+        "why_held",
+    )
+
     def __init__(
         self, services: RunServices, stream: str, fence: tuple[int, int], saver: ProgressSaver, channels: Channels
     ) -> None:

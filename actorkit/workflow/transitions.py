@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 import msgspec
 
 from actorkit.errors import Rejected
-from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import RunNote
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.attachments import Attachment
@@ -55,6 +54,7 @@ __all__ = ["WATCHERS_MAX", "RunTransitions"]
 
 S = TypeVar("S", bound=RunState)
 
+_RUNNING: Final = RunNote(Phase.RUNNING, active=True)
 _SIGNALS_MAX: Final = 1_000
 _SIGNAL_EXTRA_BYTES: Final = 100
 WATCHERS_MAX: Final = 1_000
@@ -160,7 +160,7 @@ class RunTransitions(PersistentActor[S, Any]):
         elif removals is None:
             seed = self._random_seed()
         else:
-            seed = first_seed(journal_id(services.store), entity.stream, removals)
+            seed = first_seed(self._environment.journal_id, entity.stream, removals)
         # Only the step of a run has both a key and a fence.
         parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
         if attributes or parent or state.began_attributes or state.set_attributes:
@@ -168,8 +168,10 @@ class RunTransitions(PersistentActor[S, Any]):
             decision.attach(RunAttributes(attributes))
         if not self._prepare_retention():
             parent = ""
-        uses_retention = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
-        salted = uses_retention if removals is None else removals > 0
+        if removals is None:
+            salted = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
+        else:
+            salted = removals > 0
         at, now_us = self.version + 1, decision.time_us
         scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
         if scope and self._environment.has_old_owners():
@@ -243,7 +245,7 @@ class RunTransitions(PersistentActor[S, Any]):
         return entity_of(self).services.features
 
     def _wake(self) -> None:
-        state, note = self._entity.state, RunNote(Phase.RUNNING, active=True)
+        state, note = self._entity.state, _RUNNING
         if state.phase == Phase.PAUSED:
             note = RunNote(Phase.PAUSED, state.pause is None, state.step, 0, state.why)
         current_decision().attach(RunRow(note))
