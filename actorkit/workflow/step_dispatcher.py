@@ -56,6 +56,7 @@ class StepDispatcher:
     """
 
     __slots__ = (
+        "__weakref__",
         "_channels",
         "_deferred",
         "_dropped",
