@@ -49,6 +49,7 @@ again with the remaining pairs.
 _HALVED_FROM = 128
 """The writer splits its backlog in half, so that two commits can overlap. It never splits off fewer appends than this.
 """
+_BUSY_FROM = 16
 _IN_FLIGHT_MAX = 2
 _NEVER = sys.maxsize
 _log = structlog.get_logger("actorkit.journal")
@@ -94,6 +95,8 @@ class GroupCommit:
         """The event loop's time at which the last successful commit ended."""
         self.has_room = settings.queue_max_appends > 0
         """True if the queue has room for one more append, assuming that it has the average size of the queued ones."""
+        self.is_busy = False
+        """True if the last batch had many appends."""
         self._subscribers: list[Callable[[Sequence[Append]], None]] = []
         self._journal = journal
         self._is_pipelined = parts_of(journal).pipelined
@@ -250,7 +253,7 @@ class GroupCommit:
         batch = _Batch(self._queue[:count], self._queue_waiters[:count], self._queue_landings[:count], size_bytes)
         del self._queue[:count], self._queue_waiters[:count], self._queue_landings[:count], self._queue_sizes[:count]
         self._queue_bytes -= batch.size_bytes
-        self._last_appends = count
+        self._last_appends, self.is_busy = count, count >= _BUSY_FROM
         self._measure_room()
         return batch
 

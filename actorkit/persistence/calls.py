@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import warnings
 from collections.abc import Callable, Generator
+from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, Protocol, TypeAlias, TypeVar
 
@@ -60,6 +61,8 @@ class Handler:
     """Returns the reply to a repeated call from its stored outcome, if the reply is not the one that is stored."""
     is_housekeeping: bool = False
     """True if it is listed in ``PersistentActor.__housekeeping__``."""
+    is_gathered: bool = False
+    """True for the application's commands, which a busy node handles together. See ``Entities.take``."""
 
 
 class CallTarget(Protocol):
@@ -111,6 +114,8 @@ class Call(Generic[R]):
     """The loop's time at which the caller began the call, on this node or another one."""
     deadline: float
     """The time when the call expires, by the loop's time."""
+    context: Context | None = None
+    """The caller's context variables, if the call was queued at its entity. Its handler runs with them."""
 
     def __init__(
         self,

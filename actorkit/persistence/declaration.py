@@ -95,6 +95,7 @@ class EntityType:
                     invoke,
                     cls.__in_transactions__,
                     is_housekeeping=method in cls.__housekeeping__,
+                    is_gathered=member.kind.writes and cls.__in_transactions__,
                 )
                 self.handlers[method] = handler
                 if (other := self.by_stored_name.setdefault(handler.name, handler)) is not handler:

@@ -126,7 +126,8 @@ class Entity:
                 if self.deduplicator is not None:
                     self.deduplicator.forget_look_ups()
                 return
-            if not self.handle(waiting.popleft()):
+            call = waiting.popleft()
+            if not (self.handle(call) if call.context is None else call.context.run(self.handle, call)):
                 return
         self.services.loop.call_soon(self.handle_waiting)
 

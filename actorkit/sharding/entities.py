@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable
+from contextvars import copy_context
 from typing import Any, Final
 
 from actorkit.errors import Overloaded, Unavailable
@@ -72,6 +73,8 @@ class Entities:
         self._activator = Activator(services, activated=self._activation_ended, unreadable=self._unreadable)
         self._activating: set[Entity] = set()
         """The new entities whose state is still being recovered."""
+        self._ready: list[Entity] = []
+        """The entities whose calls wait only for the loop's next turn."""
         self.here: OrderedDict[PersistenceId, Entity] = OrderedDict()
         """The active entities, the most recently used last."""
         self._by_shard: defaultdict[ShardOwnership, dict[PersistenceId, Entity]] = defaultdict(dict)
@@ -104,16 +107,42 @@ class Entities:
     # ------------------------------------------------------------------------------------------------- into memory
 
     def take(self, entity: Entity, call: Call[Any]) -> None:
-        """Pass a call to an active entity, which handles it at once unless earlier calls are waiting."""
+        """Pass a call to an active entity, which handles it at once unless earlier calls are waiting.
+
+        On a busy node, the application's commands wait in their entities' queues until the loop's next turn. Running
+        all callers and then all handlers is much faster than alternating, as each part fits the processor's caches.
+        """
         self.here.move_to_end(entity.pid)
         entity.used = self._sweeps
         if entity.waiting is None:
-            entity.handle(call)
+            if self._services.writer.is_busy and call.handler.is_gathered:
+                entity.waiting, call.context = deque((call,)), copy_context()
+                if not self._ready:
+                    self._services.loop.call_soon(self._handle_ready)
+                self._ready.append(entity)
+            else:
+                entity.handle(call)
         elif len(entity.waiting) < self._services.settings.calls_max:
+            call.context = copy_context()
             entity.waiting.append(call)
         else:
             what = f"the call queue of {entity.pid}"
             call.fail(Overloaded(what, limit=len(entity.waiting), setting="PersistenceSettings.calls_max"))
+
+    def _handle_ready(self) -> None:
+        ready, self._ready = iter(self._ready), []
+        try:
+            for entity in ready:
+                if (waiting := entity.waiting) is not None and len(waiting) == 1 and not entity.ended:
+                    entity.waiting, call = None, waiting.pop()
+                    assert call.context is not None
+                    call.context.run(entity.handle, call)
+                else:
+                    entity.handle_waiting()
+        finally:
+            # A handler has raised `SystemExit`, and the process may survive that.
+            for entity in ready:
+                self._services.loop.call_soon(entity.handle_waiting)
 
     def deliver(self, shard: Shard, call: Call[Any]) -> None:
         """Pass a call to its entity, or queue it until the entity is activated."""

@@ -1,7 +1,7 @@
 """The region is the entry point for every call to an entity on one node.
 
-It gives each call its id and its deadline. A call to an active local entity is handled at once, in the same turn of the
-loop. A transaction goes to its coordinator, and all other calls are routed.
+It gives each call its id and its deadline. A call to an active local entity goes straight to that entity. A
+transaction goes to its coordinator, and all other calls are routed.
 """
 
 from __future__ import annotations

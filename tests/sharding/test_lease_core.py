@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.ids import shard_of
 from actorkit.sharding.shard import Shard
+
+pytestmark = pytest.mark.pure
 
 
 class Lease(Shard):

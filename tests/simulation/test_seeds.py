@@ -37,6 +37,12 @@ def test_fixed_seeds_find_nothing(number: int) -> None:
     assert_nothing_found(range(1 + number * SEEDS_EACH, 1 + (number + 1) * SEEDS_EACH))
 
 
+@pytest.mark.slow
+def test_nothing_is_found_if_every_node_counts_as_busy(monkeypatch, sim_seed: int) -> None:
+    monkeypatch.setattr("actorkit.journal.writer._BUSY_FROM", 1)
+    assert_nothing_found(range(sim_seed, sim_seed + SEEDS_EACH))
+
+
 @pytest.mark.parametrize("number", range(TESTS))
 @pytest.mark.long
 def test_fresh_seeds_find_nothing(number: int, sim_seed: int) -> None:
