@@ -11,8 +11,9 @@ import warnings
 from collections.abc import Callable, Generator
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Literal, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
+from actorkit._util.coroutine_like import CoroutineLike
 from actorkit._util.deadlines import Bucket
 from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit._util.version import is_compiled
@@ -100,11 +101,10 @@ class _Nowhere:
 NOWHERE: Final = _Nowhere()
 
 
-class Call(Generic[R]):
+class Call(CoroutineLike[R]):
     """One call of a command or query: the entity, the handler, the arguments, and the future for the reply.
 
-    ``await``, tasks and ``gather`` treat it as a coroutine, because it has the methods of one. It must not inherit from
-    ``Coroutine``: a compiled class shares the cache of its abstract base, and every coroutine would pass as a ``Call``.
+    ``await``, tasks and ``gather`` treat it as a coroutine.
     """
 
     future: asyncio.Future[Any]

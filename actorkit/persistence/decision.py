@@ -17,6 +17,7 @@ from actorkit.logs import here
 from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.events import Event
 from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.serialization.encoding import check_size
@@ -92,7 +93,7 @@ class Decision:
         self.context: Any = None
         """The cached ``self.context`` of the handler. It is cleared afterwards, to break a reference cycle."""
 
-    def emit(self, events: tuple[Any, ...]) -> None:
+    def emit(self, events: tuple[Event, ...]) -> None:
         """Encode events, and apply their decoded copies to the state. See ``PersistentActor.emit``."""
         entity = self.entity
         entity_type = entity.entity_type

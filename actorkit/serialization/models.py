@@ -302,7 +302,7 @@ def info_of(declared: Any) -> inspect.Type:
 
 def type_info(declared: Any) -> inspect.Type:
     """Like ``msgspec.inspect.type_info``, but remembers structs, because a declaration inspects each several times."""
-    is_struct = isinstance(declared, type) and issubclass(declared, msgspec.Struct)
+    is_struct = issubclass(declared.__class__, msgspec.StructMeta)
     return _struct_info(declared) if is_struct else inspect.type_info(declared)
 
 

@@ -333,7 +333,7 @@ class RunCoordinator:
                 "after those steps, or terminate the run."
             )
         self._saver.add(StepOutcome(CANCELLED, OVERTAKING, b"", self._services.clock.wall_us()), cancel)
-        self._saver.save(None, Activity(), lambda *_: self.start_over(), Phase.RUNNING, {})
+        self._saver.save(None, Activity(), lambda _phase, _error, _continues: self.start_over(), Phase.RUNNING, {})
         return True
 
     async def _replay(self, summary: HistorySummary) -> HistoryReader:
