@@ -127,7 +127,8 @@ class Entity:
                     self.deduplicator.forget_look_ups()
                 return
             call = waiting.popleft()
-            if not (self.handle(call) if call.context is None else call.context.run(self.handle, call)):
+            # With eager tasks, a call may be handled again while its context is still entered, so use a copy.
+            if not (self.handle(call) if call.context is None else call.context.copy().run(self.handle, call)):
                 return
         self.services.loop.call_soon(self.handle_waiting)
 

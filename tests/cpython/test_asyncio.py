@@ -12,6 +12,7 @@ from actorkit import ActorSystem, Run, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from actorkit.workflow.execution import FunctionExecution, Returned
 from actorkit.workflow.outcomes import StepOutcome
+from tests.persistence.actors import Account
 
 
 @step
@@ -65,6 +66,22 @@ def test_a_function_runs_inside_a_task_which_is_the_current_one_again_afterwards
         await asyncio.sleep(0)
 
     runner.run(outer())
+
+
+def test_a_queued_command_can_be_handled_again_from_inside_its_first_handling(runner):
+    """An eager task finishes the look-up of a resent command at once, while the caller's context is still entered."""
+
+    async def resend():
+        failures = []
+        async with ActorSystem("memory://", on_fatal=failures.append) as system:
+            account = system.get(Account, "a")
+            await account.put(1)
+            system.region.services.writer.is_busy = True
+            call = account.put(1)
+            call.attempt = 2
+            assert (await call, failures) == (2, [])
+
+    runner.run(resend())
 
 
 def test_the_outer_task_goes_on_after_an_error_of_the_inner_loop(runner):
