@@ -83,7 +83,7 @@ class Activator:
                 # A later checkpoint may make the faulty events needless.
                 self.activate_alone(entity)
                 continue
-            entity.has_keys = start.keyed
+            entity.has_keys = bool(start.keyed)
             if entity.actor.__needs_preload__(recovery.state):
                 preloads.setdefault(entity.actor.__preload__.__func__, {})[entity] = recovery
             else:

@@ -46,7 +46,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def now_us(self) -> int:
         """An entity's time never decreases."""
-        return max(self.time_us, self.history[-1][4]) if self.history else self.time_us
+        return int(max(self.time_us, self.history[-1][4]) if self.history else self.time_us)
 
     def due(self, name: str) -> tuple[Setting, Delivered]:
         """Returns what is found when the reminder of that name comes due, and what the entity is to do then.

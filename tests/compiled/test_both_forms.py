@@ -32,6 +32,7 @@ from actorkit import (
     State,
     SystemSettings,
     applies,
+    atomically,
     command,
     query,
 )
@@ -41,6 +42,7 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.serialization.encoding import Encoding
 from actorkit.sharding.settings import ShardingSettings
+from actorkit.testing import given
 from tests.compatibility.inventory import PUBLIC_MODULES
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
@@ -178,6 +180,25 @@ async def test_a_custom_store_may_return_its_results_as_a_tuple():
 
     async with ActorSystem(Store()) as system:
         assert await system.get(Tank, "a").pour(1) == 1
+
+
+async def test_a_custom_store_may_return_a_number_as_a_flag():
+    class Store(MemoryJournal):
+        async def read_starts(self, *args, **kwargs):
+            starts = await super().read_starts(*args, **kwargs)
+            return [msgspec.structs.replace(start, keyed=int(start.keyed)) for start in starts]
+
+    async with ActorSystem(Store(), on_fatal=print) as system:
+        assert await system.get(Tank, "a").pour(1) == 1
+
+
+async def test_a_fraction_works_as_the_deadline_of_a_transaction(tank):
+    assert await atomically(tank.pour(1), tank.pour(1), deadline_s=Fraction(30)) == (1, 2)
+
+
+def test_a_float_works_as_the_time_of_a_given_entity():
+    for tank in given(Tank, Poured(1), at=1.8e15), given(Tank, Poured(1)).at(1.8e15):
+        tank.when(lambda tank: tank.pour(1)).replies(2)
 
 
 def test_a_value_that_contains_itself_does_not_overflow_the_stack():
