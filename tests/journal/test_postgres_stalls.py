@@ -5,6 +5,7 @@ from contextlib import nullcontext
 
 import pytest
 
+from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal, append, outbox
 from actorkit.journal.records import Appended
 from actorkit.journal.settings import PostgresSettings
@@ -72,3 +73,43 @@ async def test_plans_for_empty_tables_do_not_scan_a_secondary_index(postgres):
         used = "SELECT array_agg(indexrelname) FROM pg_stat_user_indexes WHERE schemaname = $1 AND idx_scan > 0"
         names = await beside.fetchval(f"{used} AND relname IN ('run', 'due')", schema)
         assert sorted(names) == ["due_pkey", "run_pkey"]
+
+
+@pytest.mark.parametrize(
+    "work",
+    [
+        lambda journal: journal.read_log(0, after=99, limit=1),
+        lambda journal: journal.read_logs({0: (99, 100)}),
+        lambda journal: journal.delete_snapshots("pool/0"),
+    ],
+    ids=["read_log", "read_logs", "delete_snapshots"],
+)
+async def test_plans_for_empty_tables_do_not_scan_a_primary_key(postgres, work):
+    schema = postgres.new_schema()
+    settings = PostgresSettings(connections_max=1, idle_timeout_s=1_000)
+    async with opened(postgres, schema, settings) as journal, asking(postgres, schema) as beside:
+        await beside.execute("VACUUM ANALYZE stream, record, snapshot")
+        await work(journal)
+        await take_shards(journal, [0])
+        await journal.append([some_append(0, stream=f"pool/{n}") for n in range(100)])
+        await beside.execute("INSERT INTO snapshot SELECT name, 1, 1, '' FROM stream")
+        assert await work(journal)
+        await journal._database.general.read("SELECT pg_stat_force_next_flush()")
+        read = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = $1"
+        assert await beside.fetchval(f"{read} AND indexrelname IN ('stream_pkey', 'snapshot_pkey')", schema) < 10
+
+
+async def test_a_read_only_journal_does_not_warm_up_appends(postgres, monkeypatch):
+    """A standby would reject each warm-up, and the pool would then close all idle connections."""
+    monkeypatch.setattr("actorkit._postgres.pool._TICK_S", 0.01)
+    schema, settings = postgres.new_schema(), PostgresSettings(idle_timeout_s=0.01)
+    journal = PostgresJournal(f"{postgres.url}&read_only=true", schema=schema, settings=settings)
+    async with opened(postgres, schema):
+        await journal.open(4)
+    try:
+        with pytest.raises(JournalUnavailable, match="read_only=true"):
+            await journal.append([some_append(0)])
+        await until(lambda: prepared(journal, append._APPEND) or not prepared(journal, append._LOOK_UP))
+        assert not prepared(journal, append._APPEND)
+    finally:
+        await journal.close()

@@ -61,7 +61,7 @@ class Database:
     ) -> None:
         size = settings.connections_max
         pool = self.pool = Pool(Servers(address, schema, settings, password), settings, size=size, most=size + 2)
-        self.appends = Connections(pool, settings, most=1, urgent=True, reserve=True)
+        self.appends = Connections(pool, settings, most=1, urgent=True, reserve=not address.read_only)
         self.leases = Connections(pool, settings, most=1, urgent=True)
         """The connection for writes to leases, and for the read of promises that follows. Acquiring a shard may wait
         for appends, so heartbeats must not share it.

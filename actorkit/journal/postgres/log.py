@@ -32,16 +32,19 @@ from actorkit.journal.records import (
 
 __all__ = ["FROM_ARCHIVE_MARK", "IS_DELETED", "PostgresLog", "recorded"]
 
-_RECORD = """
+_SELECT = """
     SELECT log, stream.name, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
-    FROM record JOIN stream ON stream.id = record.stream"""
+    FROM record"""
+_RECORD = f"{_SELECT} JOIN stream ON stream.id = record.stream"
+_LOGGED = f"{_SELECT} CROSS JOIN LATERAL (SELECT name FROM stream WHERE id = record.stream OFFSET 0) AS stream"  # noqa: S608
+"""``_RECORD`` for many streams. A plain join that was planned for an empty journal would scan all streams."""
 _STREAM = "record.stream = (SELECT id FROM stream WHERE name = $1)"
 _KEYED = f"{_STREAM} AND key IS NOT NULL AND time_us >= $2"
 _READ_STREAM: Final = f"{_RECORD} WHERE {_STREAM} AND sequence > $2 ORDER BY sequence LIMIT $3"
-_READ_LOG: Final = f"{_RECORD} WHERE log > $1 AND log <= $2 ORDER BY log LIMIT $3"
+_READ_LOG: Final = f"{_LOGGED} WHERE log > $1 AND log <= $2 ORDER BY log LIMIT $3"
 _READ_LOGS: Final = f"""
     SELECT found.* FROM unnest($1::bigint[], $2::bigint[]) AS asked(first, last) CROSS JOIN LATERAL (
-        {_RECORD} WHERE log > asked.first AND log <= asked.last ORDER BY log LIMIT asked.last - asked.first) AS found
+        {_LOGGED} WHERE log > asked.first AND log <= asked.last ORDER BY log LIMIT asked.last - asked.first) AS found
     ORDER BY found.log"""  # noqa: S608 - our own constants
 """Reads a range of positions from each of several logs. Without the ``LIMIT`` the planner would expect to read most of
 the table.

@@ -14,9 +14,11 @@ _READ_SNAPSHOTS: Final = """SELECT sequence, time_us, payload FROM snapshot
     WHERE stream = $1 AND ($2::bigint IS NULL OR sequence <= $2) AND ($3::bigint IS NULL OR time_us <= $3)
     ORDER BY sequence DESC LIMIT $4"""
 
-_DELETE_SNAPSHOTS: Final = """DELETE FROM snapshot WHERE (stream, sequence) IN (
-        SELECT stream, sequence FROM snapshot WHERE stream >= $1 AND ($2::bytea IS NULL OR stream < $2) LIMIT $3)
+_DELETE_SNAPSHOTS: Final = """DELETE FROM snapshot WHERE ctid = ANY(ARRAY(
+        SELECT ctid FROM snapshot WHERE stream >= $1 AND stream < $2 LIMIT $3))
     RETURNING sequence"""
+"""Not a join, which would scan all snapshots if it was planned for an empty table."""
+_AFTER_ALL_NAMES: Final = b"\xff"
 
 FUNCTIONS: Final = """
 CREATE OR REPLACE FUNCTION save_snapshot(
@@ -51,5 +53,5 @@ class PostgresSnapshots:
 
     async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
         first, end = (name, f"{name}\0") if "/" in name else names_of_type(name) if name else ("", None)
-        ends = stored_name(first), None if end is None else stored_name(end)
+        ends = stored_name(first), _AFTER_ALL_NAMES if end is None else stored_name(end)
         return len(await self._connections.write(_DELETE_SNAPSHOTS, *ends, max(limit, 0)))
