@@ -11,7 +11,7 @@ import warnings
 from collections.abc import Callable, Generator
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Literal, Protocol, SupportsFloat, TypeAlias, TypeVar
 
 from actorkit._util.coroutine_like import CoroutineLike
 from actorkit._util.deadlines import Bucket
@@ -124,7 +124,7 @@ class Call(CoroutineLike[R]):
         handler: Handler,
         args: tuple[Any, ...],
         key: str | None = None,
-        deadline_s: float | None = None,
+        deadline_s: SupportsFloat | None = None,
         trace: Trace = NO_TRACE,
     ) -> None:
         """Create a call without sending it. ``args`` comes from ``Signature.bind``, and must not change afterwards."""
@@ -133,7 +133,7 @@ class Call(CoroutineLike[R]):
         self.handler = handler
         self.args = args
         self.key = key
-        self.deadline_s = deadline_s
+        self.deadline_s = None if deadline_s is None else float(deadline_s)
         self.progress: Progress = "made"
         self.attempt = 1
         """Greater than 1 if the call may already have run. Its outcome is then first looked up in the journal."""

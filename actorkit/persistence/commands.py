@@ -83,8 +83,7 @@ class Method(Generic[P, R]):
             raise ValueError(
                 f"deadline_s must be above 0 and at most {_DEADLINE_MAX_S} seconds (24 h), not {deadline_s}."
             )
-        deadline_s = self._deadline_s if deadline_s is None else float(deadline_s)
-        return Method(self._target, self._pid, handler, idempotency_key or self._key, deadline_s)
+        return Method(self._target, self._pid, handler, idempotency_key or self._key, deadline_s or self._deadline_s)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Create a call. Nothing is sent until it is awaited.

@@ -186,7 +186,6 @@ def atomically(
     # The options of a method are checked by the same rules.
     method: Method[..., Any] = Method(first.target, pid, handler, None, None)
     method.options(idempotency_key=idempotency_key, deadline_s=deadline_s)
-    deadline_s = None if deadline_s is None else float(deadline_s)
     return Call(first.target, pid, handler, items, idempotency_key, deadline_s, first.trace)
 
 

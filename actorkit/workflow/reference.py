@@ -450,7 +450,7 @@ async def _answer(target: Follower, request: Call[Receipt], encoding: Encoding) 
         async with asyncio.timeout_at(deadline):
             reply, rejection = await target.answer(pid, receipt)
     except TimeoutError:
-        why = f"the request is stored, but the run has not answered within {deadline_s} s. Check its status()"
+        why = f"the request is stored, but the run has not answered within {deadline_s:g} s. Check its status()"
         raise OutcomeUnknown(str(pid), why) from None
     if rejection:
         raise decode_rejection(rejection)
