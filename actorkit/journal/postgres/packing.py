@@ -161,8 +161,9 @@ def _unpacked(pieces: Sequence[bytes]) -> tuple[Any, ...]:
     else:
         _, log, _, stream_id, _, version, time_us, _, epoch = _NUMBERS_WITHOUT_SEQUENCE.unpack(numbers)
         sequence = None
-    inner, null = slice(_PAIR.size, -_PAIR.size), _PAIR.pack(_BYTEA, _NULL)
+    version, type = version[_PAIR.size : -_PAIR.size], type[_PAIR.size : -_PAIR.size]
+    null = _PAIR.pack(_BYTEA, _NULL)
     return (
-        log, stream_id, sequence, int.from_bytes(version[inner], signed=True), time_us, epoch, type[inner], payload,
+        log, stream_id, sequence, int.from_bytes(version, signed=True), time_us, epoch, type, payload,
         metadata, None if key_header == null else key, None if outcome_header == null else outcome,
     )  # fmt: skip
