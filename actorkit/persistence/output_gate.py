@@ -84,6 +84,16 @@ class Answer:
         self.is_last = is_last
         """False if more messages of the same delivered batch follow. Only the last replies to the relay's call."""
 
+    def retried_with(self, append: Append) -> Answer:
+        """Return a copy that waits for a new append. A late result of the earlier append then cannot change it.
+
+        The copy has no snapshot, which would name its event by the old epoch and time.
+        """
+        answer = Answer(self.call, self.reply, self.error, self.sequence, append, False, self.is_last)
+        answer.attachments, answer.effects, answer.views = self.attachments, self.effects, self.views
+        answer.span, answer.blocked_by, answer.if_outdated = self.span, self.blocked_by, self.if_outdated
+        return answer
+
 
 class GateOwner(Protocol):
     """The active entity whose replies an ``OutputGate`` holds."""

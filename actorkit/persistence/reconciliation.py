@@ -169,9 +169,7 @@ def take_over(entity: Entity, reconciled: Reconciled) -> None:
         )
         if append.key is not None and entity.deduplicator is None and not entity.ended:
             entity.new_deduplicator()
-        # A snapshot would name its event by the old epoch and time.
-        answer.append, answer.lost, answer.snapshot = append, False, None
-        entity.gate.commit(answer)
+        entity.gate.commit(answer.retried_with(append))
     entity.gate.send_ready()
 
 
