@@ -110,7 +110,7 @@ class Entities:
         """Pass a call to an active entity, which handles it at once unless earlier calls are waiting.
 
         On a busy node, the application's commands wait in their entities' queues until the loop's next turn. Running
-        all callers and then all handlers is much faster than alternating, as each part fits the processor's caches.
+        all callers and then all handlers takes less CPU than alternating, probably because of the processor's caches.
         """
         self.here.move_to_end(entity.pid)
         entity.used = self._sweeps
