@@ -113,8 +113,8 @@ class GroupCommit:
         """The next batch is sent once this many appends are queued. It is ``_NEVER`` while the store can take no batch.
         """
         self._last_appends = 0
-        """The number of appends in the previous batch. Their callers will probably submit as many again, once they have
-        their results.
+        """The number of appends in the previous batch, or 0 after the writer was idle. Their callers will probably
+        submit as many again, once they have their results.
         """
         self._overdue: set[asyncio.Future[Any]] = set()
         self._stopped: JournalError | None = None
@@ -211,8 +211,11 @@ class GroupCommit:
         """
         self._start_scheduled = False
         in_flight, loop = self._in_flight, asyncio.get_running_loop()
-        if not self._queue and not in_flight and self._idle is not None:
-            self._idle.set()
+        if not self._queue and not in_flight:
+            # The callers of the last batch will be in the next queue. Counted twice, they would never be split again.
+            self._last_appends = 0
+            if self._idle is not None:
+                self._idle.set()
         while len(in_flight) < _IN_FLIGHT_MAX and (not in_flight or in_flight[-1].has_begun):
             # A second batch waits until it is half as large as the first: a small commit costs as much as a large one.
             self._start_from = (len(in_flight[-1].appends) + 1) // 2 if in_flight else 1

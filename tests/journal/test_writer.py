@@ -415,6 +415,19 @@ async def test_many_callers_come_to_be_two_halves_that_are_both_on_their_way(beg
     await writer.close()
 
 
+async def test_callers_that_shared_one_batch_after_a_burst_are_split_again(journal: HeldJournal) -> None:
+    """In one batch, they would leave the node and the store idle in turn for as long as the load lasts."""
+    writer, told = GroupCommit(journal), list[Outcome]()
+    for numbers in (range(2000), range(2000, 3000)):
+        await submit(writer, numbers, told)
+        while len(told) < numbers.stop:
+            journal.gates[-1].set_result(None)
+            await turns(10)
+    assert [len(batch) for batch in journal.batches] == [1000, 1000, 500, 500]
+    assert told == [Appended(n + 1) for n in range(3000)]
+    await writer.close()
+
+
 async def test_two_batches_that_fail_at_once_are_both_told_although_the_next_goes_another_way(
     begun: BegunJournal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
