@@ -113,3 +113,17 @@ async def test_a_read_only_journal_does_not_warm_up_appends(postgres, monkeypatc
         assert not prepared(journal, append._APPEND)
     finally:
         await journal.close()
+
+
+async def test_an_activation_takes_a_few_index_seeks_however_many_events_it_reads(postgres):
+    schema = postgres.new_schema()
+    settings = PostgresSettings(connections_max=1, idle_timeout_s=1_000)
+    async with opened(postgres, schema, settings) as journal, asking(postgres, schema) as beside:
+        await beside.execute("""
+            INSERT INTO stream VALUES (1, 'pool/a');
+            INSERT INTO record SELECT n, 1, n, 1, 1, 1, 'a', 'b', 'c', NULL, 'o' FROM generate_series(1, 50) AS n""")
+        (start,) = await journal.read_starts(["pool/a"], limit=100)
+        assert list(start.events.sequences) == list(range(1, 51))
+        await journal._database.general.read("SELECT pg_stat_force_next_flush()")
+        seeks = "SELECT sum(idx_scan) FROM pg_stat_user_indexes WHERE schemaname = $1"
+        assert 0 < await beside.fetchval(f"{seeks} AND relname IN ('record', 'snapshot')", schema) < 10

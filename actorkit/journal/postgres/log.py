@@ -99,19 +99,23 @@ _READ_EVENTS: Final = f"""
     WHERE bytes <= $4 OR n = 1 ORDER BY sequence"""  # noqa: S608 - our own constants
 
 _READ_STARTS: Final = """
-    SELECT wanted.n, wanted.snapshot, (SELECT true FROM record WHERE stream = known.id AND key IS NOT NULL LIMIT 1),
-        coalesce((SELECT max(sequence) FROM record WHERE stream = known.id), 0) AS head,
-        event.sequence, event.type, event.version,
+    SELECT wanted.n, known.snapshot, known.keyed, known.head, event.sequence, event.type, event.version,
         CASE WHEN sum(octet_length(payload)) OVER (ORDER BY wanted.n, event.sequence) <= $3 THEN payload END,
         event.time_us, known.id
-    FROM (SELECT *, (SELECT true FROM snapshot WHERE stream = name LIMIT 1) AS snapshot
-        FROM unnest($1::bytea[]) WITH ORDINALITY AS each(name, n)) AS wanted
-    CROSS JOIN LATERAL (SELECT id FROM stream WHERE stream.name = wanted.name LIMIT 1) AS known
+    FROM unnest($1::bytea[]) WITH ORDINALITY AS wanted(name, n)
+    CROSS JOIN LATERAL (
+        SELECT id, (SELECT true FROM snapshot WHERE snapshot.stream = wanted.name LIMIT 1) AS snapshot,
+            (SELECT true FROM record WHERE record.stream = stream.id AND key IS NOT NULL LIMIT 1) AS keyed,
+            coalesce((SELECT max(sequence) FROM record WHERE record.stream = stream.id), 0) AS head
+        FROM stream WHERE stream.name = wanted.name LIMIT 1) AS known
     LEFT JOIN LATERAL (
-        SELECT * FROM record WHERE stream = known.id AND sequence > 0 AND wanted.snapshot IS NULL
+        SELECT * FROM record WHERE stream = known.id AND sequence > 0 AND known.snapshot IS NULL
         ORDER BY sequence LIMIT $2) AS event ON true
     ORDER BY wanted.n, event.sequence"""
-"""Reads the first events of many streams. Events beyond a total of $3 bytes are returned without their payload."""
+"""Reads the first events of many streams. Events beyond a total of $3 bytes are returned without their payload.
+
+The subqueries in ``known`` run once for each stream. In the outer select list, they would run once for each event.
+"""
 
 FROM_ARCHIVE_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
 """Selects one row if the journal has an archive, and none otherwise."""
