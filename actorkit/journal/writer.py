@@ -17,12 +17,11 @@ needs to know which happened raises the epoch, so that the overdue batch can sto
 from __future__ import annotations
 
 import asyncio
-import sys
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, groupby
-from typing import Any, TypeAlias, TypeVar, overload
+from typing import Any, Final, TypeAlias, TypeVar, overload
 
 import structlog
 
@@ -46,12 +45,12 @@ A waiter is the object that was submitted with an append. If the function raises
 again with the remaining pairs.
 """
 
-_HALVED_FROM = 128
+_HALVED_FROM: Final = 128
 """The writer splits its backlog in half, so that two commits can overlap. It never splits off fewer appends than this.
 """
-_BUSY_FROM = 16
-_IN_FLIGHT_MAX = 2
-_NEVER = sys.maxsize
+_BUSY_FROM: Final = 16
+_IN_FLIGHT_MAX: Final = 2
+_NEVER: Final = 1 << 60
 _log = structlog.get_logger("actorkit.journal")
 
 
@@ -121,7 +120,7 @@ class GroupCommit:
         self._failed: JournalFailed | None = None
         self._idle: asyncio.Event | None = None
         self._deferred: tuple[_Batch, Sequence[AppendResult] | JournalError] | None = None
-        """A batch that the store has answered, and its results. They are delivered in the event loop's next turn."""
+        """A batch that the store has answered, and its results. They are delivered once the next batch is sent."""
 
     @property
     def failed(self) -> JournalFailed | None:
@@ -295,10 +294,11 @@ class GroupCommit:
         if not self._in_flight or self._in_flight[-1].has_begun:
             self._deliver(batch, outcome)
         else:
-            # The next batch reaches the store only when its task runs, so give the task a turn before delivering.
+            # The next batch needs two turns to reach PostgreSQL: its task plans it, and a shielded task sends it.
             self._deliver_deferred()
             self._deferred = (batch, outcome)
-            asyncio.get_running_loop().call_soon(self._deliver_deferred)
+            call_soon = asyncio.get_running_loop().call_soon
+            call_soon(call_soon, self._deliver_deferred)
 
     @staticmethod
     def _outcome(batch: _Batch, task: asyncio.Future[Any]) -> Sequence[AppendResult] | JournalError:

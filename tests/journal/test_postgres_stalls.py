@@ -5,10 +5,12 @@ from contextlib import nullcontext
 
 import pytest
 
+from actorkit._postgres.session import Session
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal, append, outbox
 from actorkit.journal.records import Appended
-from actorkit.journal.settings import PostgresSettings
+from actorkit.journal.settings import PostgresSettings, WriterSettings
+from actorkit.journal.writer import GroupCommit
 from actorkit.testing.contract.journal import some_append, take_shards
 from tests.journal.test_postgres import asking, opened
 from tests.support.pgbouncer import running_pgbouncer
@@ -44,6 +46,25 @@ async def test_appends_stay_on_their_connection_beside_reads(journal):
     for n in range(1, 21, 2):
         await asyncio.gather(journal.status(), journal.append([some_append(n, b"a", b"b")]))
         assert prepared(journal, append._APPEND) == before
+
+
+async def test_the_next_batch_is_sent_before_the_results_of_the_last_are_delivered(postgres, monkeypatch):
+    """The server would otherwise be idle while the node answers the callers."""
+    async with opened(postgres, postgres.new_schema()) as journal:
+        await take_shards(journal, [0])
+        await journal.append([some_append(0)])
+        writer, run, order = GroupCommit(journal, settings=WriterSettings(batch_max_appends=1)), Session.run, []
+
+        def recorded(session, statement, arguments):
+            if statement is append._APPEND_ONE and arguments[0] is not None:
+                order.append("sent")
+            return run(session, statement, arguments)
+
+        monkeypatch.setattr(Session, "run", recorded)
+        for n in (1, 2):
+            writer.submit(some_append(n), order.append)
+        await writer.close()
+        assert order == ["sent", "sent", Appended(2), Appended(3)]
 
 
 async def test_the_idle_connection_is_checked_and_kept(journal):

@@ -91,7 +91,8 @@ _STORE: Final = """
         INSERT INTO stream SELECT * FROM unnest(streams);
     END IF;
     IF cardinality(records) > 0 THEN
-        INSERT INTO record SELECT * FROM unnest(records);
+        -- The keys of the indexes begin with the shard, so in this order consecutive rows visit the same pages.
+        INSERT INTO record SELECT * FROM unnest(records) ORDER BY log;
     END IF;
     IF cardinality(changes) > 0 THEN
         RETURN QUERY SELECT 'behind', n FROM owe(changes) AS n;
