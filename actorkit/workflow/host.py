@@ -54,6 +54,8 @@ _log = structlog.get_logger("actorkit.workflow")
 
 _PAUSE_LIST: Final = str(PAUSE_LIST)
 _PAGE: Final = 1_000
+_ENDED_IN_MEMORY_MAX: Final = 1_000
+"""Ended runs are rarely called again. Without this limit they would push the application's entities out of memory."""
 _POLL_S: Final = 1.0
 """How often runs save progress that no step depends on. These saves keep listings and the console up to date."""
 _THREADS_END_S: Final = 2.0
@@ -120,6 +122,8 @@ class RunHost:
         """The runs in memory that only wait for other runs. They do not count against ``runs_max``."""
         self._waiting: OrderedDict[str, None] = OrderedDict()
         """The waiting runs whose entity may still be in memory, oldest first."""
+        self._ended: OrderedDict[str, None] = OrderedDict()
+        """The same for the runs that have ended."""
         self._unread: dict[int, None] = {}
         """The shards whose active runs still have to be read from the journal."""
         self._has_unread = asyncio.Event()
@@ -250,7 +254,7 @@ class RunHost:
             self._stalls.held(stream, note.why if note.phase == Phase.HELD else "")
         self._waiting.pop(stream, None)
         if note.phase in (Phase.WAITING, Phase.PAUSED):
-            self._note_waiting(stream)
+            self._keep_for_now(stream, self._waiting, self.settings.waiting_in_memory_max)
         coordinator = self._coordinators.get(stream)
         if coordinator is not None and len(append.events) == 1 and append.events[0].type == Progressed.event_name:
             coordinator.is_wanted = note.phase == Phase.RUNNING
@@ -271,6 +275,8 @@ class RunHost:
             ending: Ended = _decoded(event)
             self.ends.ended(stream, ending.result, ending.refusal, is_replaced=Began.event_name in events)
             self._streamer.changed(stream)
+            if Began.event_name not in events:
+                self._keep_for_now(stream, self._ended, _ENDED_IN_MEMORY_MAX)
             if ending.terminated and coordinator is not None:
                 coordinator.close()
                 return
@@ -284,17 +290,14 @@ class RunHost:
         else:
             coordinator.is_wanted = note.phase == Phase.RUNNING
 
-    def _note_waiting(self, stream: str) -> None:
-        """Record that a run has begun to wait.
-
-        If more than ``waiting_in_memory_max`` runs are waiting, passivate the one that has waited longest.
-        """
-        if len(self._waiting) >= max(self.settings.waiting_in_memory_max, 1):
-            oldest, _ = self._waiting.popitem(last=False)
+    def _keep_for_now(self, stream: str, runs: OrderedDict[str, None], most: int) -> None:
+        """Add a run to the waiting or the ended ``runs``. If they have reached ``most``, passivate the oldest."""
+        if runs and len(runs) >= most:
+            oldest, _ = runs.popitem(last=False)
             entity = self.region.memory.here.get(PersistenceId.parse(oldest))
             if entity is not None and entity.idle and oldest not in self._coordinators:
                 self.region.memory.remove(entity)
-        self._waiting[stream] = None
+        runs[stream] = None
 
     def _execute(
         self, stream: str, began: Began | None = None, signals_after: int = 1 << 62, shard: Shard | None = None
