@@ -91,6 +91,8 @@ class Entity:
     """The serialized size of the last snapshot and the events after it, as an estimate of the state's size."""
     used: int = 0
     """When the entity was last used, counted in the node's periodic scans for idle entities."""
+    was_idle: bool = False
+    """True if the node has found the entity idle, and has given it no call since."""
 
     def __post_init__(self) -> None:
         self.stream = str(self.pid)

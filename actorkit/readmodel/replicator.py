@@ -223,7 +223,7 @@ class Replicator:
                 continue
             for status in statuses:
                 self._note_position(status)
-                # The check visits every active entity, so let other tasks run between two shards.
+                # The check visits every entity that was called meanwhile, so let other tasks run between two shards.
                 await asyncio.sleep(0)
 
     def _note_position(self, status: ShardStatus) -> None:

@@ -37,6 +37,7 @@ _QUEUE_TICK_S: Final = 0.1
 """The interval between checks for calls that have waited too long for an activation."""
 _READS_MAX: Final = 2
 """The maximum number of entity groups that are recovered at once. One is read while the other is replayed."""
+_SPARE_QUEUES_MAX: Final = 1_024
 _ENTITY_BYTES: Final = 1_500
 _MEMORY_PER_STORED_BYTE: Final = 5
 """Rough estimates of an entity's memory: 1,500 bytes, plus 5 bytes for each byte of its serialized state."""
@@ -75,9 +76,13 @@ class Entities:
         """The new entities whose state is still being recovered."""
         self._ready: list[Entity] = []
         """The entities whose calls wait only for the loop's next turn."""
+        self._spare: list[deque[Call[Any]]] = []
+        """Empty queues for those entities. Reusing a deque is much cheaper than allocating one."""
         self.here: OrderedDict[PersistenceId, Entity] = OrderedDict()
         """The active entities, the most recently used last."""
         self._by_shard: defaultdict[ShardOwnership, dict[PersistenceId, Entity]] = defaultdict(dict)
+        self._maybe_busy: defaultdict[ShardOwnership, dict[PersistenceId, Entity]] = defaultdict(dict)
+        """The entities whose ``was_idle`` is false. The others stay idle until ``take`` gives them a call."""
 
     def close(self) -> None:
         """Drop all entities and pending activations. Their calls must have ended."""
@@ -94,9 +99,13 @@ class Entities:
 
     def is_quiet(self, shard: Shard) -> bool:
         """Return True if no entity of the shard is waiting for a commit or a reconciliation."""
-        return all(
-            entity.gate.answers is None and entity.predecessor is None for entity in self._by_shard[shard].values()
-        )
+        busy: dict[PersistenceId, Entity] = {}
+        for pid, entity in self._maybe_busy[shard].items():
+            entity.was_idle = entity.idle
+            if not entity.was_idle:
+                busy[pid] = entity
+        self._maybe_busy[shard] = busy
+        return all(entity.gate.answers is None and entity.predecessor is None for entity in busy.values())
 
     def is_reconciling(self, shard: Shard) -> bool:
         """Return True if an entity of the shard is still finding out which appends were stored before the new epoch."""
@@ -114,9 +123,13 @@ class Entities:
         """
         self.here.move_to_end(entity.pid)
         entity.used = self._sweeps
+        if entity.was_idle:
+            entity.was_idle, self._maybe_busy[entity.shard][entity.pid] = False, entity
         if entity.waiting is None:
             if self._services.writer.is_busy and call.handler.is_gathered:
-                entity.waiting, call.context = deque((call,)), copy_context()
+                waiting: deque[Call[Any]] = self._spare.pop() if self._spare else deque()
+                entity.waiting, call.context = waiting, copy_context()
+                waiting.append(call)
                 if not self._ready:
                     self._services.loop.call_soon(self._handle_ready)
                 self._ready.append(entity)
@@ -135,11 +148,13 @@ class Entities:
             for entity in ready:
                 if (waiting := entity.waiting) is not None and len(waiting) == 1 and not entity.ended:
                     entity.waiting, call = None, waiting.pop()
+                    self._spare.append(waiting)
                     assert call.context is not None
                     call.context.run(entity.handle, call)
                 else:
                     entity.handle_waiting()
         finally:
+            del self._spare[_SPARE_QUEUES_MAX:]
             # A handler has raised `SystemExit`, and the process may survive that.
             for entity in ready:
                 self._services.loop.call_soon(entity.handle_waiting)
@@ -210,7 +225,7 @@ class Entities:
                 call.fail(failure)
             return None
         entity.used = self._sweeps
-        self.here[pid] = self._by_shard[shard][pid] = entity
+        self.here[pid] = self._by_shard[shard][pid] = self._maybe_busy[shard][pid] = entity
         if self._sweeper is None:
             self._sweeper = self._services.loop.call_later(self._sweep_s, self._sweep)
         return entity
@@ -277,6 +292,7 @@ class Entities:
     def remove(self, entity: Entity) -> None:
         """Passivate an entity. Later calls go to a new activation."""
         del self.here[entity.pid], self._by_shard[entity.shard][entity.pid]
+        self._maybe_busy[entity.shard].pop(entity.pid, None)
         self._activation_ended(entity)
         entity.end()
 
