@@ -74,6 +74,16 @@ async def retry_deposit(model: Model, real: Deployment) -> None:
     assert reply == model.deposit(shopper, cents, key)
 
 
+@operation()
+async def rush(model: Model, real: Deployment) -> None:
+    """The first wave of deposits makes a node busy, so that it handles the second one in stages."""
+    node = real.node
+    for wave, shoppers in enumerate([SHOPPERS + SHOPPERS[:1] * 16, SHOPPERS + SHOPPERS[:1]]):
+        notes = {f"{model.request}-{wave}-{number}": shopper for number, shopper in enumerate(shoppers)}
+        replies = await asyncio.gather(*(node.shopper(shopper).deposit(1, note) for note, shopper in notes.items()))
+        assert replies == [model.deposit(shopper, 1, note) for note, shopper in notes.items()]
+
+
 @operation(shopper=SHOPPERS, to=SHOPPERS, cents=[1, 50])
 async def transfer(model: Model, real: Deployment, shopper: str, to: str, cents: int) -> None:
     call = real.node.shopper(shopper).transfer(to, cents, model.request)

@@ -61,6 +61,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.deposit("ann", 10), op.toggle_second_node(), *(op.deposit(each, 10) for each in op.SHOPPERS),
         op.toggle_second_node(), op.toggle_second_node(), op.toggle_second_node(),
     ],
+    "a busy node answers in order after a deletion, a restore, a deploy and a hand-off": [
+        op.rush(), op.back_up(), op.close_account("ann"), op.rush(), op.restore(), op.rush(), op.release("at once"),
+        op.toggle_second_node(), op.rush(),
+    ],
     "late calls, gaps and deleted entities leave no rows": [op.short_lives(120)],
     "a deleted entity leaves the old version of a table": [
         op.deposit("ann", 10), op.release("at once"), op.close_account("ann"),
