@@ -32,6 +32,9 @@ class CompileHook(BuildHookInterface):
             group_name="_actorkit",  # Inside the package, the shared library would give the modules a wrong __file__.
             target_dir=str(scratch / "c"),
         )
+        for extension in extensions:
+            # Otherwise each call within the library is indirect, and none can be inlined.
+            extension.extra_compile_args = [*extension.extra_compile_args, "-fvisibility=hidden", "-fno-plt"]
         build = Distribution({"ext_modules": extensions, "packages": []}).get_command_obj("build_ext")
         build.build_lib, build.build_temp = str(scratch / "lib"), str(scratch / "objects")
         build.ensure_finalized()

@@ -115,12 +115,12 @@ def refusals(batch: Sequence[Append], *, shards: int, payload_max_bytes: int, st
     """
     refused: dict[int, str] = {}
     for n, append in enumerate(batch):
-        size_bytes, why = len(append.metadata) + len(append.outcome or b""), None
-        for event in append.events:
+        size_bytes, events, why = len(append.metadata) + len(append.outcome or b""), append.events, None
+        for event in events:
             size_bytes += len(event.payload)
         if append.sends or append.reminders or append.lanes or append.settles or append.run:
             why = _outbox_or_run_problem(append, payload_max_bytes)
-        elif not append.events and append.outcome is None and not append.fulfils:
+        elif not events and append.outcome is None and not append.fulfils:
             why = "there is nothing to store: the append has no event, outcome, message, reminder or run"
         if append.promises:
             why = why or _promise_problem(append, shards)

@@ -4,29 +4,33 @@ from __future__ import annotations
 
 from itertools import islice
 
-import msgspec
-
 __all__ = ["KnownShard", "KnownStream", "forget_oldest"]
 
 
-class KnownShard(msgspec.Struct, gc=False):
+class KnownShard:
     """A shard's cached epoch and last position. ``state`` changes whenever another writer has changed the shard."""
 
-    epoch: int
-    head: int
-    state: int
+    __slots__ = ("epoch", "head", "state")
+
+    def __init__(self, epoch: int, head: int, state: int) -> None:
+        self.epoch = epoch
+        self.head = head
+        self.state = state
 
 
-class KnownStream(msgspec.Struct, gc=False):
+class KnownStream:
     """A stream's cached row id and sequence. The id is 0 if the stream has no row yet.
 
     The entry is valid while ``state`` equals the ``state`` of the stream's ``KnownShard``.
     """
 
-    name: str
-    id: int
-    sequence: int
-    state: int
+    __slots__ = ("id", "name", "sequence", "state")
+
+    def __init__(self, name: str, id: int, sequence: int, state: int) -> None:
+        self.name = name
+        self.id = id
+        self.sequence = sequence
+        self.state = state
 
 
 def forget_oldest(streams: dict[str, KnownStream], most: int) -> None:

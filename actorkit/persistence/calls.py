@@ -44,7 +44,7 @@ Progress: TypeAlias = Literal["made", "queued", "running", "ended"]
 """
 
 
-@dataclass(frozen=True, eq=False)
+@dataclass(frozen=True, eq=False, slots=True)
 class Handler:
     """One command or query of an entity type."""
 
@@ -114,8 +114,6 @@ class Call(CoroutineLike[R]):
     """The loop's time at which the caller began the call, on this node or another one."""
     deadline: float
     """The time when the call expires, by the loop's time."""
-    context: Context | None = None
-    """The caller's context variables, if the call was queued at its entity. Its handler runs with them."""
 
     def __init__(
         self,
@@ -149,6 +147,8 @@ class Call(CoroutineLike[R]):
         """
         self.remote: RemoteCaller | None = None
         """The link to the node that sent the call. ``None`` if the call was made on this node."""
+        self.context: Context | None = None
+        """The caller's context variables, if the call was queued at its entity. Its handler runs with them."""
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
             if not handler.kind.is_sendable:

@@ -17,7 +17,7 @@ from actorkit.logs import here
 from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.events import Event
+from actorkit.persistence.events import Event, unstorable
 from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.serialization.encoding import check_size
@@ -61,12 +61,7 @@ class Decision:
     The code that runs a decision must set ``logs.here.decision`` to it until the result has been processed.
     """
 
-    attachments: Sequence[Attachment] = ()
-    reply: Any = None
-    encoded: bytes = b""
-    """The serialized reply. It is empty if a query's reply is an immutable value that needs no copy."""
-    error: CallError | None = None
-    """The error that the caller gets instead of the reply, if any."""
+    # CPython is slow to access an attribute that hides a default, so only rare ones have theirs here.
     effects: Sequence[Callable[[], None]] = ()
     """Functions that run when the reply is sent. They send to plain actors (deprecated), or call a pool's runs."""
     nested_context: dict[str, str] | None = None
@@ -89,6 +84,12 @@ class Decision:
         """The size of the events, messages and reminders so far."""
         self.made: list[Call[Any]] = []
         """The calls that the handler has created. It must pass each one to ``send`` or ``remind``."""
+        self.attachments: Sequence[Attachment] = ()
+        self.reply: Any = None
+        self.encoded = b""
+        """The serialized reply. It is empty if a query's reply is an immutable value that needs no copy."""
+        self.error: CallError | None = None
+        """The error that the caller gets instead of the reply, if any."""
         self.has_returned = False
         self.context: Any = None
         """The cached ``self.context`` of the handler. It is cleared afterwards, to break a reference cycle."""
@@ -99,15 +100,19 @@ class Decision:
         entity_type = entity.entity_type
         for event in events:
             cls = type(event)
-            if cls not in entity_type.emitted:
+            emitted = entity_type.emitted.get(cls)
+            if emitted is None:
                 if cls is Deleted:
                     raise DeclarationError(f"{entity_type.cls.__qualname__} emits Deleted. Call self.delete() instead.")
                 raise DeclarationError(
                     f"{entity_type.cls.__qualname__} emits {event!r:.100}, which it does not declare. Emit an instance "
                     "of an event class that is listed in PersistentActor[State, Events]."
                 )
-            name, version, apply = entity_type.emitted[cls]
-            payload, stored = entity_type.codec.encode(event)
+            name, version, encoding, apply = emitted
+            try:
+                payload, stored = encoding.store(event)
+            except TypeError as error:
+                raise unstorable(event, error)  # noqa: B904 - the function sets the cause
             if cls.event_downcaster is not None:
                 version, payload, stored = entity_type.codec.lower(stored, payload)
             self.size_bytes += len(payload) + _RECORD_BYTES

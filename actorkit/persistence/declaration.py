@@ -68,10 +68,11 @@ class EntityType:
             self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
         self.appliers = state.appliers | stream_start_appliers(state, self.state_encoding)
         """The function that applies an event to the state, by event class, including ``Deleted`` and ``Checkpoint``."""
-        self.emitted: dict[type[Any], tuple[str, int, Callable[[Any, Any], object]]] = {
-            event: (event.event_name, event.event_version, state.appliers[event]) for event in events
+        self.emitted: dict[type[Any], tuple[str, int, Encoding, Callable[[Any, Any], object]]] = {
+            event: (event.event_name, event.event_version, self.codec.encodings[event], state.appliers[event])
+            for event in events
         }
-        """Maps each event class that a command may emit to its stored name, its version and its ``@applies`` method."""
+        """The stored name, version, encoding and ``@applies`` method of each event class that a command may emit."""
         self.handlers: dict[str, Handler] = {}
         """The commands and queries by the names of their methods."""
         self.by_stored_name: dict[str, Handler] = {}

@@ -30,7 +30,7 @@ from actorkit.serialization.models import loaded
 from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import find_alteration
 
-__all__ = ["Event", "EventCodec", "added", "downcasts", "field", "upcasts"]
+__all__ = ["Event", "EventCodec", "added", "downcasts", "field", "unstorable", "upcasts"]
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)
@@ -193,6 +193,18 @@ class _EventTooLarge(ValueTooLarge, DeclarationError):
 _EventTooLarge.__name__ = ValueTooLarge.__name__
 
 
+def unstorable(event: Event, error: TypeError) -> Exception:
+    """Return the error for an event that ``Encoding.store`` has rejected."""
+    failure: Exception
+    if isinstance(error, ValueTooLarge):  # its repr may be huge, or too deep to compute
+        failure = _EventTooLarge(f"The event {type(event).__qualname__} exceeds a limit. {error}")
+        failure.__cause__ = None
+    else:
+        failure = DeclarationError(f"A value in {repr(event)[:100]} does not match its declared type: {error}")
+        failure.__cause__ = error
+    return failure
+
+
 class EventCodec:
     """Encodes and decodes the events of one entity type. It only ever instantiates the declared event classes."""
 
@@ -227,12 +239,8 @@ class EventCodec:
             )
         try:
             return encoding.store(event)
-        except ValueTooLarge as error:  # its repr may be huge, or too deep to compute
-            raise _EventTooLarge(f"The event {cls.__qualname__} exceeds a limit. {error}") from None
         except TypeError as error:
-            raise DeclarationError(
-                f"A value in {repr(event)[:100]} does not match its declared type: {error}"
-            ) from error
+            raise unstorable(event, error)  # noqa: B904 - the function sets the cause
 
     def lower(self, event: Event, payload: bytes) -> tuple[int, bytes, Any]:
         """Downcast an encoded event. Return the older version, its payload, and the event as a replay will decode it.

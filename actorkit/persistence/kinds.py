@@ -11,7 +11,7 @@ from typing import Final
 __all__ = ["COMMAND", "FIRST_HOP", "MESSAGES", "NEXT_HOP", "QUERY", "READING_HOP", "SNAPSHOT", "TRANSACTION", "Kind"]
 
 
-@dataclass(frozen=True, kw_only=True, eq=False)
+@dataclass(frozen=True, kw_only=True, eq=False, slots=True)
 class Kind:
     """The rules for one kind of call."""
 

@@ -73,7 +73,9 @@ _FIXED: Final = (
 _IMMUTABLE: Final = frozenset(_PLAIN.values())
 _SMALL_MAX: Final = 10_000
 """The longest ``str`` or ``bytes`` value that is accepted without being encoded to check its size."""
-_INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
+_INT_MIN: Final[Any] = -(1 << 63)
+_INT_MAX: Final[Any] = (1 << 63) - 1
+"""Declared as ``int``, these would be converted for each comparison in the compiled form."""
 
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 

@@ -119,20 +119,20 @@ class PackedRecords:
             UnicodeEncodeError: A text is not valid Unicode.
             struct.error: A number does not fit in 64 bits.
         """
-        metadata, is_event = append.metadata, bool(append.events)
-        last = log + len(append.events)
+        metadata, events = append.metadata, append.events
+        last = log + len(events)
+        is_event = last > log
         key = outcome = b""
         key_bytes = outcome_bytes = _NULL
-        for event in append.events or _NO_EVENT:
+        for event in events or _NO_EVENT:
             log += 1
             sequence += 1
             if log >= last:
                 if append.key is not None:
                     key = append.key.encode()
                     key_bytes = len(key)
-                if append.outcome is not None:
-                    outcome = append.outcome
-                    outcome_bytes = len(outcome)
+                if (stored := append.outcome) is not None:
+                    outcome, outcome_bytes = stored, len(stored)
             payload = event.payload
             shape = is_event, event.type, event.version, len(payload), len(metadata), key_bytes, outcome_bytes
             start, version, type, metadata_header, key_header, outcome_header = _layouts.get(shape) or _layout(shape)
