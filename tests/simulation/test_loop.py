@@ -106,6 +106,23 @@ def test_waiting_for_what_never_comes_says_who_waits_where(loop: SimulatedLoop) 
         loop.run_until_complete(main())
 
 
+def test_closing_discards_the_tasks_that_cleanup_code_creates(loop: SimulatedLoop) -> None:
+    """Their coroutines would otherwise warn that they were never awaited."""
+    late, tasks = asyncio.sleep(1), []
+
+    async def serve() -> None:
+        try:
+            await asyncio.sleep(3600)
+        finally:
+            tasks.append(loop.create_task(late))
+
+    tasks.append(loop.create_task(serve()))
+    loop.run_until_complete(asyncio.sleep(1))
+    loop.close()
+    with pytest.raises(RuntimeError, match="cannot reuse"):
+        late.send(None)
+
+
 def test_a_run_has_an_end() -> None:
     loop = SimulatedLoop(time_max_s=100)
 
