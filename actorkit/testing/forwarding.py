@@ -36,6 +36,8 @@ class ForwardingStore(ComposedStore):
     ``ForwardingStore(inner)`` has every part that ``inner`` has. A subclass overrides ``_forward`` to delay, fail or
     record operations. A subclass that passes no store must carry out the operations itself. It then gets only those
     with flat names, unless it overrides ``_parts_behind``.
+
+    The router of a partitioned journal passes through. To intercept its work between partitions, wrap a partition.
     """
 
     is_composed = True
@@ -115,6 +117,8 @@ class _InterceptedParts:
         part = None if behind is None else getattr(behind, name)
         if behind is None or part is None or (name == "recent" and part is behind.log):
             return None
+        if name == "router":
+            return part
         if name != "archive":
             return _OptionalPart(self._send, name, part)
         # The archive reaches the database only through its index.

@@ -29,7 +29,7 @@ def present_parts(store: object) -> set[str]:
 
 def _operations(store: Store) -> Iterator[tuple[str, inspect.Signature]]:
     """Yield the path in ``StoreParts`` and the signature of each asynchronous operation that the store has."""
-    present = present_parts(store)
+    present = present_parts(store) - {"router"}
     for field in fields(OwnParts):
         if field.name in present:
             is_archive = field.name == "archive"
