@@ -11,7 +11,8 @@ import asyncio, sys
 from actorkit import ActorSystem
 
 async def main():
-    async with ActorSystem(journal=sys.argv[1]):
+    async with ActorSystem(journal=sys.argv[1]) as system:
+        await system.served()  # the start returns before the node is a member
         print("ready", flush=True)
         await asyncio.to_thread(sys.stdin.read)
 

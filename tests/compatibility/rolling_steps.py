@@ -45,6 +45,7 @@ async def rolling(run: Run, counts: bool = False) -> list[str]:
 
 async def main():
     async with ActorSystem(sys.argv[1], name="old", shards=SHARDS, settings=SETTINGS) as system:
+        await system.served()
         print("ready", flush=True)
         while id := (await asyncio.to_thread(sys.stdin.readline)).strip():
             print("status", msgspec.json.encode(await system.get(rolling, id).status()).decode(), flush=True)

@@ -54,7 +54,8 @@ class Till(PersistentActor[Balance, Moved]):
         return self.state.cents
 
 async def main():
-    async with ActorSystem(journal=sys.argv[1], name="old", shards=8):
+    async with ActorSystem(journal=sys.argv[1], name="old", shards=8) as system:
+        await system.served()
         print("ready", flush=True)
         await asyncio.to_thread(sys.stdin.read)
 
