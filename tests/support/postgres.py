@@ -22,6 +22,7 @@ from typing import IO
 import psutil
 
 from tests.support.programs import directory_of
+from tests.support.waiting import block_until
 
 __all__ = ["PostgresServer", "programs_for", "running_server"]
 
@@ -143,6 +144,24 @@ class PostgresServer:
                 child.kill()
         psutil.wait_procs(children, timeout=_START_S)
         self.stop()
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Suspends all of the server's processes during the block. Connections stay open and get no answer."""
+        assert self._process is not None
+        parent = psutil.Process(self._process.pid)
+        parent.suspend()
+        block_until(lambda: parent.status() == psutil.STATUS_STOPPED)  # or it could still start a child
+        children = parent.children()
+        try:
+            for child in children:
+                with suppress(psutil.NoSuchProcess):
+                    child.suspend()
+            yield
+        finally:
+            for process in (*children, parent):
+                with suppress(psutil.NoSuchProcess):
+                    process.resume()
 
     def stop(self) -> None:
         """Ends the server at once, if it is running, and all its connections."""
