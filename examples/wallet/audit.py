@@ -4,8 +4,11 @@ Balances that are read one by one do not add up while money moves. ``balances`` 
 which is an exact check of money that moves by transactions.
 
 ``Audit`` covers any number of wallets, and money that workflows are moving. It reads the journal up to the newest
-position of every shard, which is a consistent cut. There, every cent is in a wallet or in an unfinished transfer. It
-reads each record once, and remembers sums, not wallets.
+position of every shard. There, every cent is in a wallet or in an unfinished transfer. It reads each record once, and
+remembers sums, not wallets.
+
+In one database those positions are a consistent cut. Partitions report theirs at different times, so a reading can have
+an effect without its cause. The next reading has the cause, so money counts as missing only after that one.
 """
 
 from __future__ import annotations
@@ -41,7 +44,7 @@ async def balances(system: ActorSystem, wallets: Sequence[str]) -> dict[str, int
 
 
 class Sums(Struct, frozen=True):
-    """All money at one moment, in cents."""
+    """All money, in cents."""
 
     deposited: int
     in_wallets: int
@@ -82,6 +85,8 @@ class Audit:
         self._in_wallets = 0
         self._transfers: dict[str, _Transfer] = {}
         """Those that go on, or have just ended."""
+        self._changed: set[str] = set()
+        """The transfers that have a record in the current reading."""
         self._halves: dict[tuple[str, frozenset[str]], int] = {}
         """The cents of transactions whose other entry has not been read, by transaction id and wallets."""
         self._turn = asyncio.Lock()
@@ -100,14 +105,12 @@ class Audit:
         """Return the money now. After a ``JournalError`` or a ``CallError``, the next call continues the work."""
         async with self._turn:
             await self._read_cut()
-            if self._halves:
-                await self._check_halves()
-            # What has ended has moved all or nothing; what is left of it is nowhere.
-            self._transfers = {id: each for id, each in self._transfers.items() if each.goes_on}
+            if self._halves or any(each.cents and not each.goes_on for each in self._transfers.values()):
+                await self._read_late_entries()
             in_transfers = sum(each.cents for each in self._transfers.values())
             return Sums(self._deposited, self._in_wallets, in_transfers)
 
-    async def _check_halves(self) -> None:
+    async def _read_late_entries(self) -> None:
         """Count the entries whose other half is lost, not late. The logs can have one half before the other."""
         halves = set(self._halves)
         # A wallet answers only after it has stored its part of every committed transaction.
@@ -123,6 +126,9 @@ class Audit:
         for done in range(1, rounds + 1):
             for shard, start, head in logs:
                 await self._read(shard, start + (head - start) * done // rounds)
+        # A transfer that ended in an earlier reading has moved all or nothing. Any cents left in it are missing.
+        self._transfers = {id: each for id, each in self._transfers.items() if each.goes_on or id in self._changed}
+        self._changed.clear()
 
     async def _read(self, shard: int, head: int) -> None:
         position = self._positions.get(shard, 0)
@@ -150,4 +156,5 @@ class Audit:
                 self._halves[half] = cents
 
     def _transfer(self, id: str) -> _Transfer:
+        self._changed.add(id)
         return self._transfers.setdefault(id, _Transfer())

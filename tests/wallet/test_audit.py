@@ -9,7 +9,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem
-from examples.wallet.audit import Audit
+from actorkit.ids import shard_of
+from actorkit.journal.protocols import ShardStatus
+from examples.wallet.audit import Audit, Sums
 from examples.wallet.domain import Wallet, transfer
 
 
@@ -59,3 +61,21 @@ async def test_money_that_no_transfer_under_way_has_moved_is_reported(
     assert [(line["log_level"], line["event"], line["cents"]) for line in logs] == [
         ("critical", "wallet.money_missing", missing)
     ]
+
+
+@pytest.mark.parametrize("late", [["wallet/ann"], ["wallet/bob"], ["wallet/bob", "wallet-transfer/t-1"]])
+async def test_no_money_is_missing_because_one_partition_reported_its_positions_earlier(
+    system: ActorSystem, late: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    before = await system.shards()
+    await system.get(transfer, "t-1")("ann", "bob", 30)
+    mixed = await system.shards()
+    for shard in (shard_of(stream, len(before)) for stream in late):
+        mixed[shard] = before[shard]
+
+    async def shards_once() -> list[ShardStatus]:
+        monkeypatch.undo()
+        return mixed
+
+    monkeypatch.setattr(system, "shards", shards_once)
+    assert await Audit(system).sums() == Sums(deposited=100, in_wallets=100, in_transfers=0)
