@@ -29,14 +29,15 @@ from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, JournalFailed
 from actorkit.journal.features import check_supported
+from actorkit.journal.partitioned.upkeep import keep_probing, keep_sweeping
+from actorkit.journal.partitioned.writers import Writer, writer_for
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append, Appended
 from actorkit.journal.urls import journal_from_url
-from actorkit.journal.writer import GroupCommit
 from actorkit.operations.guard import Access, Handler
 from actorkit.outbox.inbox import Inbox
-from actorkit.outbox.relay import Relay
+from actorkit.outbox.relays import AnyRelay, relay_for
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.known_schemas import KnownSchemas, check_schemas
@@ -102,10 +103,10 @@ class NodeParts:
     clustering: Clustering
     runtime: ActorRuntime
     read_model: ReadModel
-    writer: GroupCommit
+    writer: Writer
     snapshots: SnapshotWriter
     region: Region
-    relay: Relay
+    relay: AnyRelay
     runner: RunHost
     following: Following
     retention: Retention
@@ -200,7 +201,7 @@ async def assemble(
     )
     runtime = ActorRuntime(clock=clock, randomness=randomness, settings=settings.actors, name=system.node.name)
     opened.push_async_callback(runtime.shutdown, settings.sharding.drain_timeout_s)
-    writer = GroupCommit(store, settings=settings.writer)
+    writer = writer_for(store, settings.writer)
     opened.push_async_callback(writer.close)
     persistence = settings.persistence
     snapshots = SnapshotWriter(
@@ -236,7 +237,7 @@ async def assemble(
     )
 
     # 4. Build the parts that deliver calls to entities: the outbox relay and the host of workflow runs.
-    relay = _relay(region, store, writer, clock, settings)
+    relay = _relay(region, clock, settings)
     runner = RunHost(
         region,
         cluster,
@@ -262,6 +263,7 @@ async def assemble(
     following = Following(region, store, remoting, settings.sharding)
     writer.subscribe(following.stored)
     opened.push_async_callback(following.close)
+    _start_partition_upkeep(region, store, clock)
     relay.start()
     opened.callback(relay.close)
     runner.start()
@@ -312,9 +314,9 @@ def _listening(address: str, purpose: str) -> Generator[None]:
         ) from error
 
 
-def _relay(region: Region, store: Store, writer: GroupCommit, clock: Clock, settings: SystemSettings) -> Relay:
+def _relay(region: Region, clock: Clock, settings: SystemSettings) -> AnyRelay:
     """Build the outbox relay, and subscribe it to the region."""
-    relay = Relay(region, store, writer, clock=clock, settings=settings.sharding)
+    relay = relay_for(region, clock=clock, settings=settings.sharding)
 
     def committed(append: Append, result: Appended) -> None:
         if append.sends or append.reminders:
@@ -322,6 +324,18 @@ def _relay(region: Region, store: Store, writer: GroupCommit, clock: Clock, sett
 
     region.subscribe(served=relay.served, committed=committed, check_channel=relay.check_channel)
     return relay
+
+
+def _start_partition_upkeep(region: Region, store: Store, clock: Clock) -> None:
+    """Start to probe and to sweep the journal's partitions, if it has any."""
+
+    def served() -> list[int]:
+        return [shard.number for shard in region.served_shards]
+
+    if (router := parts_of(store).router) is not None:
+        for partition in router.partitions.all:
+            region.begin_task(keep_probing(partition), "actorkit.probe")
+            region.begin_task(keep_sweeping(router, partition, served, clock.wall_us), "actorkit.sweep")
 
 
 def _start_retention(
@@ -336,7 +350,7 @@ def _start_retention(
     return retention
 
 
-def _start_inbox(region: Region, store: Store, relay: Relay, clock: Clock, settings: SystemSettings) -> None:
+def _start_inbox(region: Region, store: Store, relay: AnyRelay, clock: Clock, settings: SystemSettings) -> None:
     """Start to read the commands that other programs post with SQL, if the store has an inbox."""
     if (posted := parts_of(store).inbox) is not None:
         inbox = Inbox(region, posted, relay, clock=clock, settings=settings.sharding)

@@ -29,6 +29,7 @@ from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import NodeId
 from actorkit.journal.features import lacks_of
+from actorkit.journal.partitioned.groups import generations
 from actorkit.journal.parts import parts_of
 from actorkit.logs import get_logger
 
@@ -106,7 +107,7 @@ class Cluster:
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._generation = store.generation
+        self._generation = generations(store)[0]
         self._leaving = False
         self._store_failure = ""
         """The last logged reason why a request to the store failed; empty after a successful heartbeat."""
@@ -297,8 +298,8 @@ class Cluster:
             self._log_shared_addresses()
             for notify in self.on_heartbeat:
                 notify()
-            if self._generation != self._store.generation:
-                self._generation = self._store.generation
+            if self._generation != (generation := generations(self._store)[0]):
+                self._generation = generation
                 membership.exclusion_reason = (
                     "a standby has taken over the store, and may lack commits that this node has seen"
                 )

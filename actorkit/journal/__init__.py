@@ -15,6 +15,7 @@ The stores:
 
 - ``memory``: the flat reference implementation.
 - ``sqlite``, ``postgres``: the SQL engines, with one class for each part. ``store`` has their flat methods.
+- ``partitioned``: one store over several others. ``notes`` has the rows that it needs in them.
 - ``archive``: moves old records to files or S3, and reads them back for both engines.
 
 Code that the stores share:

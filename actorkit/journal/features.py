@@ -85,9 +85,15 @@ def lacks_of(store: Store) -> tuple[str, ...]:
 
 
 async def check_supported(store: Store) -> None:
-    """Raise ``ConfigurationError`` if a node that owned shards of ``store`` would ignore the promises in it."""
+    """Raise ``ConfigurationError`` if a node that owned shards of ``store`` would ignore its promises or partitions."""
     # The triggers keep out a node whose store cannot report the features.
-    if lacks_of(store) and parts_of(store).reports_features and "transactions" in (await store.features() or ()):
+    features = (await store.features() or ()) if lacks_of(store) and parts_of(store).reports_features else ()
+    if "partitions" in features:
+        raise ConfigurationError(
+            f"The journal has partitions, but the store {type(store).__name__} hides them. Use a built-in store, or a "
+            "wrapper that forwards all attributes."
+        )
+    if "transactions" in features:
         raise ConfigurationError(
             f"The journal uses transactions, but the store {type(store).__name__} lacks the part Promises, so this "
             "node would lose committed events. Add that part to the store, or use a built-in store."

@@ -20,11 +20,21 @@ from actorkit.journal.checks import (
     STARTS_MAX_BYTES,
     first_calls,
     leaves_record,
-    outdated,
     refusals,
     shards_of_new,
 )
 from actorkit.journal.listing import live_streams
+from actorkit.journal.notes import (
+    DECISION,
+    INTENT,
+    RECEIPT,
+    FoundNotes,
+    Note,
+    NoteKey,
+    note_of_promise,
+    receipt_of,
+    retry_number,
+)
 from actorkit.journal.records import (
     ANY,
     DELETED_TYPE,
@@ -142,6 +152,7 @@ class MemoryJournal:
 
     removes_records = True
     counts_removals = True
+    keeps_notes = True
     keeps_promises = True
     keeps_run_attributes = True
     pipelined = False
@@ -176,6 +187,9 @@ class MemoryJournal:
         self._features: set[Feature] = set()
         self._id_pages = MemoryIdPages()
         self._gaps = Gaps()
+        self._notes: dict[NoteKey, Note] = {}
+        self._marks: dict[int, int] = {}
+        self._fences: dict[int, int] = {}
         self._origins: dict[str, dict[int, tuple[int, bool]]] = {}
         """The deletions and checkpoints, by stream and sequence. Each value holds the event's time, and whether earlier
         records still await removal.
@@ -389,8 +403,14 @@ class MemoryJournal:
 
     def _settle(self, append: Append, settles: Settlement) -> bool:
         """Delete the message or reminder that the append acknowledges, and return whether it was there."""
+        if settles.source is not None:
+            receipt = receipt_of(append, settles, settles.source)
+            return self._notes.setdefault(receipt[:5], receipt) is receipt
+        return self._delete_call(append.stream, settles, append.time_us, retry_as=settles.number)
+
+    def _delete_call(self, receiver: str, settles: Settlement, time_us: int, *, retry_as: int) -> bool:
         sender, number, name, refusal = settles.sender, settles.number, settles.name, settles.refusal
-        row = (sender, append.stream, True) if name is None else (sender, name, False)
+        row = (sender, receiver, True) if name is None else (sender, name, False)
         due = self._find(row)
         if due is None or number not in due.calls:
             return False
@@ -400,8 +420,8 @@ class MemoryJournal:
         if refusal is not None:
             self._refused_last += 1
             id = self._refused_last
-            refused = RefusedCall(id, sender, append.stream, call, refusal, append.time_us)
-            self._refused[id] = refused, due.shard, number if name is None else -id
+            refused = RefusedCall(id, sender, receiver, call, refusal, time_us)
+            self._refused[id] = refused, due.shard, retry_as if name is None else -id
         return True
 
     def _add_to_outbox(self, append: Append, head: int) -> None:
@@ -499,19 +519,79 @@ class MemoryJournal:
     # ----------------------------------------------------------------------------------------------------- promises
 
     def _outdated(self, append: Append) -> Outdated | None:
-        return outdated(append, lambda shard: self._shards[shard].epoch)
+        shards = {each.shard for each in append.promises if each.stream != append.stream and not self._is_current(each)}
+        return Outdated(tuple(sorted(shards))) if shards else None
+
+    def _is_current(self, promise: Promise) -> bool:
+        if promise.intent:
+            return promise.epoch >= self._fences.get(promise.shard, 1)
+        return promise.epoch == self._shards[promise.shard].epoch != 0
 
     def _change_promises(self, append: Append) -> None:
         if append.fulfils:
             self._shards[append.shard].promises.pop(append.stream, None)
+            for key in [key for key in self._notes if key[0] == INTENT and key[2] == append.stream]:
+                del self._notes[key]
         for promise in append.promises:
-            self._shards[promise.shard].promises[promise.stream] = promise.body
+            if promise.intent:
+                note = note_of_promise(append, promise)
+                self._notes[note[:5]] = note
+            else:
+                self._shards[promise.shard].promises[promise.stream] = promise.body
 
     async def read_promises(self, shards: Sequence[int], *, after: tuple[int, str], limit: int) -> list[Promise]:
         self._check_open()
         keys = ((shard, stream) for shard in set(shards) for stream in self._shards[shard].promises)
         page = nsmallest(limit, (key for key in keys if key > after))
         return [Promise(shard, 0, stream, self._shards[shard].promises[stream]) for shard, stream in page]
+
+    # ---------------------------------------------------------------------------------------------------- crossings
+
+    async def find_notes(self, keys: Sequence[NoteKey], *, marks: Sequence[int] = ()) -> FoundNotes:
+        self._check_open()
+        return FoundNotes(
+            {key: self._notes[key] for key in keys if key in self._notes},
+            {shard: self._marks[shard] for shard in marks if shard in self._marks},
+        )
+
+    async def read_notes(self, shards: Sequence[int], *, after: NoteKey, limit: int) -> list[Note]:
+        self._check_open()
+        keys = nsmallest(limit, (key for key in self._notes if key[0] == after[0] and key[1] in shards and key > after))
+        return [self._notes[key]._replace(body=None) if key[0] == DECISION else self._notes[key] for key in keys]
+
+    async def delete_notes(self, keys: Sequence[NoteKey]) -> None:
+        self._check_open()
+        for key in keys:
+            if (note := self._notes.pop(key, None)) is not None and note.kind == RECEIPT:
+                self._marks[note.peer] = max(note.number, self._marks.get(note.peer, note.number))
+
+    async def acknowledge(self, receipts: Sequence[Note]) -> None:
+        self._check_open()
+        for each in receipts:
+            settles = Settlement(each.name, each.number, None, each.body)
+            self._delete_call(each.stream, settles, each.time_us, retry_as=retry_number(each.number))
+
+    async def fence(self, epochs: Mapping[int, int]) -> None:
+        self._check_open()
+        for shard, epoch in epochs.items():
+            self._fences[shard] = max(epoch, self._fences.get(shard, 1))
+
+    async def confirm(self, *, current: bool = False) -> None:
+        self._check_open()
+
+    async def read_leases(self, shards: Sequence[int]) -> list[ShardStatus]:
+        self._check_open()
+        asked = ((number, self._shards[number]) for number in shards)
+        return [ShardStatus(number, shard.owner, shard.epoch, shard.head) for number, shard in asked]
+
+    async def take_leases(self, epochs: Mapping[int, int], *, owner: str) -> list[Acquired]:
+        self._check_open()
+        taken: list[Acquired] = []
+        for number, epoch in epochs.items():
+            if (shard := self._shards[number]).epoch == epoch:
+                shard.epoch, shard.owner = epoch + 1, owner
+                taken.append(Acquired(number, shard.epoch, shard.head))
+        return taken
 
     # --------------------------------------------------------------------------------------------------------- runs
 

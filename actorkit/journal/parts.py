@@ -18,6 +18,7 @@ from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
+from actorkit.journal.notes import FoundNotes, Note, NoteKey
 from actorkit.journal.records import (
     Acquired,
     Append,
@@ -59,6 +60,7 @@ from actorkit.journal.records import (
 
 if TYPE_CHECKING:
     from actorkit.journal.archive.reader import ArchiveReader
+    from actorkit.journal.partitioned.store import PartitionedStore
 
 __all__ = [
     "FLAT_NAMES",
@@ -66,6 +68,7 @@ __all__ = [
     "Appender",
     "Browser",
     "BulkReads",
+    "Crossings",
     "EventReader",
     "Features",
     "GapTables",
@@ -80,6 +83,7 @@ __all__ = [
     "Promises",
     "Removals",
     "RemovedIds",
+    "RowDeletion",
     "RunAttributes",
     "Runs",
     "Schemas",
@@ -551,6 +555,59 @@ class Promises(Protocol):
         ...
 
 
+class Crossings(Protocol):
+    """The part that lets a store be a partition. ``actorkit.journal.notes`` describes its rows.
+
+    Such a store's ``append`` also writes notes:
+
+    - A ``Settlement`` with a ``source`` stores a receipt, and deletes no message. It is ``Gone`` if that exists.
+    - A ``Promise`` with an ``intent`` stores a decision. It is ``Outdated`` if its epoch was fenced here.
+    - Such a promise for the append's own stream stores an intent instead. Its ``shard`` is the deciding one.
+    - ``fulfils`` deletes the intents of the stream.
+    """
+
+    async def find_notes(self, keys: Sequence[NoteKey], *, marks: Sequence[int] = ()) -> FoundNotes:
+        """Return the notes with these ``keys``, and the marks of the shards in ``marks``."""
+        ...
+
+    async def read_notes(self, shards: Sequence[int], *, after: NoteKey, limit: int) -> list[Note]:
+        """Return up to ``limit`` notes of the ``shards`` that follow the key ``after`` and have its kind, ascending.
+
+        Decisions come without their bodies.
+        """
+        ...
+
+    async def delete_notes(self, keys: Sequence[NoteKey]) -> None:
+        """Delete the notes with these ``keys``, and atomically raise the marks to the deleted receipts' numbers."""
+        ...
+
+    async def acknowledge(self, receipts: Sequence[Note]) -> None:
+        """Delete the messages that another partition has ``receipts`` for. Skip those that are gone.
+
+        A rejected message becomes a dead letter, with its ``retry_number``.
+        """
+        ...
+
+    async def fence(self, epochs: Mapping[int, int]) -> None:
+        """Store no more decisions whose epoch is below that of their holder's shard in ``epochs``."""
+        ...
+
+    async def confirm(self, *, current: bool = False) -> None:
+        """Wait until the required standby has everything that earlier reads have seen. Raises ``JournalError``.
+
+        With ``current``, commit a write. That also proves that no standby had taken over before those reads.
+        """
+        ...
+
+    async def read_leases(self, shards: Sequence[int]) -> list[ShardStatus]:
+        """Return the status of the ``shards``, each with its last owner, who may no longer be a member."""
+        ...
+
+    async def take_leases(self, epochs: Mapping[int, int], *, owner: str) -> list[Acquired]:
+        """Give ``owner`` each shard that still has its epoch in ``epochs``, and raise that epoch by one."""
+        ...
+
+
 class GapTables(Protocol):
     """The operations that replace many rows of ``gap`` by one bitmap in ``gap_page``. See ``packed_gaps.py``."""
 
@@ -676,6 +733,14 @@ class Maintenance(Protocol):
         ...
 
 
+class RowDeletion(Protocol):
+    """Lets a journal copy update the rows of an earlier pass. A store with this part also has the rows ``compared``."""
+
+    async def delete_rows(self, table: str, keys: Sequence[Row]) -> None:
+        """Delete the rows of ``table`` with these ``keys``. A key of ``message`` deletes its whole channel."""
+        ...
+
+
 @runtime_checkable
 class LocalFile(Protocol):
     """The file of a store that keeps its data on this machine, as a SQLite journal does."""
@@ -769,6 +834,7 @@ are kept for compatibility. A method that has the same name in both is not liste
 WRITES: Final = frozenset(
     {"append", "retry_refused", "drop_refused", "save_snapshot", "delete_snapshots", "acquire", "release"}
     | {"announce", "depart", "enter_release", "forget_forms", "use_feature", "write_id_pages", "remove_records"}
+    | {"delete_notes", "acknowledge", "fence", "confirm", "take_leases"}
 )
 """The methods of ``MemoryJournal`` that change stored data. The simulator's store may delay these calls or lose
 their effects.
@@ -800,6 +866,9 @@ class OwnParts:
     local_file: LocalFile | None = None
     archive: ArchiveReader | None = None
     browser: Browser | None = None
+    row_deletion: RowDeletion | None = None
+    crossings: Crossings | None = None
+    router: PartitionedStore | None = None
 
 
 def parts_of(store: object) -> StoreParts:
@@ -897,6 +966,19 @@ class StoreParts:
         return part
 
     @property
+    def crossings(self) -> Crossings | None:
+        """The part that a partition needs. A flat store declares it with ``keeps_notes = True``."""
+        is_flat = getattr(self._store, "keeps_notes", False) is True
+        part: Crossings | None = self._store if is_flat else _own(self._store, "crossings")
+        return part
+
+    @property
+    def router(self) -> PartitionedStore | None:
+        """The router of a journal that has several partitions. Known once the store is open."""
+        part: PartitionedStore | None = _own(self._store, "router")
+        return part
+
+    @property
     def gap_tables(self) -> GapTables | None:
         """The part that stores gaps: as rows, and as bitmap pages once archiving has packed them."""
         part: GapTables | None = _own(self._store, "gap_tables")
@@ -924,6 +1006,12 @@ class StoreParts:
     def maintenance(self) -> Maintenance | None:
         """The operations that find, migrate and copy a durable journal."""
         part: Maintenance | None = _released(self._store, "maintenance", Maintenance, "read_rows")
+        return part
+
+    @property
+    def row_deletion(self) -> RowDeletion | None:
+        """The part with which a journal copy updates the rows of an earlier pass."""
+        part: RowDeletion | None = _own(self._store, "row_deletion")
         return part
 
     @property

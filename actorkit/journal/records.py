@@ -19,6 +19,7 @@ __all__ = [
     "ANY",
     "DELETED_TYPE",
     "OUTCOME_MAX_BYTES",
+    "POSTED",
     "UNDECIDED",
     "Acquired",
     "Append",
@@ -93,10 +94,12 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum size of a payload, metadata, outcome, call or rejection. A larger one makes an append ``Refused``."""
 
 
-Feature: TypeAlias = Literal["archive", "deletion", "packing", "retention", "steering", "transactions", "workers"]
+Feature: TypeAlias = Literal[
+    "archive", "deletion", "packing", "partitions", "retention", "steering", "transactions", "workers"
+]
 """A journal feature that an earlier release would misread.
 
-Release 0.1.1 misreads all of them, and 0.2.0 only ``packing``, ``steering``, ``transactions`` and ``workers``.
+Release 0.1.1 misreads all of them, and 0.2.0 all but ``archive``, ``deletion`` and ``retention``.
 """
 
 
@@ -149,6 +152,10 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The reminder's name, or ``None`` for a message."""
     refusal: bytes | None = None
     """If set, the receiver rejected the call. The store keeps the call with this value, for ``read_refused``."""
+    receiver: str = ""
+    """The receiving stream. Only ``unsettled`` gets it, and only a partitioned journal needs it."""
+    source: int | None = None
+    """The sender's shard, if that is in another partition. Only a store with ``Crossings`` gets it."""
 
 
 class Lane(NamedTuple):
@@ -216,6 +223,8 @@ class Promise(msgspec.Struct, frozen=True, gc=False, array_like=True):
     stream: str
     body: bytes
     """The encoded append; opaque to the store. ``payload_max_bytes`` does not apply to it."""
+    intent: int = 0
+    """The number of the stream's intent, if the transaction is decided in another partition. See ``Crossings``."""
 
 
 ANY: Final = -1
@@ -479,6 +488,10 @@ class RefusedCall(msgspec.Struct, frozen=True, gc=False):
     refusal: bytes
     time_us: int
     """The time of the append that rejected the call."""
+
+
+POSTED: Final = "inbox/"
+"""The prefix of the sender's name in messages that came from the inbox."""
 
 
 class Posted(NamedTuple):

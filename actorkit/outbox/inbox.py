@@ -22,9 +22,10 @@ import structlog
 from actorkit._util.clock import Clock
 from actorkit.errors import JournalError, Rejected
 from actorkit.ids import PersistenceId
+from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.parts import Inbox as InboxPart
 from actorkit.journal.protocols import Posted, Taken
-from actorkit.outbox.relay import Relay
+from actorkit.outbox.relays import AnyRelay
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.messages import posted_call
 from actorkit.persistence.records import StoredCall, encode_rejection, encode_stored_call
@@ -44,7 +45,7 @@ class Inbox:
     """The task that converts inbox rows to outbox messages, for the shards that this node serves."""
 
     def __init__(
-        self, region: Region, store: InboxPart, relay: Relay, *, clock: Clock, settings: ShardingSettings
+        self, region: Region, store: InboxPart, relay: AnyRelay, *, clock: Clock, settings: ShardingSettings
     ) -> None:
         self._region = region
         self._store = store
@@ -81,7 +82,10 @@ class Inbox:
                     await self._notified.wait()
 
     async def _take(self, page: list[Posted]) -> bool:
-        placed = ((posted, self._region.shard_of(f"{posted.type}/{posted.id}")) for posted in page)
+        numbers = (self._region.shard_of(f"{posted.type}/{posted.id}").number for posted in page)
+        # The messages stay in the inbox's partition, so each goes to the nearest shard there.
+        count = partition_count(self._region.services.store)
+        placed = zip(page, (self._region.shards[number - number % count] for number in numbers), strict=True)
         taken = [message_of(posted, shard.number, self._region.known) for posted, shard in placed if shard.direct]
         if taken:
             await self._store.take_in(taken, time_us=self._clock.wall_us())

@@ -16,12 +16,16 @@ from the journal when the delivery has ended. If a delivery fails, the whole cha
 no later message overtakes the failed one. Other channels are not delayed. A message that the receiver rejects is
 dead-lettered, and does not block its channel.
 
+**Partitions.** Each partition has its own relay. A delivery to another partition ends only once the handled messages
+are deleted; see ``actorkit.journal.partitioned.messages``.
+
 Log events and task names call the relay the *courier*.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Literal, TypeAlias
 
@@ -32,9 +36,11 @@ from actorkit._util.backoff import backoff_s
 from actorkit._util.clock import Clock
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit._util.stalls import stall_watch
-from actorkit.errors import ActorkitError, HandlerFailed, JournalError, Overloaded, Rejected
+from actorkit.errors import ActorkitError, HandlerFailed, JournalError, JournalUnavailable, Overloaded, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.journal.checks import NUMBER_BITS
+from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import ANY, Append, Appended, Due, Lane, Reminder, Sending, Settlement, Store
 from actorkit.journal.writer import GroupCommit
@@ -84,10 +90,20 @@ class Relay:
     """Delivers the messages and reminders of the shards that this node serves."""
 
     def __init__(
-        self, region: Region, store: Store, writer: GroupCommit, *, clock: Clock, settings: ShardingSettings
+        self,
+        region: Region,
+        store: Store,
+        writer: GroupCommit,
+        *,
+        clock: Clock,
+        settings: ShardingSettings,
+        partition: int = 0,
     ) -> None:
         self._region = region
         self._store = store
+        self._router = parts_of(store).router
+        self._partition = partition
+        self._shards = region.shards[partition :: partition_count(store)]
         self._writer = writer
         self._clock = clock
         self._settings = settings
@@ -143,6 +159,16 @@ class Relay:
             self._timer.cancel()
         for call in self._calls.values():
             call.withdraw()
+
+    def stalled(self, partition: Partition) -> None:
+        """Fail the deliveries to a partition that has stalled, to make room for others."""
+        for (_, target, is_lane), call in list(self._calls.items()):
+            if is_lane and self._other_partition(target) is partition:
+                call.expire(f"partition {partition.number} has stalled")
+
+    def _other_partition(self, target: str) -> Partition | None:
+        partition = None if self._router is None else self._router.partitions.of_stream(target)
+        return None if partition is None or partition.number == self._partition else partition
 
     @property
     def under_way(self) -> int:
@@ -275,7 +301,7 @@ class Relay:
         try:
             while not self._closed and (room := self._room):
                 now_us = self._clock.wall_us()
-                served = [shard.number for shard in self._region.served_shards]
+                served = [shard.number for shard in self._shards if shard.direct]
                 shards = [shard for shard in served if next_us.get(shard, 0) <= now_us]
                 if not shards:
                     break
@@ -336,23 +362,49 @@ class Relay:
             # A reminder for another entity's command becomes a message to that entity when it is due.
             self._append(due, settles=_acknowledgement(due), sends=(Sending(reminder.target, due.calls[0][1]),))
             return
+        other = self._other_partition(target) if self._router is not None and due.lane else None
+        if other is not None and other.is_stalled:
+            self._retry_later(due, JournalUnavailable(other.why_stalled))
+            return
         if due.lane and due.stream.startswith(POSTED) and (dead_letter := self._dead_letter(due)) is not None:
             # A message from the inbox does not come from a newer release, so waiting for an upgrade would not help.
             # Dead-letter it.
-            self._append(due, stream=target, settles=dead_letter)
+            if other is None:
+                self._reject(due, dead_letter, None)
+            else:
+                # An earlier release may have handled it.
+                self._collect(due, partial(self._reject, due, dead_letter))
             return
         pid, args = PersistenceId.parse(target), (due.stream, None if due.lane else due.name, due.calls)
         call: Call[Any] = Call(self._region, pid, DELIVERY, args, None, self._settings.delivery_deadline_s)
         # An earlier attempt may still be running at the receiver, which must then deduplicate.
         call.attempt = 1 + (due.tries > 0)
         self._calls[due.stream, due.name, due.lane] = call
-        self._region.begin(call).add_done_callback(partial(self._answered, due))
+        self._region.begin(call).add_done_callback(partial(self._answered, due, other is not None))
 
-    def _answered(self, due: Due, future: asyncio.Future[None]) -> None:
+    def _reject(self, due: Due, dead_letter: Settlement, error: BaseException | None) -> None:
+        if error is None:
+            self._append(due, stream=due.name, settles=dead_letter)
+        elif not self._closed:
+            self._retry_later(due, error)
+
+    def _collect(self, due: Due, done: Callable[[JournalError | None], None]) -> None:
+        assert self._router is not None
+        self._router.messages.collect(due, done)
+
+    def _answered(self, due: Due, has_receipts: bool, future: asyncio.Future[None]) -> None:
         error = None if future.cancelled() else future.exception()
         if self._closed:
             return
         del self._calls[due.stream, due.name, due.lane]
+        if has_receipts and error is None:
+            self._collect(due, partial(self._conclude, due))
+        else:
+            self._conclude(due, error)
+
+    def _conclude(self, due: Due, error: BaseException | None) -> None:
+        if self._closed:
+            return
         if error is not None:
             self._retry_later(due, error)
             return

@@ -152,8 +152,8 @@ class Entity:
                 verdict = (self.deduplicator or self.new_deduplicator()).check(call)
                 if verdict != "new":
                     return verdict == "answered"
-            if not services.writer.has_room:
-                call.fail(services.writer.full())
+            if not (writer := services.writers[self.shard.number]).has_room:
+                call.fail(writer.full())
                 return True
         if kind.has_method:
             return self.decide(call)

@@ -16,6 +16,7 @@ import msgspec
 from actorkit.errors import Unavailable
 from actorkit.ids import Trace
 from actorkit.journal.protocols import Settlement
+from actorkit.journal.records import POSTED
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.kinds import MESSAGES
@@ -37,9 +38,6 @@ DELIVERY: Final = Handler(MESSAGES, Signature(_Delivery.__qualname__, _Delivery.
 
 BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
 """Commands that the reminders of any entity may call, although no class declares them."""
-
-POSTED: Final = "inbox/"
-"""The prefix of the sender's name in messages that came from the inbox."""
 
 
 class Delivered(msgspec.Struct, frozen=True):
@@ -98,4 +96,5 @@ def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[
 def settlements_of(delivery: Call[Any]) -> list[Settlement]:
     """Return the identity of each outbox entry (message or reminder) that a ``DELIVERY`` call carries."""
     sender, reminder, calls = delivery.args
-    return [Settlement(sender, number, reminder) for number, _ in calls]
+    receiver = str(delivery.pid)
+    return [Settlement(sender, number, reminder, None, receiver) for number, _ in calls]

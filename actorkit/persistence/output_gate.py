@@ -141,7 +141,7 @@ class OutputGate:
             self.keys.remember(answer.call, append.key, append.outcome)
         self.in_flight += 1
         try:
-            self.services.writer.submit(append, (self, answer), land)
+            self.services.writers[append.shard].submit(append, (self, answer), land)
         except (Overloaded, JournalError) as error:
             land([((self, answer), error)])
 
@@ -240,10 +240,10 @@ class OutputGate:
 def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | JournalError | Overloaded]]) -> None:
     """Pass the results of one group commit to the entities' output gates, and send the replies that are now durable."""
     begun_s: list[float] = []
-    services: EntityServices | None = None
+    last: OutputGate | None = None
     try:
         for (gate, answer), result in results:
-            append, services = answer.append, gate.services
+            append, services, last = answer.append, gate.services, gate
             assert append is not None
             gate.in_flight -= 1
             if answer.span is not None:
@@ -269,5 +269,6 @@ def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | Journ
             elif gate.on_results is not None and (gate.in_doubt or not gate.in_flight):
                 gate.on_results()
     finally:
-        if services is not None:
-            services.counters.command_seconds.observe_all(begun_s, services.writer.landed_s)
+        if last is not None:
+            landed_s = last.services.writers[last.shard.number].landed_s
+            last.services.counters.command_seconds.observe_all(begun_s, landed_s)

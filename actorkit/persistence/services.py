@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from actorkit._util.clock import Clock, Randomness, SystemRandomness
 from actorkit._util.histogram import Histogram
-from actorkit.errors import JournalFailed
+from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.features import JournalFeatures
@@ -92,7 +92,8 @@ class EntityServices:
     new_id: Callable[[], str]
     """Returns a new unique id of 32 hexadecimal digits."""
     store: Store
-    writer: GroupCommit
+    writers: list[GroupCommit]
+    """The writer of each shard. They differ only between partitions."""
     key_reads: KeyReads
     snapshots: SnapshotWriter
     views: Publisher
@@ -116,8 +117,8 @@ class EntityServices:
 
     A check raises ``Overloaded`` if the ordered channel from the sender to the receiver is full.
     """
-    blocked: dict[str, str] = field(default_factory=dict[str, str])
-    """The streams that lack their part of a committed transaction, each with the reason. They accept no calls."""
+    blocked: dict[str, JournalError] = field(default_factory=dict[str, JournalError])
+    """The streams that may lack their part of a committed transaction, each with the reason. They accept no calls."""
     extensions: dict[type[Any], Any] = field(default_factory=dict[type[Any], Any])
     """Objects that higher layers provide for their built-in entities, by class."""
 

@@ -29,6 +29,8 @@ import structlog
 from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
+from actorkit.journal.partitioned.groups import generations
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Held, Store
 from actorkit.journal.removal import last_records
 from actorkit.persistence.records import stamp_of
@@ -101,10 +103,14 @@ class Leases:
         self._up: dict[str, str] = {}
         """The members that were up when the placement was last computed. Maps each name to its address."""
         self._placed = asyncio.Event()
-        self._may_acquire = asyncio.Event()
+        self._router = parts_of(store).router
+        self._generations = [] if self._router is None else generations(store)
+        self.partitions = len(self._generations) or 1
+        self._may_acquire = [asyncio.Event() for _ in range(self.partitions)]
         self._is_giving_up = False
         self._doubtful_until_s = float("-inf")
         """The event loop time until which the store may still carry out a request that failed or timed out."""
+        self._awaited: dict[int, list[str]] = {}
         self._logged_owners: set[str] = set()
         self._log_again_s = 0.0
         self.tenures: dict[int, int] = {}
@@ -113,13 +119,17 @@ class Leases:
         """The number of shards that this node has handed off to other nodes."""
         self.taken = 0
         """How often this node has acquired a shard. Raising the epoch of its own shard does not count."""
-        remoting.register(ShardGivenUp, lambda peer, message: self._may_acquire.set())
+        remoting.register(ShardGivenUp, lambda peer, message: self._wake_acquirers())
         cluster.subscribe(self._place)
 
     @property
     def waits_for_shards(self) -> bool:
-        """Whether this node should own a shard that it has not acquired yet."""
-        return any(shard.belongs_here and not shard.epoch for shard in self.shards)
+        """Whether this node should own a shard that it has not acquired yet. Stalled partitions do not count."""
+        return any(shard.belongs_here and not shard.epoch and not self._is_stalled(shard) for shard in self.shards)
+
+    def _is_stalled(self, shard: Shard) -> bool:
+        partition = shard.number % self.partitions
+        return self._router is not None and partition != 0 and self._router.partitions.all[partition].is_stalled
 
     async def served(self) -> None:
         """Wait until this node has acquired every shard that it should own."""
@@ -157,11 +167,18 @@ class Leases:
                 shard.belongs_here = up[name] == self._remoting.address
                 shard.belongs_to = None if shard.belongs_here else up[name]
             self._placed.set()
-            self._may_acquire.set()
+            self._wake_acquirers()
 
     def confirmed(self) -> None:
+        if self._router is not None:
+            # After a fail-over of home, the node rejoins. After that of another partition, only its shards are lost.
+            before, self._generations = self._generations, generations(self._store)
+            moved = [n for n in range(1, self.partitions) if before[n] not in (0, self._generations[n])]
+            for partition in moved:
+                for shard in self.shards[partition :: self.partitions]:
+                    shard.raise_epoch(shard.epoch)
         self._wake_waiters()
-        self._may_acquire.set()
+        self._wake_acquirers()
 
     def excluded(self) -> None:
         _log_lost(
@@ -184,9 +201,13 @@ class Leases:
 
     def _ask_store(self) -> None:
         if self._cluster.valid():
-            self._may_acquire.set()
+            self._wake_acquirers()
         else:
             self._cluster.look()
+
+    def _wake_acquirers(self) -> None:
+        for event in self._may_acquire:
+            event.set()
 
     def _wake_waiters(self) -> None:
         for shard in self.shards:
@@ -198,29 +219,29 @@ class Leases:
 
     # ----------------------------------------------------------------------------------------------------- acquiring
 
-    async def keep_acquiring(self) -> None:
-        """Run forever, and ask the store for the shards that this node wants whenever one of them may be free."""
-        failures = 0
+    async def keep_acquiring(self, partition: int = 0) -> None:
+        """Run forever, and ask one partition for the shards that this node wants whenever one of them may be free."""
+        failures, shards, may_acquire = 0, self.shards[partition :: self.partitions], self._may_acquire[partition]
         while True:
-            wants_any = any(shard.wanted for shard in self.shards)
+            wants_any = any(shard.wanted for shard in shards)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._settings.acquire_retry_s if wants_any else None):
-                    await self._may_acquire.wait()
-            self._may_acquire.clear()
+                    await may_acquire.wait()
+            may_acquire.clear()
             owner = self._cluster.owner
             if owner and self._loop.time() < self._doubtful_until_s:
-                await self._give_up_unknown(owner)
-            numbers = [shard.number for shard in self.shards if shard.wanted]
+                await self._give_up_unknown(owner, shards)
+            numbers = [shard.number for shard in shards if shard.wanted]
             if not owner or not numbers:
                 continue
             answers = await self._request(self._acquire(numbers, owner), "leases.not_acquired")
             if answers is None:
                 failures += 1
                 await asyncio.sleep(backoff_s(failures, _BACKOFF_FIRST_S, _BACKOFF_MAX_S))
-                self._may_acquire.set()
+                may_acquire.set()
             else:
                 failures = 0
-                await self._apply_answers(answers, owner)
+                await self._apply_answers(answers, owner, partition)
 
     async def _acquire(self, numbers: Sequence[int], owner: str) -> list[Acquired | Held]:
         """Acquire shards, advance the hybrid logical clock past their last records, and store their promises."""
@@ -236,7 +257,7 @@ class Leases:
             Acquired(each.shard, each.epoch, moved[each.shard]) if each.shard in moved else each for each in answers
         ]
 
-    async def _apply_answers(self, answers: Sequence[Acquired | Held], owner: str) -> None:
+    async def _apply_answers(self, answers: Sequence[Acquired | Held], owner: str, partition: int) -> None:
         unwanted: dict[int, int] = {}
         held = [self.shards[answer.shard] for answer in answers if isinstance(answer, Held)]
         if owner == self._cluster.owner and (lost := [shard for shard in held if shard.epoch]):
@@ -258,7 +279,8 @@ class Leases:
                 unwanted[answer.shard] = answer.epoch
         self._publish_tenures()
         self._wake_waiters()
-        self._log_awaited_owners([answer.owner for answer in answers if isinstance(answer, Held)])
+        self._awaited[partition] = [answer.owner for answer in answers if isinstance(answer, Held)]
+        self._log_awaited_owners([name for names in self._awaited.values() for name in names])
         await self._give_up(unwanted)
 
     def _log_awaited_owners(self, of_shards: list[str]) -> None:
@@ -302,20 +324,22 @@ class Leases:
             self._lost(shard)
         self._publish_tenures()
         self._wake_waiters()
-        self._may_acquire.set()
+        self._wake_acquirers()
         return epochs
 
     async def _give_up(self, epochs: dict[int, int]) -> None:
         if epochs and (owner := self._cluster.owner):
             await self._request(self._store.release(epochs, owner=owner), "leases.not_released")
 
-    async def _give_up_unknown(self, owner: str) -> None:
+    async def _give_up_unknown(self, owner: str, shards: Sequence[Shard]) -> None:
         """Give up the shards that this node owns without knowing it, as after a request that timed out.
 
         ``owner`` is this node's name in the store. Shards that this node wants are kept.
         """
-        statuses = await self._request(self._store.status(), "leases.not_compared") or ()
-        others = {shard.number for shard in self.shards if not shard.epoch and not shard.wanted}
+        statuses = (
+            await self._request(self._store.status([shard.number for shard in shards]), "leases.not_compared") or ()
+        )
+        others = {shard.number for shard in shards if not shard.epoch and not shard.wanted}
         await self._give_up(
             {status.shard: status.epoch for status in statuses if status.owner == owner and status.shard in others}
         )

@@ -19,8 +19,9 @@ from actorkit._util.loops import elsewhere, running_loop
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
+from actorkit.journal.partitioned.writers import Writer, writers_by_shard
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, Appended, Store
-from actorkit.journal.writer import GroupCommit
 from actorkit.logs import here
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call, Handler
@@ -79,7 +80,7 @@ class Region:
         remoting: Remoting,
         *,
         store: Store,
-        writer: GroupCommit,
+        writer: Writer,
         snapshots: SnapshotWriter,
         views: Views,
         schemas: KnownSchemas,
@@ -121,7 +122,7 @@ class Region:
             clock=clock,
             new_id=id_source(randomness),
             store=store,
-            writer=writer,
+            writers=writers_by_shard(writer, store.shards),
             key_reads=KeyReads(store, self.begin_task),
             snapshots=snapshots,
             views=views,
@@ -138,7 +139,9 @@ class Region:
         self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
         self._coordinator = Coordinator(services, self._deadlines, begin=self.begin, entities_max=settings.entities_max)
-        self._holds = Holds(self._loop, begin=self.begin, is_reachable=self._is_reachable)
+        self._holds = Holds(
+            self._loop, begin=self.begin, is_reachable=self._is_reachable, router=parts_of(store).router
+        )
         self._promises = PromiseKeeper(services)
         self.provide(self._holds)
         self.leases = Leases(
@@ -200,7 +203,8 @@ class Region:
 
     def start(self) -> None:
         """Start the tasks that acquire shards and hand them off. They are idle until the ``Cluster`` is started."""
-        self.begin_task(self.leases.keep_acquiring(), "actorkit.leases")
+        for partition in range(self.leases.partitions):
+            self.begin_task(self.leases.keep_acquiring(partition), "actorkit.leases")
         self.begin_task(self.leases.keep_handing_off(), "actorkit.handoffs")
 
     async def stop(self) -> None:

@@ -25,6 +25,8 @@ from actorkit.transactions.order import Loads
 if TYPE_CHECKING:
     import asyncio
 
+    from actorkit.journal.partitioned.store import PartitionedStore
+
 __all__ = ["Holds"]
 
 _TICK_S: Final = 0.02
@@ -39,11 +41,13 @@ class Holds:
         *,
         begin: Callable[[Call[Any]], asyncio.Future[Any]],
         is_reachable: Callable[[PersistenceId], bool],
+        router: PartitionedStore | None = None,
     ) -> None:
         """``begin`` sends a hop. ``is_reachable`` returns whether a call to an entity can be delivered at present."""
         self._loop = loop
         self.begin = begin
         self.is_reachable = is_reachable
+        self.router = router
         self._loads = Loads()
         self._new: dict[Entity, Rank] = {}
         """The entities that were taken since the last tick, each with the rank under which it is held."""
@@ -53,6 +57,14 @@ class Holds:
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
+
+    def why_stalled(self, hop: Hop) -> str:
+        """Return why the partition of one of the hop's entities cannot commit, or "" if all can."""
+        if self.router is not None and any(each.is_stalled for each in self.router.partitions.all):
+            for stop in hop.stops:
+                if (partition := self.router.partitions.of_stream(stop.stream)).is_stalled:
+                    return partition.why_stalled
+        return ""
 
     def visit(self, entity: Entity) -> int:
         """Count a transaction's visit to an entity, and return the entity's load level."""

@@ -9,7 +9,8 @@ Why this is correct. All other entities are held when the last one decides, so t
 point, as in two-phase locking. A promise rests only on stored events, because its entity first waits for an empty
 output gate. After an epoch is raised, each promise of an older one is either a row, which the shard's owner stores
 before it serves a call, or can never become one. So a held entity resolves any doubt by raising its own epoch, and
-never waits for a node that has failed.
+never waits for a node that has failed. If the last entity is in another partition, the held entity first stores an
+*intent*; see ``actorkit.journal.partitioned.decisions``.
 
 A snapshot and an unstored rejection take the same way, without promises. Their verdict passes each entity's output
 gate, which proves that the state it was based on was durable and current.
@@ -24,9 +25,18 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 from msgspec.structs import replace
 
-from actorkit.errors import CallError, HandlerFailed, JournalError, OutcomeUnknown, Unavailable
+from actorkit.errors import (
+    CallError,
+    HandlerFailed,
+    JournalError,
+    JournalFailed,
+    JournalUnavailable,
+    OutcomeUnknown,
+    Overloaded,
+    Unavailable,
+)
 from actorkit.ids import PersistenceId
-from actorkit.journal.records import Append, Feature
+from actorkit.journal.records import Append, Appended, AppendResult, Feature
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
@@ -64,7 +74,7 @@ _RECORD_MAX_BYTES: Final = 256_000
 class Participant:
     """Handles one hop at its entity."""
 
-    __slots__ = ("_call", "_entity", "_holds", "_hop", "_levels", "_promised", "_work")
+    __slots__ = ("_call", "_entity", "_holds", "_hop", "_intent", "_levels", "_promised", "_work")
 
     def __init__(self, entity: Entity, call: Call[Verdict]) -> None:
         self._entity = entity
@@ -75,6 +85,7 @@ class Participant:
         self._work: Work | None = None
         self._promised: Append | None = None
         """The draft of the entity's append, once it has been sent on as a promise."""
+        self._intent: Append | None = None
 
     def start(self) -> None:
         entity, hop = self._entity, self._hop
@@ -120,6 +131,8 @@ class Participant:
         elif not is_last and not self._holds.is_reachable(PersistenceId.parse(hop.stops[1].stream)):
             # Holding this entity would only spread the failure.
             self._abort(_again(hop.stops[1].stream, "no node that can be reached serves its shard"))
+        elif may_store and self._holds.router is not None and (why := self._holds.why_stalled(hop)):
+            self._abort(_again(entity.stream, why))
         elif may_store and not entity.services.features.is_on("transactions"):
             self._turn_on("transactions")
         elif may_store and not is_last and entity.gate.answers is not None:
@@ -166,6 +179,38 @@ class Participant:
 
     def _send_on(self, hop: Hop, draft: Append | None) -> None:
         """Hold the entity, and send the transaction to its next entity."""
+        entity, router = self._entity, self._holds.router
+        entity.hold(self._call)
+        self._holds.add(entity, self._hop.stops[0].rank)
+        intent = None if router is None or draft is None else router.decisions.intent_for(draft, hop.stops[-1].stream)
+        if intent is None:
+            self._forward(hop, draft)
+            return
+        promises = *hop.promises[:-1], replace(hop.promises[-1], intent=intent.promises[0].intent)
+        landed = partial(self._intent_landed, replace(hop, promises=promises), draft, intent)
+        try:
+            entity.services.writers[intent.shard].submit(intent, landed)
+        except (JournalError, Overloaded) as error:
+            self._holds.remove(entity)
+            self._abort(_again(entity.stream, str(error)))
+
+    def _intent_landed(
+        self, hop: Hop, draft: Append | None, intent: Append, result: AppendResult | JournalError
+    ) -> None:
+        entity = self._entity
+        if isinstance(result, Appended) and not entity.ended:
+            self._intent = intent
+            self.guard(self._forward, hop, draft)
+            return
+        self._holds.remove(entity)
+        if isinstance(result, JournalFailed):
+            entity.services.fatal(result)
+        elif not isinstance(result, JournalUnavailable):
+            # A new epoch removes the intent if it is stored, and shows whether this node still owns the shard.
+            entity.shard.raise_epoch(intent.epoch)
+        self.continue_with(self._abort, _again(entity.stream, f"the journal has not stored its intent: {result}"))
+
+    def _forward(self, hop: Hop, draft: Append | None) -> None:
         entity, call = self._entity, self._call
         within_s = hop.hold_s + _PER_HOP_S * (len(hop.stops) - 1)
         if self._hop.held is not None:
@@ -174,8 +219,6 @@ class Participant:
         onward: Call[Verdict] = Call(NOWHERE, pid, handler, (hop,), call.key, within_s, call.trace)
         onward.command_id, onward.fence = call.command_id, call.fence
         self._promised = draft
-        entity.hold(call)
-        self._holds.add(entity, self._hop.stops[0].rank)
         # Not at once: routing is not reentrant, and the stack would grow with each entity.
         entity.services.loop.call_soon(self._begin, onward)
 
@@ -298,6 +341,8 @@ class Participant:
         verdict = self._with_levels(verdict)
         if work is not None and (error := work.report_failure_of(verdict.index)) is not None:
             verdict = replace(verdict, error=error)
+        if self._intent is not None and self._holds.router is not None:
+            self._holds.router.decisions.withdraw(self._intent)
         entity.held = None
         call.queue_again()
         if work is None or work.roll_back():

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalError, JournalUnavailable
+from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append, Appended, AppendResult, Conflict, Fenced, Promise, Refused
 from actorkit.persistence.ownership import ShardOwnership
@@ -81,13 +82,16 @@ def completed(draft: Append, record: TransactionRecord, encoded: bytes, *, stamp
 class PromiseKeeper:
     """Stores the promises of each shard that this node acquires, before the shard serves any call.
 
-    A promise that the journal does not accept blocks its own entity, and is tried again later.
+    A promise that the journal does not accept blocks its own entity, and is tried again later. So does a
+    transaction that an unavailable partition decides.
     """
 
     def __init__(self, services: EntityServices) -> None:
         self._services = services
-        self._found: dict[int, dict[str, str]] = {}
-        """For each shard that is being acquired, the streams that had a promise: why it was not stored, or else ""."""
+        self._found: dict[int, dict[str, JournalError | None]] = {}
+        """For each shard that is being acquired, the streams that had a promise: why it was not stored, or None."""
+        self._deciding: dict[int, list[Partition]] = {}
+        """For each shard that is being acquired, the unavailable partitions that decide its transactions."""
         self._blocked: dict[int, list[str]] = {}
         self._failures: dict[int, int] = {}
         """For each shard with a blocked entity, the number of consecutive attempts that have failed."""
@@ -97,22 +101,38 @@ class PromiseKeeper:
 
         Return the new last position of each shard whose log has grown.
         """
-        part, heads, after = parts_of(self._services.store).promises, dict[int, int](), (-1, "")
+        parts, heads, after = parts_of(self._services.store), dict[int, int](), (-1, "")
+        part, router = parts.promises, parts.router
         for shard in epochs:
             self._found.pop(shard, None)
-        while part is not None and epochs:
-            page = await part.read_promises(list(epochs), after=after, limit=_PAGE)
-            results = [self._submit(promise, epochs[promise.shard]) for promise in page]
-            for promise, future in zip(page, results, strict=True):
-                result = await future
-                if isinstance(result, Appended):
-                    heads[promise.shard] = result.position
-                    self._services.counters.promises_recovered += 1
-                self._found.setdefault(promise.shard, {})[promise.stream] = _why_not_stored(promise, result)
+            self._deciding.pop(shard, None)
+        if part is None or not epochs:
+            return heads
+        read = part.read_promises
+        if router is not None:
+            read = router.decisions.read_own_promises
+            decided, undecided = await router.decisions.resolve(epochs)
+            # If such a stream has a promise too, the intent is that of an earlier, aborted transaction.
+            for intent, error in undecided:
+                why = JournalUnavailable(f"Another partition decides a transaction of this entity. {error}")
+                self._found.setdefault(intent.shard, {})[intent.stream] = why
+                self._deciding.setdefault(intent.shard, []).append(router.peer_of(intent))
+            await self._store(decided, epochs, heads)
+        while True:
+            page = await read(list(epochs), after=after, limit=_PAGE)
+            await self._store(page, epochs, heads)
             if len(page) < _PAGE:
-                break
+                return heads
             after = page[-1].shard, page[-1].stream
-        return heads
+
+    async def _store(self, promises: Sequence[Promise], epochs: Mapping[int, int], heads: dict[int, int]) -> None:
+        results = [self._submit(promise, epochs[promise.shard]) for promise in promises]
+        for promise, future in zip(promises, results, strict=True):
+            result = await future
+            if isinstance(result, Appended):
+                heads[promise.shard] = result.position
+                self._services.counters.promises_recovered += 1
+            self._found.setdefault(promise.shard, {})[promise.stream] = _why_not_stored(promise, result)
 
     def _submit(self, promise: Promise, epoch: int) -> asyncio.Future[AppendResult | JournalError]:
         services = self._services
@@ -127,7 +147,7 @@ class PromiseKeeper:
             draft, record = replace(_decode_draft(stored.draft), epoch=epoch), decode_record(stored.record)
             services.stamps.observe(stored.stamp)
             append = completed(draft, record, stored.record, stamp=services.stamps.next(draft.time_us), fulfils=True)
-            services.writer.submit(append, landed)
+            services.writers[promise.shard].submit(append, landed)
         except UNDECODABLE as error:
             landed(JournalCorrupt(f"it cannot be decoded: {error}"))
         return result
@@ -137,13 +157,14 @@ class PromiseKeeper:
         services, failures = self._services, self._failures.get(shard.number, 0) + 1
         self.evicted(shard)
         found = self._found.pop(shard.number, {})
-        blocked = {stream: why for stream, why in found.items() if why}
+        blocked = {stream: why for stream, why in found.items() if why is not None}
         for stream, why in blocked.items():
-            _log.error("transaction.promise_blocked", entity=stream, why=why)
+            _log.error("transaction.promise_blocked", entity=stream, why=str(why))
         if blocked:
             services.blocked |= blocked
             self._blocked[shard.number], self._failures[shard.number] = list(blocked), failures
-            services.begin_task(_try_again(shard, shard.epoch, failures), "actorkit.promises")
+            deciding = self._deciding.pop(shard.number, [])
+            services.begin_task(_try_again(shard, shard.epoch, failures, deciding), "actorkit.promises")
         return list(found)
 
     def evicted(self, shard: ShardOwnership) -> None:
@@ -153,15 +174,17 @@ class PromiseKeeper:
             del self._services.blocked[stream]
 
 
-async def _try_again(shard: ShardOwnership, epoch: int, failures: int) -> None:
-    await asyncio.sleep(backoff_s(failures, _RETRY_FIRST_S, _RETRY_MAX_S))
+async def _try_again(shard: ShardOwnership, epoch: int, failures: int, deciding: Sequence[Partition]) -> None:
+    await asyncio.sleep(_RETRY_FIRST_S if deciding else backoff_s(failures, _RETRY_FIRST_S, _RETRY_MAX_S))
+    while deciding and shard.epoch == epoch and all(each.is_stalled for each in deciding):
+        await asyncio.sleep(_RETRY_FIRST_S)
     shard.raise_epoch(epoch)
 
 
-def _why_not_stored(promise: Promise, result: AppendResult | JournalError) -> str:
-    """Return "" if a promise is stored, or else the reason. Raise ``JournalError`` if the fault is not its own."""
+def _why_not_stored(promise: Promise, result: AppendResult | JournalError) -> JournalCorrupt | None:
+    """Return None if a promise is stored, or else the reason. Raise ``JournalError`` if the fault is not its own."""
     if isinstance(result, Appended):
-        return ""
+        return None
     if isinstance(result, Fenced):
         raise JournalUnavailable(f"Shard {promise.shard} got a new epoch while its promises were being stored.")
     if isinstance(result, JournalError) and not isinstance(result, JournalCorrupt):
@@ -170,7 +193,7 @@ def _why_not_stored(promise: Promise, result: AppendResult | JournalError) -> st
         why = f"it does not follow the entity's version {result.sequence}"
     else:
         why = result.why if isinstance(result, Refused) else str(result)
-    return (
+    return JournalCorrupt(
         f"Its part of a committed transaction cannot be stored: {why}. The node keeps trying. Run `actorkit journal "
         "verify`, and check that all nodes have the same payload_max_bytes."
     )

@@ -76,7 +76,7 @@ def test_a_queued_command_can_be_handled_again_from_inside_its_first_handling(ru
         async with ActorSystem("memory://", on_fatal=failures.append) as system:
             account = system.get(Account, "a")
             await account.put(1)
-            system.region.services.writer.is_busy = True
+            system.writer.is_busy = True
             call = account.put(1)
             call.attempt = 2
             assert (await call, failures) == (2, [])

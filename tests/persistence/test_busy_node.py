@@ -32,7 +32,7 @@ async def make_busy(system, *active):
     """Activates the given entities with their calls, and then commits a large batch."""
     await asyncio.gather(*active)
     await asyncio.gather(*(system.get(Account, "ballast").put(1) for _ in range(20)))
-    assert system.region.services.writer.is_busy
+    assert system.writer.is_busy
     Account.runs.clear()
 
 

@@ -126,7 +126,7 @@ class Process:
     def want(self, number: int = 1) -> Shard:
         shard = self.leases.shards[number]
         shard.belongs_here, shard.belongs_to = True, None
-        self.leases._may_acquire.set()
+        self.leases._wake_acquirers()
         return shard
 
     def give_away(self, *shards: Shard) -> None:

@@ -271,11 +271,11 @@ async def test_queries_alone_write_nothing(system):
 async def test_the_reply_follows_the_appends_of_all_entities(system):
     names = [f"w{n:02}" for n in range(64)]
     await atomically(system.get(Wallet, "first").deposit(1))
-    commits = system.region.services.writer.batches
+    commits = system.writer.batches
     assert await atomically(*(system.get(Wallet, name).deposit(1) for name in names)) == (1,) * 64
     assert sum(await heads(system)) == 65
     assert await parts_of(system.store).promises.read_promises(range(8), after=(-1, ""), limit=1) == []
-    assert system.region.services.writer.batches - commits < 64
+    assert system.writer.batches - commits < 64
 
 
 async def test_a_cancelled_caller_does_not_stop_it(system):

@@ -26,7 +26,7 @@ def pay(system, n, **options):
 async def test_a_fee_account_shares_commits_although_its_name_comes_first(actor_system):
     system = await actor_system(Wallet)
     await pay(system, -1)
-    writer = system.region.services.writer
+    writer = system.writer
     commits = writer.batches
     replies = await asyncio.gather(*(pay(system, n) for n in range(300)))
     assert sorted(fees for _, _, fees in replies) == list(range(2, 302))

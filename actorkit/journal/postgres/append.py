@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 import structlog
@@ -30,7 +30,7 @@ from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
 from actorkit.journal.run_attributes import warn_not_indexed
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["FUNCTIONS", "PostgresAppender"]
+__all__ = ["FUNCTIONS", "PostgresAppender", "append_function"]
 
 _log = structlog.get_logger("actorkit.journal")
 
@@ -117,19 +117,23 @@ BEGIN
         WHERE shard.shard = planned.shard AND planned.shard = ANY(advanced);
 END """
 
+
+def append_function(name: str, parameters: str = "", checks: str = "", writes: str = "") -> str:
+    """Return the SQL that creates a server function for appending, with further parameters, checks and writes."""
+    return f"""CREATE OR REPLACE FUNCTION {name}({_PARAMETERS}{parameters and ","}{parameters}
+) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $${_BODY.format(_CHECK + checks + _STORE + writes)}$$;"""
+
+
 FUNCTIONS: Final = f"""
 -- Stores a batch as the client has planned it, if the shards are as the client remembers them and every message and
 -- reminder that the batch acknowledges exists. Otherwise nothing is stored, and the rows name each 'shard' that has
 -- changed, or each append whose message or reminder is 'gone'. If the batch is stored, the rows name the appends that
 -- sent a message which waits 'behind' others in its channel.
-CREATE OR REPLACE FUNCTION append({_PARAMETERS}
-) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql AS $${_BODY.format(_CHECK + _STORE)}$$;
+{append_function("append")}
 
 -- The same for a batch that commits or fulfils promises. If nothing is stored, the rows may also give the index of each
 -- checked epoch that is 'outdated'.
-CREATE OR REPLACE FUNCTION append_with_promises({_PARAMETERS},{PROMISE_PARAMETERS}
-) RETURNS TABLE(what text, which integer) LANGUAGE plpgsql
-AS $${_BODY.format(_CHECK + CHECK_PROMISES + _STORE + STORE_PROMISES)}$$;
+{append_function("append_with_promises", PROMISE_PARAMETERS, CHECK_PROMISES, STORE_PROMISES)}
 """
 
 
@@ -270,11 +274,14 @@ class PostgresAppender:
     async def _store(self, plan: Plan) -> list[tuple[str, int]]:
         if plan.attributes and await self._keeps_attributes():
             plan.add_attributes()
+        return await self._write(plan)
+
+    def _write(self, plan: Plan) -> Awaitable[list[tuple[str, int]]]:
         if plan.has_promises:
-            return await self._connections.write(_APPEND_WITH_PROMISES, *plan.arguments(), *plan.promise_arguments())
+            return self._connections.write(_APPEND_WITH_PROMISES, *plan.arguments(), *plan.promise_arguments())
         if (record := plan.single_record()) is not None:
-            return await self._connections.write(_APPEND_ONE, *record)
-        return await self._connections.write(_APPEND, *plan.arguments())
+            return self._connections.write(_APPEND_ONE, *record)
+        return self._connections.write(_APPEND, *plan.arguments())
 
     async def _look_up(self, batch: Sequence[Append]) -> bool:
         """Read the shards and streams that the batch needs into the cache. One statement reads all missing entries, so

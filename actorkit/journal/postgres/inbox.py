@@ -10,7 +10,7 @@ from actorkit.journal.postgres.connections import Connections, Unstorable
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Posted, Taken
 
-__all__ = ["FUNCTIONS", "PostgresInbox"]
+__all__ = ["FUNCTIONS", "TAKE_IN_FUNCTION", "PostgresInbox"]
 
 _NAME_MAX: Final = 1100
 """An inbox row's type, id and command are each cut to this many characters when they are read. A cut name is then
@@ -22,7 +22,7 @@ _READ: Final = _PAGE.format(", ".join(_COLUMNS))
 _READ_BYTES: Final = _PAGE.format(", ".join(f"convert_to({column}, 'SQL_ASCII')" for column in _COLUMNS))
 _TAKE_IN: Final = "SELECT {schema}.take_in($1, $2, $3, $4, $5, $6) WHERE {guard}"
 
-FUNCTIONS: Final = """
+_POSTED: Final = """
 -- Transactions that notify commit one after another, so of concurrent transactions only one notifies.
 CREATE OR REPLACE FUNCTION posted() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
@@ -31,7 +31,9 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
+"""
 
+TAKE_IN_FUNCTION: Final = """
 -- Moves commands from the inbox to the outbox, or to the rejected calls if they have a rejection. The commands of one
 -- transaction to one stream form a channel.
 CREATE OR REPLACE FUNCTION take_in(
@@ -47,14 +49,16 @@ BEGIN
             AS each(number, shard, stream, call, refusal) USING (number)),
     refusing AS (
         INSERT INTO refused(shard, sender, target, number, call, refusal, time_us)
-        SELECT shard, sender, stream, number, call, refusal, now_us FROM given WHERE refusal IS NOT NULL)
-    SELECT array_agg((0, 'send', shard, sender, stream, number, now_us, call)::batch_owed)
+        SELECT shard, sender, stream, {number}, call, refusal, now_us FROM given WHERE refusal IS NOT NULL)
+    SELECT array_agg((0, 'send', shard, sender, stream, {number}, now_us, call)::batch_owed)
         INTO sent FROM given WHERE refusal IS NULL;
     IF sent IS NOT NULL THEN
         PERFORM owe(sent);
     END IF;
 END $$;
 """
+
+FUNCTIONS: Final = _POSTED + TAKE_IN_FUNCTION.format(number="number")
 
 
 class PostgresInbox:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from actorkit.journal.checks import NUMBER_BITS, leaves_record, note_run
+from actorkit.journal.notes import Note, note_of_promise, receipt_of
 from actorkit.journal.positions import POSITION_BITS
 from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.records import (
@@ -47,6 +48,8 @@ class Plan:
         """True if the plan checks, stores or deletes a promise."""
         self.attributes: dict[str, dict[str, str]] = {}
         """The new attributes of runs. They are stored only after a call of ``add_attributes``."""
+        self.notes: list[tuple[int, Note]] = []
+        """The notes that a partition stores, each with the index of its append."""
         self._gone = gone
         self._outdated = outdated
         self._heads: dict[int, int] = {}
@@ -106,7 +109,7 @@ class Plan:
                     stream.sequence += events
                     shard.head += events or 1
                 if append.promises or append.fulfils:
-                    self._change_promises(append)
+                    self._change_promises(n, append)
                 if append.sends or append.reminders or append.lanes or append.run or append.origin:
                     self._change_outbox(n, append, shard.head)
                     note_run(self._runs, append)
@@ -138,13 +141,15 @@ class Plan:
         self.has_promises = True
         outdated: set[int] = set()
         for promise in append.promises:
+            if promise.stream == append.stream:
+                continue
             if (pair := (promise.shard, promise.epoch)) in self._outdated:
                 outdated.add(promise.shard)
             else:
                 self._checked[pair] = None
         return tuple(sorted(outdated)) if outdated else ()
 
-    def _change_promises(self, append: Append) -> None:
+    def _change_promises(self, n: int, append: Append) -> None:
         """Plan the append's changes to the table of promises. The server deletes rows first, and then inserts rows."""
         self.has_promises = True
         if append.fulfils:
@@ -152,7 +157,10 @@ class Plan:
             self._promised.pop(row, None)
             self._fulfilled.append(row)
         for promise in append.promises:
-            self._promised[promise.shard, promise.stream.encode()] = promise.body
+            if promise.intent:
+                self.notes.append((n, note_of_promise(append, promise)))
+            else:
+                self._promised[promise.shard, promise.stream.encode()] = promise.body
 
     def _acknowledge(self, n: int, append: Append) -> bool:
         """Plan to delete the message or reminder that the append acknowledges. Return false if it no longer exists."""
@@ -164,6 +172,10 @@ class Plan:
         exists = self._exists.setdefault((is_message, sender, other), {})
         if not exists.get(number, n not in self._gone and (is_message or not (exists or sender in self._deleted))):
             return False
+        if settles.source is not None:
+            exists[number] = False
+            self.notes.append((n, receipt_of(append, settles, settles.source)))
+            return True
         if number not in exists:
             self._acknowledged.append((n, is_message, sender.encode(), other.encode(), number))
         exists[number] = False

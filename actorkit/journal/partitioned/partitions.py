@@ -1,0 +1,120 @@
+"""Finds the partition of a shard or a stream, and sends work to several partitions at once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from contextlib import contextmanager
+from typing import TypeVar, cast
+
+from actorkit.errors import JournalUnavailable
+from actorkit.ids import shard_of
+from actorkit.journal.partitioned.partition import MISSING, Partition, Work
+from actorkit.journal.parts import StoreParts
+
+__all__ = ["Partitions", "partial_reads", "together"]
+
+_T = TypeVar("_T")
+_R = TypeVar("_R")
+
+
+@contextmanager
+def partial_reads() -> Generator[dict[int, str]]:
+    """Let listings and counts leave out unavailable partitions. Yield a dict that collects each one's problem."""
+    missing: dict[int, str] = {}
+    token = MISSING.set(missing)
+    try:
+        yield missing
+    finally:
+        MISSING.reset(token)
+
+
+async def together(calls: Iterable[Awaitable[_T]]) -> list[_T]:
+    """Await the calls concurrently. If any fails, raise the first error once all have ended."""
+    calls = list(calls)
+    if len(calls) == 1:
+        return [await calls[0]]
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return cast("list[_T]", results)
+
+
+class Partitions:
+    """All partitions of one journal, in the order of their numbers."""
+
+    def __init__(self, partitions: Sequence[Partition]) -> None:
+        self.all = tuple(partitions)
+        self.home = self.all[0]
+
+    def shard_of(self, stream: str) -> int:
+        return shard_of(stream, self.home.store.shards or 1)
+
+    def shards_of(self, partition: Partition) -> range:
+        return range(partition.number, self.home.store.shards, len(self.all))
+
+    def of_shard(self, shard: int) -> Partition:
+        return self.all[shard % len(self.all)]
+
+    def of_stream(self, stream: str) -> Partition:
+        try:
+            return self.all[self.shard_of(stream) % len(self.all)]
+        except UnicodeEncodeError:
+            # No such stream can be stored, so any partition gives the right answer.
+            return self.home
+
+    def split(self, items: Iterable[_T], partition_of: Callable[[_T], Partition]) -> dict[Partition, list[_T]]:
+        groups: dict[Partition, list[_T]] = {}
+        for item in items:
+            groups.setdefault(partition_of(item), []).append(item)
+        return groups
+
+    async def spread(
+        self,
+        items: Iterable[_T],
+        partition_of: Callable[[_T], Partition],
+        work: Callable[[StoreParts, list[_T]], Awaitable[list[_R]]],
+    ) -> list[_R]:
+        """Give each partition its share of the items, and concatenate the results."""
+
+        def call(partition: Partition, some: list[_T]) -> Awaitable[list[_R]]:
+            return partition.call(lambda parts: work(parts, some))
+
+        pages = await together(call(*each) for each in self.split(items, partition_of).items())
+        return [result for page in pages for result in page]
+
+    async def scatter(
+        self,
+        items: Sequence[_T],
+        partition_of: Callable[[_T], Partition],
+        work: Callable[[Partition, list[_T]], Awaitable[Sequence[_R]]],
+    ) -> list[_R]:
+        """Give each partition its share of the items. Return one result for each item, in the items' order."""
+        groups = self.split(range(len(items)), lambda n: partition_of(items[n]))
+        pages = await together(work(partition, [items[n] for n in some]) for partition, some in groups.items())
+        results: dict[int, _R] = {}
+        for some, page in zip(groups.values(), pages, strict=True):
+            results.update(zip(some, page, strict=True))
+        return [results[n] for n in range(len(items))]
+
+    async def everywhere(self, read: Work[_T]) -> list[_T]:
+        """Read from all partitions. Within ``partial_reads``, leave out those that are unavailable."""
+        return await self.listing(lambda _, parts: read(parts))
+
+    async def listing(self, read: Callable[[Partition, StoreParts], Awaitable[_T]]) -> list[_T]:
+        """Do as ``everywhere`` does, for a read that depends on the partition."""
+        missing = MISSING.get()
+
+        async def ask(partition: Partition) -> list[_T]:
+            if missing is not None and partition.number in missing:
+                return []
+            try:
+                return [await partition.watched(lambda parts: read(partition, parts))]
+            except JournalUnavailable as error:
+                if missing is None:
+                    raise
+                missing[partition.number] = str(error)
+                return []
+
+        return [result for found in await together(map(ask, self.all)) for result in found]

@@ -1,0 +1,165 @@
+"""The routers for logs, snapshots and removals. Nearly every call names its shards or streams."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Mapping, Sequence
+from heapq import nsmallest
+from itertools import chain
+
+from actorkit.journal.partitioned.partition import Partition, required
+from actorkit.journal.partitioned.partitions import Partitions
+from actorkit.journal.parts import StoreParts
+from actorkit.journal.records import (
+    UNDECIDED,
+    AskedKey,
+    EventPage,
+    Gap,
+    PendingOrigin,
+    Recorded,
+    Removal,
+    ScannedStream,
+    Skimmed,
+    StoredSnapshot,
+    StreamStart,
+)
+
+__all__ = ["PartitionedLog", "PartitionedRecent", "PartitionedRemovals", "PartitionedSnapshots"]
+
+
+class PartitionedRecent:
+    """The ``EventReader`` that never waits for the archive."""
+
+    def __init__(self, partitions: Partitions) -> None:
+        self._of = partitions.of_stream
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        return await self._of(stream).call(lambda parts: parts.recent.read_stream(stream, after=after, limit=limit))
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        return await self._of(stream).call(lambda parts: parts.recent.read_events(stream, after=after, limit=limit))
+
+
+class PartitionedLog:
+    """The ``Log``, ``BulkReads`` and ``StreamScan`` of a partitioned journal."""
+
+    def __init__(self, partitions: Partitions) -> None:
+        self._partitions = partitions
+        self._of = partitions.of_stream
+
+    async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
+        return await self._of(stream).call(lambda parts: parts.log.read_stream(stream, after=after, limit=limit))
+
+    async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
+        return await self._of(stream).call(lambda parts: parts.log.read_events(stream, after=after, limit=limit))
+
+    async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
+        partition = self._partitions.of_shard(shard)
+        return await partition.call(lambda parts: parts.log.read_log(shard, after=after, limit=limit))
+
+    async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
+        found = await self._partitions.spread(
+            ranges, self._partitions.of_shard, lambda parts, some: parts.log.read_logs({n: ranges[n] for n in some})
+        )
+        return sorted(found, key=lambda record: record.shard)
+
+    async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
+        def read(partition: Partition, some: list[str]) -> Awaitable[list[StreamStart]]:
+            return partition.call(lambda parts: parts.log.read_starts(some, limit=limit))
+
+        return await self._partitions.scatter(streams, self._of, read)
+
+    async def find_key(self, stream: str, key: str, *, since_us: int) -> Recorded | None:
+        return await self._of(stream).call(lambda parts: parts.log.find_key(stream, key, since_us=since_us))
+
+    async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
+        return await self._of(stream).call(lambda parts: parts.log.recent_keys(stream, since_us=since_us, limit=limit))
+
+    async def count_keys(self, stream: str, *, since_us: int) -> int:
+        return await self._of(stream).call(lambda parts: parts.log.count_keys(stream, since_us=since_us))
+
+    async def find_keys(self, asked: Sequence[AskedKey]) -> list[bytes | None]:
+        async def read(partition: Partition, some: list[AskedKey]) -> list[bytes | None]:
+            if partition.parts.bulk is None:
+                return [UNDECIDED] * len(some)
+            return await partition.call(lambda parts: required(parts.bulk).find_keys(some))
+
+        return await self._partitions.scatter(asked, lambda key: self._of(key[0]), read)
+
+    async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
+        if (partition := self._of(stream)).parts.bulk is None:
+            return Skimmed([], b"")
+        return await partition.call(lambda parts: required(parts.bulk).skim_events(stream, first=first, last=last))
+
+    async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
+        pages = await self._partitions.everywhere(
+            lambda parts: required(parts.scan).scan_streams(type, after=after, limit=limit)
+        )
+        return nsmallest(limit, chain(*pages))
+
+
+class PartitionedSnapshots:
+    """The ``Snapshots`` of a partitioned journal."""
+
+    def __init__(self, partitions: Partitions) -> None:
+        self._partitions = partitions
+        self._of = partitions.of_stream
+
+    async def save_snapshot(self, snapshot: StoredSnapshot, *, keep: int) -> None:
+        await self._of(snapshot.stream).call(lambda parts: parts.snapshots.save_snapshot(snapshot, keep=keep))
+
+    async def load_snapshots(
+        self, stream: str, *, max_sequence: int | None = None, max_time_us: int | None = None, limit: int = 3
+    ) -> list[StoredSnapshot]:
+        return await self._of(stream).call(
+            lambda parts: parts.snapshots.load_snapshots(
+                stream, max_sequence=max_sequence, max_time_us=max_time_us, limit=limit
+            )
+        )
+
+    async def delete_snapshots(self, name: str, *, limit: int = 1_000) -> int:
+        deleted = 0
+
+        def delete(parts: StoreParts) -> Awaitable[int]:
+            return parts.snapshots.delete_snapshots(name, limit=limit - deleted)
+
+        for partition in [self._of(name)] if "/" in name else self._partitions.all:
+            deleted += await partition.call(delete)
+        return deleted
+
+
+class PartitionedRemovals:
+    """The ``Removals`` of a partitioned journal. ``remove_records`` takes one transaction in each partition."""
+
+    def __init__(self, partitions: Partitions) -> None:
+        self._partitions = partitions
+        self._of = partitions.of_stream
+
+    async def read_gaps(self, ranges: Mapping[int, tuple[int, int]]) -> list[Gap]:
+        def read(parts: StoreParts, some: list[int]) -> Awaitable[list[Gap]]:
+            return required(parts.removals).read_gaps({shard: ranges[shard] for shard in some})
+
+        return sorted(await self._partitions.spread(ranges, self._partitions.of_shard, read))
+
+    async def find_origin(self, stream: str, *, max_sequence: int, max_time_us: int) -> int:
+        return await self._of(stream).call(
+            lambda parts: required(parts.removals).find_origin(
+                stream, max_sequence=max_sequence, max_time_us=max_time_us
+            )
+        )
+
+    async def read_origins(self, type: str, *, until_us: int, after: PendingOrigin, limit: int) -> list[PendingOrigin]:
+        pages = await self._partitions.everywhere(
+            lambda parts: required(parts.removals).read_origins(type, until_us=until_us, after=after, limit=limit)
+        )
+        return nsmallest(limit, chain(*pages))
+
+    async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
+        return await self._of(stream).call(
+            lambda parts: required(parts.removals).read_outcomes(stream, after=after, before=before, limit=limit)
+        )
+
+    async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
+        def remove(partition: Partition, some: list[Removal]) -> Awaitable[list[bool]]:
+            return partition.call(lambda parts: required(parts.removals).remove_records(some))
+
+        return await self._partitions.scatter(removals, lambda each: self._partitions.of_shard(each.shard), remove)

@@ -1,0 +1,158 @@
+"""A store that routes each call to the partitions that it concerns."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
+
+from actorkit.errors import AppendUncertain, JournalUnavailable
+from actorkit.journal.notes import DECISION, RECEIPT, Note
+from actorkit.journal.partitioned.decisions import PartitionedPromises
+from actorkit.journal.partitioned.leases import PartitionedLeases
+from actorkit.journal.partitioned.listings import PartitionedBrowser, PartitionedRuns
+from actorkit.journal.partitioned.messages import PartitionedOutbox
+from actorkit.journal.partitioned.partition import Partition, crossings_of
+from actorkit.journal.partitioned.partitions import Partitions, together
+from actorkit.journal.partitioned.reads import (
+    PartitionedLog,
+    PartitionedRecent,
+    PartitionedRemovals,
+    PartitionedSnapshots,
+)
+from actorkit.journal.partitioned.schemas import PartitionedSchemas
+from actorkit.journal.parts import OwnParts
+from actorkit.journal.records import Append, AppendResult, Capabilities, Conflict, Refused
+from actorkit.journal.store import ComposedStore
+
+__all__ = ["PartitionedStore"]
+
+
+class PartitionedStore(ComposedStore):
+    """A ``Store`` over several stores that have ``Crossings``. It may be opened again after ``close``."""
+
+    pipelined = False
+
+    def __init__(self, partitions: Sequence[Partition]) -> None:
+        self.partitions = Partitions(partitions)
+        self._home = self.partitions.home
+        self.decisions = PartitionedPromises(self.partitions)
+        self._build_parts()
+
+    def _build_parts(self) -> None:
+        partitions, home = self.partitions, self._home.parts
+        log, runs = PartitionedLog(partitions), PartitionedRuns(partitions)
+        self.messages = PartitionedOutbox(partitions)
+        self._appending = [asyncio.Lock() for _ in partitions.all]
+        self.own_parts = OwnParts(
+            log=log,
+            recent=PartitionedRecent(partitions),
+            scan=log,
+            bulk=log,
+            outbox=self.messages,
+            runs=runs,
+            run_attributes=runs,
+            snapshots=PartitionedSnapshots(partitions),
+            leases=PartitionedLeases(partitions),
+            members=home.members,
+            schemas=PartitionedSchemas(partitions),
+            removals=PartitionedRemovals(partitions),
+            removed_ids=home.removed_ids,
+            promises=self.decisions,
+            inbox=home.inbox,
+            browser=PartitionedBrowser(partitions),
+            router=self,
+        )
+
+    @property
+    def capabilities(self) -> Capabilities:
+        return replace(self._home.store.capabilities, multi_stream_atomic=False)
+
+    @property
+    def shards(self) -> int:
+        return self._home.store.shards
+
+    @property
+    def generation(self) -> int:
+        """Home's generation, plus the rises in each other partition that this process has reached."""
+        generation = self._home.store.generation
+        if generation <= 0:
+            return generation
+        return generation + sum([each.store.generation - 1 for each in self.partitions.all[1:] if each.is_open])
+
+    @property
+    def identity(self) -> int:
+        return self._home.parts.identity
+
+    @property
+    def local_host(self) -> str:
+        return self._home.store.local_host
+
+    @property
+    def secret(self) -> bytes:
+        return self._home.store.secret
+
+    async def open(self, shards: int | None) -> None:
+        """Open all partitions. Only home must be available."""
+        try:
+            await self._home.open(shards)
+            await together(each.open(self.shards) for each in self.partitions.all[1:])
+        except BaseException:
+            await self.close()
+            raise
+        self._build_parts()
+
+    async def close(self) -> None:
+        await together(each.close() for each in self.partitions.all)
+
+    async def append(self, batch: Sequence[Append]) -> list[AppendResult]:
+        """Store a batch, with one commit in each of its partitions."""
+        partitions, count = self.partitions, len(self.partitions.all)
+        if len(numbers := {append.shard % count for append in batch}) <= 1:
+            return await self._append(partitions.all[min(numbers, default=0)], batch)
+        try:
+            return await partitions.scatter(batch, lambda each: partitions.of_shard(each.shard), self._append)
+        except JournalUnavailable as error:
+            raise AppendUncertain(f"{error} The other partitions may have stored their appends.") from error
+
+    async def _append(self, partition: Partition, batch: Sequence[Append]) -> list[AppendResult]:
+        async with self._appending[partition.number]:
+            checked = await self.messages.with_receipts(partition, batch)
+            failed: dict[int, AppendResult] = {}
+            for n, append in enumerate(checked):
+                if append is None:
+                    # The entity recovers, and looks the message up again.
+                    failed[n] = Conflict(batch[n].expected)
+                elif append.promises and not self._has_intents(partition, append):
+                    failed[n] = Refused("exactly the promises from other partitions must have an intent")
+            valid = [append for n, append in enumerate(checked) if append is not None and n not in failed]
+            results = await partition.call(lambda _: partition.store.append(valid))
+        if not failed:
+            return results
+        stored = iter(results)
+        return [failed[n] if n in failed else next(stored) for n in range(len(batch))]
+
+    def _has_intents(self, partition: Partition, append: Append) -> bool:
+        return all((self.partitions.of_shard(each.shard) is partition) != bool(each.intent) for each in append.promises)
+
+    async def sweep(self, shards: Sequence[int] | None = None, *, only: Callable[[Note], bool] | None = None) -> None:
+        """Delete the receipts and decisions of the ``shards`` that are no longer needed, and the handled messages."""
+
+        async def sweep(partition: Partition, some: list[int]) -> None:
+            for kind in (RECEIPT, DECISION):
+                async for page in partition.notes(kind, some, replicated=kind == RECEIPT):
+                    await self._sweep(partition, kind, list(filter(only, page)))
+
+        groups = self.partitions.split(range(self.shards) if shards is None else shards, self.partitions.of_shard)
+        await together(sweep(*each) for each in groups.items())
+
+    async def _sweep(self, partition: Partition, kind: int, notes: list[Note]) -> None:
+        needless = self.messages.needless if kind == RECEIPT else self.decisions.needless
+        pages = await together(needless(*each) for each in self.partitions.split(notes, self.peer_of).items())
+        if keys := [note[:5] for page in pages for note in page]:
+            await partition.call(lambda parts: crossings_of(parts).delete_notes(keys))
+
+    def peer_of(self, note: Note) -> Partition:
+        """Return the other partition that a note concerns."""
+        return self.partitions.of_shard(max(note.peer, 0))

@@ -1,0 +1,47 @@
+"""A node's background work for each partition: probing it, and sweeping the notes of the node's shards."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import structlog
+
+from actorkit.errors import JournalError
+from actorkit.journal.notes import Note
+from actorkit.journal.partitioned.partition import Partition
+from actorkit.journal.partitioned.store import PartitionedStore
+
+__all__ = ["keep_probing", "keep_sweeping"]
+
+_log = structlog.get_logger("actorkit.journal")
+
+_PROBE_S: Final = 0.5
+_SWEEP_S: Final = 2.0
+_YOUNG_US: Final = 1_000_000
+"""Younger notes stay. Their mark would overtake messages on their way, which must then be looked up at the sender."""
+
+
+async def keep_probing(partition: Partition) -> None:
+    while True:
+        await asyncio.sleep(_PROBE_S)
+        await partition.probe()
+
+
+async def keep_sweeping(
+    router: PartitionedStore, partition: Partition, served: Callable[[], Iterable[int]], wall_us: Callable[[], int]
+) -> None:
+    """Sweep the shards of ``partition`` that this node has ``served``, every few seconds."""
+    now_us = 0
+
+    def may_go(note: Note) -> bool:
+        return not -_SWEEP_S * 1e6 < now_us - note.time_us < _YOUNG_US and not router.peer_of(note).is_stalled
+
+    while True:
+        await asyncio.sleep(_SWEEP_S)
+        now_us, own = wall_us(), router.partitions.shards_of(partition)
+        try:
+            await router.sweep([shard for shard in served() if shard in own and not partition.is_stalled], only=may_go)
+        except JournalError as error:
+            _log.warning("partition.not_swept", partition=partition.number, why=str(error))
