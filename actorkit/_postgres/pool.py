@@ -163,6 +163,11 @@ class Pool:
         for session in list(self._idle):
             self.drop(session)
 
+    def drop_all(self) -> None:
+        """Close all sessions, including those in use. Later callers get new ones."""
+        for session in list(self._since_s):
+            self.drop(session)
+
     def stop(self) -> list[asyncio.Task[None]]:
         """Close the idle sessions and stop background work. Return the cancelled tasks, which may still be running."""
         if self._timer is not None:
@@ -180,8 +185,7 @@ class Pool:
         self.is_closed = True
         await asyncio.gather(*map(self._close_gracefully, self._forget_idle()))
         ending = self.stop()
-        for session in list(self._since_s):
-            self.drop(session)
+        self.drop_all()
         await asyncio.gather(*ending, return_exceptions=True)
 
     def _forget_idle(self) -> set[Session]:

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Final, Protocol
 
 import structlog
 
@@ -24,7 +24,7 @@ from actorkit._postgres.settings import Timeouts
 from actorkit._postgres.succession import Sighting, Succession
 from actorkit.errors import ConfigurationError, JournalUnavailable
 
-__all__ = ["Servers"]
+__all__ = ["Gate", "Servers"]
 
 _log = structlog.get_logger("actorkit.journal")
 
@@ -45,6 +45,18 @@ _LOCK_SHARDS: Final = """
     FROM (SELECT epoch FROM shard ORDER BY shard FOR NO KEY UPDATE) AS locked"""
 
 
+class Gate(Protocol):
+    """Decides whether a new session may be used, and knows where its database has moved."""
+
+    async def admit(self, session: Session, seen: Sighting) -> None:
+        """Raise ``ConfigurationError`` or ``JournalUnavailable`` unless the session may be used."""
+        ...
+
+    async def locate(self) -> Address | None:
+        """Return the database's current address, or ``None`` if it is unknown. Called when a connection has failed."""
+        ...
+
+
 class Servers:
     """Opens sessions on the current primary. ``schema`` names a journal's schema, or is ``None`` for other tables."""
 
@@ -53,6 +65,7 @@ class Servers:
     ) -> None:
         self.address = address
         self.place = address.place
+        self.gate: Gate | None = None
         self.succession = Succession()
         self.on_change: Callable[[], None] = lambda: None
         """Called when the current server may have changed, so that the pool can close its outdated sessions."""
@@ -68,10 +81,15 @@ class Servers:
         self._contested = False
         """True while two servers may be writable."""
 
+    @property
+    def _takes_any(self) -> bool:
+        """True if a standby will do. Among several hosts, even a journal that only reads needs the primary."""
+        return self.address.read_only and (self._schema is None or len(self.address.hosts) == 1)
+
     def is_current(self, session: Session) -> bool:
         """Return false if the session's server has been replaced, or if a second server is writable too."""
         current = self.succession.current
-        if self.address.read_only:
+        if self._takes_any:
             return True
         return not self._contested and current is not None and session.started_us == current.started_us
 
@@ -80,11 +98,32 @@ class Servers:
 
         Until one attempt has succeeded, it may also raise ``ConfigurationError``.
         """
+        tried = self.address
+        try:
+            return await self._connect()
+        except (ConfigurationError, JournalUnavailable):
+            if self.gate is None or (address := await self.gate.locate()) is None or address == tried:
+                raise
+        if address != self.address:
+            _log.warning("journal.address_changed", before=self.place, place=address.place)
+            self.address, self.place = address, address.place
+        return await self._connect()
+
+    async def _connect(self) -> Session:
+        hosts = self.address.hosts
         found: dict[Host, Session] = {}
         chosen: Session | None = None
         try:
             await self._visit_all(found)
-            chosen = self._choose([found[host] for host in self.address.hosts if host in found])
+            sessions = [found[host] for host in hosts if host in found]
+            best = self._choose(sessions)
+            if self.gate is not None:
+                await self.gate.admit(best, self._seen[best])
+                # Another connection may have found a newer server meanwhile.
+                if objection := self.succession.objection(self._seen[best]):
+                    raise JournalUnavailable(f"{self.place}: {objection}")
+            self._adopt(best)
+            chosen = best
             return chosen
         except ConfigurationError as error:
             if self.succession.current is None:
@@ -136,7 +175,7 @@ class Servers:
             )
 
     def _choose(self, sessions: list[Session]) -> Session:
-        if not self.address.read_only:
+        if not self._takes_any:
             seen = [self._seen[session] for session in sessions]
             newest = [
                 session
@@ -153,7 +192,6 @@ class Servers:
             sessions = newest or sessions
             if objection := self.succession.objection(self._seen[sessions[0]]):
                 raise JournalUnavailable(f"{self.place}: {objection}")
-        self._adopt(sessions[0])
         return sessions[0]
 
     def _adopt(self, session: Session) -> None:
@@ -185,7 +223,7 @@ class Servers:
                 self._contested = True
                 self.on_change()
 
-        if not self.address.read_only:
+        if not self._takes_any:
             await asyncio.gather(*(look_at(host) for host in self.address.hosts if host != self.host))
 
     async def _visit(self, host: Host) -> Session:
@@ -194,7 +232,7 @@ class Servers:
         try:
             async with asyncio.timeout(self._timeout_s):
                 session = await open_session(self.address, host, self._password)
-                if not session.writable and not self.address.read_only:
+                if not session.writable and not self._takes_any:
                     raise JournalUnavailable(
                         f"{self.place} is a standby or read-only, so it accepts no writes. Use the primary's URL."
                     )

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 import click
 
+from actorkit._postgres.dsn import postgres_body
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import (
     as_json,
@@ -22,6 +23,14 @@ from actorkit.cli.opened import (
     with_store,
 )
 from actorkit.cli.options import JournalCommand, only_journal_url
+from actorkit.cli.partitions import (
+    accept_loss,
+    back_up_partitions,
+    create,
+    move_partition,
+    partitions,
+    restore_partitions,
+)
 from actorkit.cli.replication import check_standby, diff, lag, require
 from actorkit.cli.storage import archive, check_archive, compact, move_archive, stats
 from actorkit.journal.archive.archiver import archive_of
@@ -190,11 +199,21 @@ def _verified(url: str) -> Verified:
 @journal.command(cls=JournalCommand)
 @_journal_url
 @click.argument("file", type=click.Path(path_type=Path))
-def backup(url: str, file: Path) -> None:
-    """Back up a SQLite journal to FILE.
+@click.option(
+    "--partition",
+    "others",
+    metavar="URL",
+    multiple=True,
+    help="The direct URL of each partition after home, in order, if the stored addresses are poolers.",
+)
+def backup(url: str, file: Path, others: tuple[str, ...]) -> None:
+    """Back up a SQLite or partitioned journal.
 
-    The backup is a consistent snapshot. It is safe to take while nodes are running.
+    The backup is a consistent snapshot. It is safe to take while nodes are running. For a partitioned journal, FILE is
+    a new directory, pg_dump must be installed, and writes pause briefly.
     """
+    if (others or postgres_body(url)) and back_up_partitions(url, file, others):
+        return
     with progress_shown() as progress:
         _with_file(url, "pg_dump --schema=actorkit", lambda journal: back_up(journal, file, progress))
     if (location := archive_location(file)) is None:
@@ -207,11 +226,22 @@ def backup(url: str, file: Path) -> None:
 @journal.command(cls=JournalCommand)
 @_journal_url
 @click.argument("file", type=click.Path(path_type=Path))
-def restore(url: str, file: Path) -> None:
-    """Replace a SQLite journal with the backup in FILE.
+@click.option(
+    "--partition",
+    "others",
+    metavar="URL",
+    multiple=True,
+    help="The new URL of each partition after home, in order. By default, the addresses in the backup.",
+)
+def restore(url: str, file: Path, others: tuple[str, ...]) -> None:
+    """Restore a SQLite or partitioned journal.
 
-    Stop all nodes first. The replaced journal is kept in the same directory under another name.
+    FILE is the backup. Stop all nodes first. A replaced SQLite journal is kept in the same directory under another
+    name. A partitioned journal is restored with psql, into empty schemas; run the command again if it is interrupted.
     """
+    if others or (postgres_body(url) and file.is_dir()):
+        restore_partitions(url, file, others)
+        return
     former = _with_file(url, "psql", lambda journal: restore_file(journal, file))
     click.echo(f"Restored the journal. The previous file is kept as {former}." if former else "Restored the journal.")
 
@@ -220,7 +250,8 @@ def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
     local = parts_of(journal_from_url(url)).local_file
     if local is None:
         raise click.ClickException(
-            f"This command is for SQLite journals. For PostgreSQL, use {instead}; see docs/how-to/back-up.md."
+            f"This command is for SQLite and partitioned journals. For one PostgreSQL database, use {instead}; see "
+            "docs/how-to/back-up.md."
         )
     try:
         return work(local.file)
@@ -332,5 +363,17 @@ def forget(url: str, type: str, event: str | None) -> None:
     with_journal(url, work)
 
 
-for command in (require, lag, diff, stats, archive, move_archive, compact):
+for command in (
+    create,
+    partitions,
+    move_partition,
+    accept_loss,
+    require,
+    lag,
+    diff,
+    stats,
+    archive,
+    move_archive,
+    compact,
+):
     journal.add_command(command)

@@ -78,7 +78,8 @@ class Connections:
     def __init__(
         self, pool: Pool, settings: PostgresSettings, *, most: int, urgent: bool = False, reserve: bool = False
     ) -> None:
-        self.place = pool.servers.place
+        self.has_written = False
+        """Set whenever a write ends, with any outcome. Whoever watches it resets it."""
         self._pool = pool
         self._servers = pool.servers
         self._settings = settings
@@ -88,6 +89,10 @@ class Connections:
         self._waiting = 0
         self._notices: tuple[str, Callable[..., None]] | None = None
         self._listener: Session | None = None
+
+    @property
+    def place(self) -> str:
+        return self._servers.place
 
     @property
     def is_closed(self) -> bool:
@@ -242,6 +247,7 @@ class Connections:
             raise translated from error
         finally:
             timer.cancel()
+            self.has_written |= writes
             (pool.give_back if usable else pool.drop)(session)
         if not usable:
             raise AppendUncertain(

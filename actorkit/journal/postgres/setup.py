@@ -16,7 +16,7 @@ from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.journal.postgres.migrations import REVISIONS, STEPS
 from actorkit.journal.records import Feature
 
-__all__ = ["Opened", "Setup"]
+__all__ = ["MOVED_PREFIX", "Opened", "PartitionFound", "Setup"]
 
 _log = structlog.get_logger("actorkit.journal")
 
@@ -26,6 +26,8 @@ _NAMES_FOR_WRITING: Final = (*_NAMES, "promise", "run_attribute")
 """A node reads ``promise``, if that table exists, before it serves any shard. The table holds committed events.
 It writes ``run_attribute``, if that exists, for each child run.
 """
+MOVED_PREFIX: Final = "moved_"
+"""The prefix of the tables in the old copy of a partition that has moved."""
 _SERVER_OLDEST: Final = 14
 _SECRET_BYTES: Final = 32
 _REVISIONS_FOR_FEATURES: Final = 6
@@ -63,6 +65,10 @@ _OBJECTS: Final = """
 _SET_META: Final = "INSERT INTO meta VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
 
 
+class PartitionFound(Exception):
+    """The schema holds a partition, which must not be used as a journal of one database. Nothing was changed."""
+
+
 class Opened(NamedTuple):
     """The facts about a journal that ``Setup.open`` reads."""
 
@@ -78,9 +84,17 @@ class Opened(NamedTuple):
 
 
 class Setup:
-    """The journal's tables in one schema, accessed through a connection with an open transaction."""
+    """The journal's tables in one schema, accessed through a connection with an open transaction.
 
-    def __init__(self, connection: Connection, place: str, schema: str) -> None:
+    A partition passes its additional ``tables`` and ``functions``. Without them, ``open`` and ``upgrade`` raise
+    ``PartitionFound`` for a partition.
+    """
+
+    def __init__(
+        self, connection: Connection, place: str, schema: str, *, tables: tuple[str, ...] = (), functions: str = ""
+    ) -> None:
+        self._tables = tables
+        self._functions = functions
         self._connection = connection
         self._place = place
         self._schema = schema
@@ -155,7 +169,9 @@ class Setup:
         await connection.execute("SELECT pg_advisory_xact_lock(hashtext($1))", f"actorkit {self._schema}")
         # This statement fails if the role may not use the schema, which would otherwise look empty.
         await connection.execute("SELECT to_regclass($1)", f"{self._quoted}.meta")
-        return {"meta", "shard", "record"} <= {row[0] for row in await connection.fetch(_TAKEN, self._quoted, _NAMES)}
+        moved = MOVED_PREFIX + "record"
+        found = {row[0] for row in await connection.fetch(_TAKEN, self._quoted, (*_NAMES, moved))}
+        return {"meta", "shard", "record"} <= found or {"meta", moved} <= found
 
     async def _create(self, shards: int) -> None:
         connection = self._connection
@@ -187,7 +203,7 @@ class Setup:
         """
         connection, place, schema = self._connection, self._place, self._schema
         needed = ["SELECT"] if read_only else ["SELECT", "INSERT", "UPDATE", "DELETE"]
-        names = _NAMES if read_only else _NAMES_FOR_WRITING
+        names = (_NAMES if read_only else _NAMES_FOR_WRITING) + self._tables
         if missing := await connection.fetch(_MAY_NOT, self._quoted, names, needed):
             raise ConfigurationError(
                 f"At {place}, the role {await self._role()} lacks {', '.join(row[0] for row in missing)} in {schema}. "
@@ -218,7 +234,7 @@ class Setup:
         version, revision = meta["schema"], meta.get("revision", 0)
         if version < len(STEPS) or revision < len(REVISIONS):
             before = await self._objects()
-            await connection.execute("".join((*STEPS[version:], *REVISIONS[revision:], FUNCTIONS)))
+            await connection.execute("".join((*STEPS[version:], *REVISIONS[revision:], FUNCTIONS, self._functions)))
             await self._give_to_owner(await self._objects() - before)
             await connection.execute("UPDATE meta SET value = value + $1 WHERE name = 'schema'", len(STEPS) - version)
             await connection.execute(_SET_META, "revision", max(revision, len(REVISIONS)))
@@ -268,6 +284,8 @@ class Setup:
 
     async def _meta(self) -> dict[str, int]:
         meta: dict[str, int] = dict(await self._connection.fetch("SELECT name, value FROM meta"))
+        if "partitions" in meta and not self._tables:
+            raise PartitionFound
         meta["schema"] %= FEATURES_OFFSET
         features_in(self._place, meta)
         if meta["schema"] > len(STEPS):

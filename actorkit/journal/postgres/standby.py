@@ -18,7 +18,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.records import StandbyState
 
-__all__ = ["PostgresStandby"]
+__all__ = ["PostgresStandby", "check_possible", "set_requirement"]
 
 _TABLES: Final = ("shard", "due", "run")
 """The tables that get the trigger for requiring a synchronous standby. They are listed in the order in which an append
@@ -121,15 +121,12 @@ class PostgresStandby:
         return StandbyState(True, connected, "" if connected else _NOT_CONNECTED)
 
     async def require_standby(self, required: bool) -> None:
-        await self._connections.transaction(lambda connection: _set_requirement(connection, self._schema, required))
+        await self._connections.transaction(lambda connection: set_requirement(connection, self._schema, required))
 
 
-async def _set_requirement(connection: Connection, schema: str, required: bool) -> None:
-    """Install or remove the triggers, within the caller's transaction."""
-    quoted = identifier(schema)
+async def check_possible(connection: Connection, required: bool) -> None:
+    """Raise ``ConfigurationError`` if the server could not commit with this choice."""
     named, connected, visible, role = await connection.fetchrow(_STATE)
-    if not await connection.fetchval(_OWNS):
-        raise ConfigurationError(f"The role {role} does not own the journal's tables. Run this command as their owner.")
     if required and not visible:
         raise ConfigurationError(f"The role {role} cannot see standbys. Run: GRANT pg_read_all_stats TO {role}")
     if required and not (named and connected):
@@ -142,6 +139,15 @@ async def _set_requirement(connection: Connection, schema: str, required: bool) 
             "Every commit waits for a standby in synchronous_standby_names, and none is connected. First empty that "
             "setting."
         )
+
+
+async def set_requirement(connection: Connection, schema: str, required: bool) -> None:
+    """Install or remove the triggers, within the caller's transaction."""
+    quoted = identifier(schema)
+    if not await connection.fetchval(_OWNS):
+        role = await connection.fetchval("SELECT quote_ident(current_user)")
+        raise ConfigurationError(f"The role {role} does not own the journal's tables. Run this command as their owner.")
+    await check_possible(connection, required)
     if required:
         triggers = (_TRIGGER.format(schema=quoted, table=table) for table in _TABLES)
         await connection.execute(_FUNCTIONS.format(schema=quoted) + "".join(triggers))

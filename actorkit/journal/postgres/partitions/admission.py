@@ -1,0 +1,90 @@
+"""Checks each new connection to a partition before anything else uses it.
+
+A restart, a promotion or a physical restore ends all connections. A dump that is restored under a running process fails
+the ``{guard}`` of its statements, which ends them too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from actorkit._postgres.address import Address
+from actorkit._postgres.driver import FAILURES, described
+from actorkit._postgres.session import Session
+from actorkit._postgres.succession import Sighting
+from actorkit.errors import ConfigurationError, JournalUnavailable
+from actorkit.journal.postgres.partitions.counters import Counters, check_counter
+from actorkit.journal.postgres.partitions.layout import COUNTER, Connector, Layout
+from actorkit.journal.postgres.partitions.store import PartitionStore
+
+__all__ = ["Admission"]
+
+
+class Admission:
+    """The ``Gate`` of one partition. Without ``counters``, it admits a partition that has lost commits."""
+
+    def __init__(
+        self,
+        number: int,
+        connector: Connector,
+        layout: Layout,
+        stores: Sequence[PartitionStore],
+        counters: Counters | None,
+        on_move: Callable[[int, str], None],
+    ) -> None:
+        self._number = number
+        self._connector = connector
+        self._layout = layout
+        self._stores = stores
+        self._store = stores[number]
+        self._counters = counters
+        self._on_move = on_move
+        self._compared: tuple[int, int] | None = None
+        """The server and the tables for which the other partitions' records were last read."""
+
+    async def admit(self, session: Session, seen: Sighting) -> None:
+        number, url, counters = self._number, self._store.url, self._counters
+        self._layout.check(number, url, seen.meta)
+        if not session.writable and await self._value(session, "SELECT pg_is_in_recovery()"):
+            raise ConfigurationError(
+                f"{url} is a standby of partition {number}. A partitioned journal is read from its primaries, because "
+                "standbys lag independently. Use the primary's URL."
+            )
+        if counters is None:
+            return
+        counters.learn(seen.meta)
+        if self._compared != (seen.started_us, seen.table):
+            await self._read_records(counters)
+            self._compared = seen.started_us, seen.table
+        if seen.meta[COUNTER] < (expected := counters.expected[number]):
+            # The counter may have risen since the connection was made.
+            counter = await self._value(session, "SELECT value FROM meta WHERE name = $1", COUNTER)
+            check_counter(number, url, {COUNTER: counter}, expected)
+
+    async def _read_records(self, counters: Counters) -> None:
+        if self._number:
+            await counters.check_home()
+        elif self._compared is not None:
+            # At the start, opening the others checks home. Their pools may be waiting for home, so do not use them.
+            sights = await asyncio.gather(*(self._connector.glance(each.url) for each in self._stores[1:]))
+            for number, sight in enumerate(sights, 1):
+                if sight is not None and self._layout.holds(number, sight.meta):
+                    counters.learn(sight.meta)
+
+    async def _value(self, session: Session, query: str, *arguments: object) -> int:
+        try:
+            async with asyncio.timeout(self._connector.settings.connect_timeout_s):
+                return int((await session.run(query, arguments))[0][0])
+        except FAILURES as error:
+            raise JournalUnavailable(f"{self._store.url} cannot be checked: {described(error)}") from error
+
+    async def locate(self) -> Address | None:
+        if self._number:
+            with suppress(JournalUnavailable, ConfigurationError):
+                query = "SELECT url FROM {schema}.partition WHERE number = $1 AND {guard}"
+                ((url,),) = await self._stores[0].checks.read(query, self._number)
+                self._on_move(self._number, url)
+                return self._connector.address(url)
+        return None

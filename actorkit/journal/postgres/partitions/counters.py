@@ -1,0 +1,168 @@
+"""Keeps the evidence that shows whether a partition has lost commits, as it does when it is restored alone.
+
+Each partition has a counter. A process raises it within a second of writing there, and when it closes. Once the new
+value is acknowledged, another partition records it: home records the others' counters, and they all record home's. A
+partition whose counter is below a recorded value has lost an acknowledged commit. A promoted synchronous standby never
+is below one.
+
+Home's counter also rises whenever home records a value, so restoring home together with some partitions shows too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import structlog
+
+from actorkit.errors import ConfigurationError, JournalError
+from actorkit.journal.postgres.partitions.layout import COUNTER, RECORDED, Connector, Layout, naming
+from actorkit.journal.postgres.partitions.store import PartitionStore
+
+__all__ = ["Counters", "check_counter", "leap", "read_recorded", "recorded_in"]
+
+_log = structlog.get_logger("actorkit.journal")
+
+_LEAP: Final = 1 << 24
+"""How far an operator's command raises a counter, to put it above every other copy of the partition."""
+_READ: Final = "SELECT name, value FROM {schema}.meta WHERE {guard}"
+
+_INTERVAL_S: Final = 1.0
+_CLOSING_STEP_S: Final = 1.0
+_RAISE: Final = """
+    INSERT INTO meta VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET value = greatest(meta.value, $2) + $3
+    RETURNING value"""
+# Nothing is written if the counter is below $2. The update of `shard` fires the trigger that requires the standby.
+# The counter's row is always locked first, so two of these statements cannot deadlock.
+_WRITE: Final = """
+    WITH own AS (
+        UPDATE {schema}.meta SET value = value + $1 WHERE {guard} AND name = 'counter' AND value >= $2 RETURNING value),
+    others AS (
+        INSERT INTO {schema}.meta SELECT given.* FROM own, unnest($3::text[], $4::bigint[]) AS given
+        ON CONFLICT (name) DO UPDATE SET value = greatest(meta.value, excluded.value)),
+    replicated AS (UPDATE {schema}.shard SET head = head WHERE false)
+    SELECT value FROM own"""
+
+
+def check_counter(number: int, url: str, meta: Mapping[str, int], expected: int) -> None:
+    """Raise ``ConfigurationError`` if a partition has lost commits. Read its ``meta`` later than ``expected``."""
+    if meta[COUNTER] < expected:
+        raise ConfigurationError(
+            f"{url} holds an outdated state of partition {number}, which has lost commits: its counter is "
+            f"{meta[COUNTER]}, and was {expected}. It was restored alone, or a lagging standby was promoted. Bring "
+            "back its latest state, restore all partitions with `actorkit journal restore`, or run `actorkit journal "
+            f"accept-loss URL {number}`."
+        )
+
+
+def recorded_in(metas: Sequence[Mapping[str, int]], number: int) -> int:
+    return max((meta.get(f"{RECORDED}{number}", 0) for meta in metas), default=0)
+
+
+async def read_recorded(connector: Connector, layout: Layout) -> list[int]:
+    """Return the highest recorded value of each counter, from home and the other partitions that answer."""
+    sights = [await connector.look(layout.urls[0]), *await asyncio.gather(*map(connector.glance, layout.urls[1:]))]
+    metas = [sight.meta for number, sight in enumerate(sights) if sight and layout.holds(number, sight.meta)]
+    return [recorded_in(metas, number) for number in range(len(sights))]
+
+
+async def leap(connector: Connector, layout: Layout, number: int, *, above: int) -> None:
+    """Raise a counter by ``_LEAP``, from at least ``above``, and record it."""
+
+    async def run(partition: int, statement: str, *arguments: object) -> int:
+        with naming(partition):
+            url = layout.urls[partition]
+            return int(await connector.transaction(url, lambda connection: connection.fetchval(statement, *arguments)))
+
+    value = await run(number, _RAISE, COUNTER, above, _LEAP)
+    for witness in [0] if number else range(1, len(layout.urls)):
+        layout.check(witness, layout.urls[witness], (await connector.look(layout.urls[witness])).meta)
+        await run(witness, _RAISE, f"{RECORDED}{number}", value, 0)
+
+
+class Counters:
+    """Raises and records the counters of the partitions that this process writes to."""
+
+    def __init__(self, stores: Sequence[PartitionStore]) -> None:
+        self.expected = [0] * len(stores)
+        """The highest value of each counter that is known to have been acknowledged."""
+        self.is_home_checked = False
+        """True once home has been compared with another partition. Until then, raising home could hide a loss."""
+        self._stores = stores
+        self._to_raise: set[int] = set()
+        self._to_record: list[set[int]] = [set() for _ in stores]
+        """For each partition, the partitions whose new values it has yet to record."""
+        self._failing: set[int] = set()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def learn(self, meta: Mapping[str, int]) -> None:
+        """Take note of the values that one partition has recorded."""
+        for number, expected in enumerate(self.expected):
+            self.expected[number] = max(expected, recorded_in([meta], number))
+
+    async def check_home(self) -> None:
+        """Learn the values that home has recorded. Raise ``ConfigurationError`` if home has lost commits."""
+        home, expected = self._stores[0], self.expected[0]
+        meta: dict[str, int] = dict(await home.checks.read(_READ))
+        if meta[COUNTER] < expected:
+            home.pool.drop_all()
+        check_counter(0, home.url, meta, expected)
+        self.learn(meta)
+        self.is_home_checked = True
+
+    def start(self) -> None:
+        numbers = range(len(self._stores))
+        self._tasks = [asyncio.create_task(self._keep(number), name="actorkit.counter") for number in numbers]
+
+    async def close(self) -> None:
+        """Stop, and cover this process's last writes in the partitions that answer."""
+        tasks, self._tasks = self._tasks, []
+        if not tasks:
+            return
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        others = range(1, len(self._stores))
+        for numbers in (others, [0], others):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CLOSING_STEP_S):
+                    await asyncio.gather(*map(self._update, numbers))
+
+    async def _keep(self, number: int) -> None:
+        while True:
+            await asyncio.sleep(_INTERVAL_S)
+            await self._update(number)
+
+    async def _update(self, number: int) -> None:
+        store, pending = self._stores[number], self._to_record[number]
+        if store.take_written() or (pending and not number):
+            self._to_raise.add(number)
+        raises = number in self._to_raise
+        if not (raises or pending) or not self.is_home_checked:
+            return
+        values = {other: self.expected[other] for other in pending}
+        names = [f"{RECORDED}{other}" for other in values]
+        try:
+            rows = await store.checks.write(_WRITE, int(raises), self.expected[number], names, list(values.values()))
+        except (JournalError, ConfigurationError) as error:
+            if number not in self._failing:
+                _log.warning("journal.counter_not_stored", partition=number, why=str(error))
+            self._failing.add(number)
+            return
+        self._failing.discard(number)
+        if not rows:
+            # New connections are checked, and their error explains the cause.
+            store.pool.drop_all()
+            return
+        pending -= {other for other, value in values.items() if value == self.expected[other]}
+        if raises:
+            self._to_raise.remove(number)
+            self.expected[number] = max(self.expected[number], rows[0][0])
+            for witness in self._to_record[:1] if number else self._to_record[1:]:
+                witness.add(number)
+        if not number:
+            # An operator may have replaced a partition to which this process is still connected.
+            with suppress(JournalError, ConfigurationError):
+                await self.check_home()

@@ -1,0 +1,43 @@
+"""Reports the state of each partition. This needs only home, so it also works when the journal cannot be opened."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import NamedTuple
+
+from actorkit.errors import ConfigurationError, JournalUnavailable
+from actorkit.journal.postgres.partitions.counters import check_counter, read_recorded
+from actorkit.journal.postgres.partitions.layout import Connector
+from actorkit.journal.postgres.standby import PostgresStandby
+
+__all__ = ["PartitionState", "list_partitions"]
+
+
+class PartitionState(NamedTuple):
+    partition: int
+    url: str
+    shards: int
+    standbys: int | None
+    """The number of connected synchronous standbys, or ``None`` if none is required or the partition is unusable."""
+    problem: str
+
+
+async def list_partitions(connector: Connector) -> list[PartitionState]:
+    layout = await connector.layout()
+    recorded = await read_recorded(connector, layout)
+
+    async def state_of(number: int, url: str) -> PartitionState:
+        shards = len(range(number, layout.shards, len(layout.urls)))
+        database = connector.database(url)
+        try:
+            meta = (await connector.look(url)).meta
+            layout.check(number, url, meta)
+            check_counter(number, url, meta, recorded[number])
+            standby = await PostgresStandby(database.general, connector.schema(url)).standby_state()
+        except (ConfigurationError, JournalUnavailable) as error:
+            return PartitionState(number, url, shards, None, str(error))
+        finally:
+            await database.pool.close()
+        return PartitionState(number, url, shards, standby.connected if standby.required else None, standby.problem)
+
+    return list(await asyncio.gather(*(state_of(*each) for each in enumerate(layout.urls))))

@@ -1,0 +1,224 @@
+"""A store in one PostgreSQL database: a whole journal, or one partition. This module opens it and builds its parts.
+
+A write is durable when the server says so: it is on the server's disk, and on a synchronous standby if there is one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Protocol
+
+from actorkit._postgres.address import Address
+from actorkit._postgres.advertising import LOOPBACK, local_host
+from actorkit._postgres.driver import Connection
+from actorkit._postgres.dsn import PasswordSource
+from actorkit.journal.archive.log import ArchivedLog
+from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.features import FeatureMarker, Heartbeats
+from actorkit.journal.parts import Appender, Browser, Inbox, OwnParts
+from actorkit.journal.postgres.append import PostgresAppender
+from actorkit.journal.postgres.archive import PostgresArchiveIndex
+from actorkit.journal.postgres.browsing import PostgresBrowser
+from actorkit.journal.postgres.connections import Database
+from actorkit.journal.postgres.gap_pages import PostgresGapTables
+from actorkit.journal.postgres.inbox import PostgresInbox
+from actorkit.journal.postgres.leases import PostgresLeases
+from actorkit.journal.postgres.links import build_index
+from actorkit.journal.postgres.log import PostgresLog
+from actorkit.journal.postgres.members import PostgresMembers
+from actorkit.journal.postgres.outbox import PostgresOutbox
+from actorkit.journal.postgres.promises import PostgresPromises
+from actorkit.journal.postgres.removal import PostgresRemovals
+from actorkit.journal.postgres.removed_ids import PostgresRemovedIds
+from actorkit.journal.postgres.rows import PostgresRows
+from actorkit.journal.postgres.run_attributes import PostgresRunAttributes
+from actorkit.journal.postgres.runs import PostgresRuns
+from actorkit.journal.postgres.schemas import PostgresSchemas
+from actorkit.journal.postgres.setup import Setup
+from actorkit.journal.postgres.snapshots import PostgresSnapshots
+from actorkit.journal.postgres.standby import PostgresStandby
+from actorkit.journal.records import Append, AppendResult, Capabilities, Feature, Posted, Row, StandbyState, Taken
+from actorkit.journal.sealed_files import sealed_files
+from actorkit.journal.settings import PostgresSettings
+from actorkit.journal.store import ComposedStore
+
+__all__ = ["SingleStore"]
+
+
+class _Rows(Protocol):
+    async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]: ...
+    async def add_rows(self, table: str, rows: Sequence[Row]) -> None: ...
+    async def clear_rows(self) -> None: ...
+
+
+class _Requirement(Protocol):
+    async def standby_state(self) -> StandbyState: ...
+    async def require_standby(self, required: bool) -> None: ...
+
+
+class SingleStore(ComposedStore):
+    """A `Store` in one schema of a PostgreSQL database."""
+
+    archive: ArchiveReader
+    """The reader of archived records. Each `open` replaces it."""
+    pipelined = False
+    """False, because each batch of appends depends on the results of the previous batch."""
+    _appender_class: type[PostgresAppender] = PostgresAppender
+
+    def __init__(
+        self, address: Address, schema: str, settings: PostgresSettings, password: PasswordSource | None
+    ) -> None:
+        self._address = address
+        self._schema = schema
+        self._settings = settings
+        self._password = password
+        self.capabilities = Capabilities(
+            durable=True,
+            multi_process=True,
+            gapless_positions=True,
+            multi_stream_atomic=True,
+            payload_max_bytes=settings.payload_max_bytes,
+        )
+        self.shards = 0
+        self.secret = b""
+        self.identity = 0
+        """The source journal's identity if ``actorkit journal copy`` made this journal, otherwise 0. Set by ``open``.
+        """
+        self.revision = 0
+        """The number of ``migrations.REVISIONS`` that the journal had when it was opened."""
+        self.local_host = LOOPBACK
+        self._build_closed()
+
+    def _build_closed(self) -> None:
+        """Build the store's parts on a closed pool, so that they reject every statement.
+
+        ``find`` and ``upgrade`` still work, because they open their own connections.
+        """
+        self._database = Database(self._address, self._schema, self._settings, self._password)
+        self._database.pool.is_closed = True
+        self._build_parts(inbox_channel="")
+
+    def _build_parts(self, *, inbox_channel: str) -> None:
+        database, general, settings = self._database, self._database.general, self._settings
+        appender = self._appender_class(database.appends, shards=self.shards, settings=settings)
+        recent = PostgresLog(general, appender, replay_max_bytes=settings.replay_max_bytes)
+        self.archive = ArchiveReader(self, PostgresArchiveIndex(general, recent), settings.archive)
+        log = ArchivedLog(recent, self.archive)
+        schemas = PostgresSchemas(general, FeatureMarker(self, self._mark))
+        gap_tables = PostgresGapTables(general)
+        database.pool.warm_up = appender.warm_up
+        self._appender: Appender = appender
+        self._browser: Browser = PostgresBrowser(database.browsing)
+        self._inbox: Inbox = PostgresInbox(general, inbox_channel)
+        self._members = PostgresMembers(database.members, sealed_files(settings.lock_directory, self.secret))
+        rows = PostgresRows(general, schemas, gap_tables)
+        self._rows: _Rows = rows
+        self._standby: _Requirement = PostgresStandby(general, self._schema)
+        self.own_parts = OwnParts(
+            log=log,
+            recent=recent,
+            scan=recent,
+            bulk=log,
+            outbox=PostgresOutbox(general, replay_max_bytes=settings.replay_max_bytes),
+            runs=PostgresRuns(general),
+            run_attributes=PostgresRunAttributes(general),
+            snapshots=PostgresSnapshots(general),
+            leases=PostgresLeases(writes=database.leases, reads=database.members),
+            members=self._members,
+            schemas=schemas,
+            removals=PostgresRemovals(general, schemas, gap_tables, self.archive),
+            removed_ids=PostgresRemovedIds(general),
+            promises=PostgresPromises(database.leases),
+            gap_tables=gap_tables,
+            row_deletion=rows,
+            inbox=self._inbox,
+            standby=self,
+            maintenance=self,
+            archive=self.archive,
+            browser=self._browser,
+        )
+
+    def _setup(self, connection: Connection) -> Setup:
+        return Setup(connection, self._address.place, self._schema)
+
+    async def _mark(self, feature: Feature, stopped: Heartbeats) -> None:
+        self.revision = await self._database.general.transaction(lambda each: self._setup(each).mark(feature, stopped))
+
+    @property
+    def generation(self) -> int:
+        """A number that increases with each promotion, restore or major upgrade, even while the journal is open."""
+        return self._database.general.generation
+
+    @property
+    def read_only(self) -> bool:
+        return self._address.read_only
+
+    def allow_standby(self) -> None:
+        if len(self._address.hosts) == 1:
+            self._address = replace(self._address, read_only=True)
+            self._build_closed()
+
+    async def open(self, shards: int | None, *, copy_of: int = 0) -> None:
+        """Open the store on its current pool, which must not be closed."""
+        database = self._database
+        opened = await database.general.transaction(
+            lambda connection: self._setup(connection).open(shards, copy_of=copy_of, read_only=self.read_only)
+        )
+        if opened.is_new:
+            await database.general.record_location()
+        host, timeout_s = database.pool.servers.host, self._settings.connect_timeout_s
+        assert host is not None
+        self.local_host = await local_host(host, opened.server_address, timeout_s=timeout_s)
+        self.shards, self.secret = opened.shards, opened.secret
+        self.identity, self.revision = opened.identity, opened.revision
+        self._build_parts(inbox_channel=opened.inbox_channel)
+
+    async def close(self) -> None:
+        self._members.close()
+        self.archive.loader.close()
+        await self._database.pool.close()
+
+    async def find(self) -> None:
+        await self._database.general.transaction(lambda connection: self._setup(connection).find())
+
+    async def upgrade(self) -> None:
+        """Migrate the tables in one transaction. Nodes of the previous version may keep running."""
+        await self._database.general.transaction(lambda connection: self._setup(connection).upgrade(), is_long=True)
+        await self._database.general.maintain(lambda connection: build_index(connection, self._schema))
+
+    # ------------------------------------------------------------------ released methods that ComposedStore lacks
+
+    async def append(self, batch: Sequence[Append]) -> list[AppendResult]:
+        return await self._appender.append(batch)
+
+    def browser(self) -> Browser:
+        """Return the searches and counts for the console and the command line. They use one connection at a time."""
+        return self._browser
+
+    async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
+        return await self._rows.read_rows(table, after=after, limit=limit)
+
+    async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
+        await self._rows.add_rows(table, rows)
+
+    async def clear_rows(self) -> None:
+        await self._rows.clear_rows()
+
+    def watch_inbox(self, wake: Callable[[], None]) -> None:
+        self._inbox.watch_inbox(wake)
+
+    async def last_posted(self) -> int:
+        return await self._inbox.last_posted()
+
+    async def read_inbox(self, *, after: int, limit: int) -> list[Posted]:
+        return await self._inbox.read_inbox(after=after, limit=limit)
+
+    async def take_in(self, taken: Sequence[Taken], *, time_us: int) -> None:
+        await self._inbox.take_in(taken, time_us=time_us)
+
+    async def standby_state(self) -> StandbyState:
+        return await self._standby.standby_state()
+
+    async def require_standby(self, required: bool) -> None:
+        await self._standby.require_standby(required)

@@ -1,0 +1,32 @@
+"""Creates partitioned PostgreSQL journals. Open one as any other: ``PostgresJournal(urls[0])``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+from actorkit._postgres.address import parse_address
+from actorkit.journal.postgres.partitions.creating import create_partitioned
+from actorkit.journal.postgres.partitions.layout import Connector
+from tests.support.postgres import PostgresServer
+
+__all__ = ["create_journal", "journal_in_schemas", "schema_urls"]
+
+
+def schema_urls(server: PostgresServer, count: int) -> list[str]:
+    """Return the URLs of ``count`` unused schemas."""
+    return [f"{server.url}&schema={server.new_schema()}" for _ in range(count)]
+
+
+def create_journal(urls: Sequence[str], *, shards: int | None = None, standby: bool = False) -> str:
+    """Create a journal with a partition at each URL, and return home's, the first. Works in async tests too."""
+    creating = create_partitioned(Connector(parse_address(urls[0])), urls[1:], shards=shards, standby=standby)
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(asyncio.run, creating).result()
+    return urls[0]
+
+
+def journal_in_schemas(server: PostgresServer, count: int, *, shards: int | None = None) -> str:
+    """Create a journal of ``count`` partitions in new schemas of one database, and return its URL."""
+    return create_journal(schema_urls(server, count), shards=shards)
