@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from random import Random
 
 import asyncpg
 import click
@@ -30,7 +31,9 @@ from tests.support.postgres import PostgresServer, running_server
 ENTITIES = 1_000
 IN_FLIGHT = 1_000
 STORED = "SELECT sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables WHERE schemaname = $1"
-COMPACT = "VACUUM FULL shard, member, due, message, run, snapshot"
+COMPACT = "VACUUM FULL shard, member, due, message, run, snapshot, promise"
+
+_random = Random(1)
 
 Operation = Callable[[ActorSystem, int], Awaitable[object]]
 
@@ -53,6 +56,12 @@ def _message(system: ActorSystem, number: int) -> Awaitable[object]:
     return system.get(Counter, payer).pass_on(1, payee)
 
 
+def _transaction(system: ActorSystem, number: int) -> Awaitable[object]:
+    # Neighbouring numbers would share an entity, and wait for each other in one long chain.
+    payer, payee = (system.get(Counter, f"e{each}") for each in _random.sample(range(ENTITIES), 2))
+    return system.atomically(payer.reserve(1), payee.reserve(1), deadline_s=60)
+
+
 async def _transfer(way: Way, system: ActorSystem, number: int) -> None:
     # On a busy machine a start can miss its deadline. The same call again is the same transfer.
     for _ in range(5):
@@ -65,13 +74,14 @@ WORKLOADS: dict[str, tuple[Operation, int]] = {
     "command": (_command, 5),
     "command with an idempotency key": (_keyed, 5),
     "transfer by message": (_message, 1),
+    "transfer as a transaction": (_transaction, 1),
     "transfer as a saga": (partial(_transfer, "saga"), 1),
     "transfer by try, confirm, cancel": (partial(_transfer, "tcc"), 1),
 }
 """Each operation, with a factor for its number: CPU time is counted in ticks of 10 ms, so cheap ones need more."""
 
 
-def _server_cpu_s(server: PostgresServer) -> float:
+def server_cpu_s(server: PostgresServer) -> float:
     postmaster = psutil.Process(int((server.data / "postmaster.pid").read_text().split()[0]))
     while True:
         try:
@@ -99,7 +109,7 @@ async def _measure(server: PostgresServer, operation: Operation, each: int) -> l
         async def counters() -> list[float]:
             wal = await admin.fetchval("SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint")
             writer = system.writer
-            return [_server_cpu_s(server) * 1e6, time.process_time() * 1e6, wal, writer.appends, writer.batches]
+            return [server_cpu_s(server) * 1e6, time.process_time() * 1e6, wal, writer.appends, writer.batches]
 
         async def stored() -> int:
             await admin.execute(COMPACT)

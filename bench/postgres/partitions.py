@@ -1,0 +1,199 @@
+"""What do partitions cost, and what do they gain? ``python -m bench.postgres.partitions costs|scaling|freeze``
+
+Each measurement has one node, which calls 1,000 entities with 1,000 operations in flight.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
+from itertools import count
+from pathlib import Path
+from statistics import median
+
+import asyncpg
+import click
+
+import actorkit
+from actorkit import ActorSystem
+from actorkit.errors import CallError
+from actorkit.ids import shard_of
+from actorkit.journal.parts import parts_of
+from actorkit.logs import configure
+from bench.pools import Counter
+from bench.postgres.costs import ENTITIES, IN_FLIGHT, WORKLOADS, Operation, server_cpu_s
+from examples.wallet.domain import Wallet
+from tests.replication.pair import Pair, running_pair
+from tests.support.partitions import create_journal, schema_urls
+from tests.support.postgres import PostgresServer, running_server
+
+ROUNDS = 3
+ROUND_S = 5.0
+"""Long enough for two sweeps of receipts and decisions."""
+WAL_BYTES_PER_S = 1_000_000
+FROZEN_S = 12.0
+"""Longer than the time limits for statements and commits."""
+_SOCKET = ".s.PGSQL.5432"
+_numbers = count()
+
+
+@asynccontextmanager
+async def _node(urls: list[str]) -> AsyncIterator[ActorSystem]:
+    async with ActorSystem(urls[0] if len(urls) == 1 else create_journal(urls), entities=[Counter, Wallet]) as system:
+        await system.served()
+        await asyncio.gather(*(system.get(Wallet, f"e{number}").deposit(100_000) for number in range(ENTITIES)))
+        yield system
+
+
+async def _load(system: ActorSystem, operation: Operation, seconds: float, in_flight: int = IN_FLIGHT) -> int:
+    """Run operations for some time, wait for all the work that follows from them, and return their number."""
+    first, until_s = next(_numbers), time.monotonic() + seconds
+
+    async def caller() -> None:
+        while time.monotonic() < until_s:
+            await operation(system, next(_numbers))
+
+    await asyncio.gather(*(caller() for _ in range(in_flight)))
+    parts = parts_of(system.store)
+    assert parts.browser is not None
+    while (await parts.browser.backlog(0)).messages:
+        await asyncio.sleep(0.1)
+    if parts.router is not None:
+        await parts.router.sweep()
+    return next(_numbers) - first - 1
+
+
+async def _costs(server: PostgresServer, operation: Operation, partitions: int, in_flight: int) -> list[float]:
+    admin = await asyncpg.connect(server.url)
+
+    async def counters() -> list[float]:
+        wal = await admin.fetchval("SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint")
+        return [server_cpu_s(server) * 1e6, time.process_time() * 1e6, wal]
+
+    await admin.execute("CHECKPOINT")
+    async with _node(schema_urls(server, partitions)) as system:
+        await _load(system, operation, 1, in_flight)
+        before, done, after = await counters(), await _load(system, operation, ROUND_S, in_flight), await counters()
+    await admin.close()
+    return [(new - old) / done for old, new in zip(before, after, strict=True)]
+
+
+@click.group()
+def main() -> None:
+    """Measure partitioned journals."""
+    configure(level="critical")
+
+
+@main.command()
+@click.option("--partitions", default=8)
+@click.option("--in-flight", default=IN_FLIGHT)
+@click.argument("names", nargs=-1, type=click.Choice(list(WORKLOADS)))
+def costs(partitions: int, in_flight: int, names: tuple[str, ...]) -> None:
+    """Compare one database with partitions on the same server. Print the medians of interleaved rounds."""
+    print("| | server CPU, µs | node CPU, µs | WAL, bytes | ratio of all CPU |\n" + "| --- " * 5 + "|")
+    for name in names or WORKLOADS:
+        with running_server() as server:
+            rounds = [
+                [actorkit.run(_costs(server, WORKLOADS[name][0], each, in_flight)) for each in (1, partitions)]
+                for _ in range(ROUNDS)
+            ]
+        cells = [" and ".join(f"{median(each[side][n] for each in rounds):,.0f}" for side in (0, 1)) for n in range(3)]
+        ratio = median(sum(many[:2]) / sum(one[:2]) for one, many in rounds)
+        print(f"| {name} | {' | '.join(cells)} | {ratio:.2f} |", flush=True)
+
+
+@asynccontextmanager
+async def _capped(pair: Pair) -> AsyncIterator[None]:
+    """Limit a primary's write bandwidth, by passing its WAL to the synchronous standby through a slow link."""
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        free_s = 0.0
+        with suppress(ConnectionError):
+            while data := await reader.read(1 << 16):
+                free_s = max(free_s, time.monotonic()) + len(data) / WAL_BYTES_PER_S
+                await asyncio.sleep(free_s - time.monotonic())
+                writer.write(data)
+        writer.close()
+
+    async def link(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        from_primary, to_primary = await asyncio.open_unix_connection(pair.primary.directory / _SOCKET)
+        await asyncio.gather(copy(reader, to_primary), copy(from_primary, writer))
+
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory) / _SOCKET
+        listener = await asyncio.start_unix_server(link, str(path))
+        for each in (path, path.parent):
+            each.chmod(0o777)
+        await pair.replayed()
+        pair.standby.stop()
+        pair.standby.options["primary_conninfo"] = f"host={directory} user=postgres application_name=standby"
+        await asyncio.to_thread(pair.standby.start)
+        await pair.synchronous()
+        yield
+        await pair.name_standbys("")
+        listener.close()
+
+
+async def _scaling(pairs: list[Pair]) -> None:
+    async with AsyncExitStack() as stack:
+        one, many = [
+            await stack.enter_async_context(_node([schema_urls(pair.primary, 1)[0] for pair in some]))
+            for some in (pairs[:1], pairs)
+        ]
+        await asyncio.gather(*(stack.enter_async_context(_capped(pair)) for pair in pairs))
+        for name in ("command", "transfer by message"):
+            rates: tuple[list[float], list[float]] = [], []
+            for _ in range(ROUNDS):
+                for system, found in zip((one, many), rates, strict=True):
+                    begun_s = time.monotonic()
+                    found.append(await _load(system, WORKLOADS[name][0], ROUND_S) / (time.monotonic() - begun_s))
+            first, second = map(median, rates)
+            print(f"{name}: {first:,.0f}/s on one server, {second:,.0f}/s on {len(pairs)}: {second / first:.2f} times")
+
+
+@main.command()
+def scaling() -> None:
+    """Compare the throughput of one server and of four, whose write bandwidth is capped alike."""
+    with ExitStack() as stack:
+        actorkit.run(_scaling([stack.enter_context(running_pair()) for _ in range(4)]))
+
+
+async def _freeze(healthy: PostgresServer, frozen: PostgresServer) -> None:
+    async with _node(schema_urls(healthy, 3) + schema_urls(frozen, 1)) as system:
+        ids = [f"e{number}" for number in range(ENTITIES)]
+        spared = {id for id in ids if shard_of(f"counter/{id}", system.store.shards) % 4 != 3}
+
+        async def caller(id: str, until_s: float) -> float:
+            """Send messages to all partitions, once a second. Return the longest time of a call."""
+            longest_s = 0.0
+            await asyncio.sleep(ids.index(id) / ENTITIES)
+            while (begun_s := time.monotonic()) < until_s:
+                with suppress(*(() if id in spared else (CallError,))):
+                    await system.get(Counter, id).pass_on(1, ids[next(_numbers) * 7 % ENTITIES])
+                longest_s = max(longest_s, time.monotonic() - begun_s)
+                await asyncio.sleep(1)
+            return longest_s if id in spared else 0.0
+
+        for is_frozen in (False, True) * ROUNDS:
+            until_s = time.monotonic() + FROZEN_S + 4
+            callers = asyncio.gather(*(caller(id, until_s) for id in ids))
+            await asyncio.sleep(2)
+            with ExitStack() as stack:
+                if is_frozen:
+                    await asyncio.to_thread(stack.enter_context, frozen.frozen())
+                await asyncio.sleep(FROZEN_S)
+            print(f"{'with' if is_frozen else 'without'} a freeze: the slowest call took {max(await callers):.3f} s")
+
+
+@main.command()
+def freeze() -> None:
+    """Freeze one of four partitions at 1,000 commands a second, and time the commands on the others."""
+    with running_server() as healthy, running_server() as frozen:
+        actorkit.run(_freeze(healthy, frozen))
+
+
+if __name__ == "__main__":
+    main()
