@@ -92,7 +92,7 @@ class SimulatedClient(Follower):
     async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
         """Polls a run until it has answered a request. For actorkit's own use."""
         assert self._world is not None
-        while (answer := await stored_answer(self, self._world.store.disk.store, pid, receipt)) is None:
+        while (answer := await stored_answer(self, self._world.stored, pid, receipt)) is None:
             await asyncio.sleep(_POLL_S)
         return answer
 
@@ -187,15 +187,16 @@ class SimulatedCluster:
         """Cuts `node` off from everything except the store, until `heal`."""
         self.begin("partition", node)
 
-    def begin(self, kind: str, node: str = "", *, intensity: float = 0.5) -> None:
+    def begin(self, kind: str, node: str = "", *, intensity: float = 0.5, partition: int = 0) -> None:
         """Injects a fault that lasts until `heal`.
 
         Args:
             kind: A name from `actorkit.testing.simulation.CATALOGUE`.
             node: The affected node, or empty for all.
             intensity: From 0 to 1. Its meaning depends on the kind.
+            partition: The partition of the journal whose server is affected, for a fault of the store.
         """
-        end = INJECTIONS[kind](self.world, Fault(kind, self.world.loop.now_s, 0.0, node, intensity))
+        end = INJECTIONS[kind](self.world, Fault(kind, self.world.loop.now_s, 0.0, node, intensity, partition))
         if end is not None:
             self._ends.append(end)
 
@@ -244,7 +245,7 @@ class SimulatedCluster:
         verdicts = check_linearizable(operations, model, only=lambda each: each.entities[0] not in joined)
         violations = []
         if together:
-            contents = without_waiting(read_contents(self.world.store.disk.store))
+            contents = without_waiting(read_contents(self.world.stored))
             violations = check_serializable(contents, together, model)
         is_modelled = not isinstance(model, Mapping) or any(each.partition("/")[0] in model for each in joined)
         if violations or not (verdicts or (together and is_modelled)) or not all(each.ok for each in verdicts):
@@ -295,6 +296,7 @@ class SimulatedClusters:
         swarm_s: float = 0.0,
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
+        partitions: int = 1,
     ) -> SimulatedCluster:
         """Starts the cluster. Without `plan` or `swarm_s`, the only faults are those that the test injects.
 
@@ -307,6 +309,7 @@ class SimulatedClusters:
             swarm_s: Generate a random fault plan of this many seconds from the seed.
             dependencies: As for `ActorSystem`.
             schedules: As for `ActorSystem`.
+            partitions: The number of the journal's partitions. Each has a server that fails on its own.
 
         Returns:
             The cluster, with all nodes up.
@@ -317,6 +320,7 @@ class SimulatedClusters:
         world = self._world
         if world.nodes:
             raise RuntimeError("A test can have only one simulated cluster. Give it as many nodes as you need.")
+        world.split_store(partitions)
         world.add_nodes(
             nodes,
             NodeSettings(
@@ -329,7 +333,7 @@ class SimulatedClusters:
         while not all(each.up for each in world.nodes):
             await asyncio.sleep(_POLL_S)
         if plan is None and swarm_s:
-            plan = swarm(self.seed, [each.name for each in world.nodes], duration_s=swarm_s)
+            plan = swarm(self.seed, [each.name for each in world.nodes], duration_s=swarm_s, partitions=partitions)
         if plan is not None:
             world.plan = plan
             Injector(world, plan)

@@ -32,6 +32,7 @@ from actorkit.transactions.holds import Holds
 from actorkit.transactions.order import KnownLevels
 from actorkit.workflow.settings import WorkflowSettings
 from tests.simulation.accounts import Account, circulate
+from tests.simulation.notes import notes_left
 
 __all__ = ["IMPATIENT", "Bank", "BankLoad"]
 
@@ -174,6 +175,7 @@ class Bank:
         await self._as("last", self._served_again)
         looking.cancel()
         await self._come_to_rest()
+        self.unfinished += await notes_left(world)
 
     async def _as(
         self, name: str, work: Callable[[list[SimulatedClient], Random], Coroutine[Any, Any, None]], node: int = -1
@@ -351,7 +353,7 @@ class Bank:
         self.unfinished += left
 
     async def _left_to_do(self) -> list[Violation]:
-        store = self.world.store.disk.store
+        store = self.world.stored
         shards, promises = range(store.shards), parts_of(store).promises
         assert promises is not None
         rows = await promises.read_promises(shards, after=(-1, ""), limit=10)
@@ -372,7 +374,7 @@ class Bank:
         return left
 
     async def _phases(self) -> list[tuple[str, str]]:
-        return [each for each, runs in (await self.world.store.disk.store.count_runs()).items() if runs]
+        return [each for each, runs in (await self.world.stored.count_runs()).items() if runs]
 
 
 def _move(id: str, cents: int, then: str = "", other: str = "") -> _Leg:

@@ -142,7 +142,7 @@ class BankSimulation:
 
 
 def _violations(bank: Bank, operations: list[Operation]) -> list[Violation]:
-    contents = without_waiting(read_contents(bank.world.store.disk.store))
+    contents = without_waiting(read_contents(bank.world.stored))
     system = bank.load.system
     # As in the capacity trials: calls that go back to the front of a queue may exceed its bound.
     limits = {"entities": 2 * system.sharding.entities_max, "calls that wait": 2 * system.persistence.calls_max + 1}

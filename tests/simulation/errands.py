@@ -300,12 +300,12 @@ class Errands:
 
     async def all_done(self) -> Iterator[Violation]:
         """Makes everything due, and waits until it has arrived; returns what has not."""
-        world, store = self._world, self._world.store.disk.store
+        world = self._world
         latest_us = max(node.clock.wall_us() for node in world.nodes)
         for node in world.nodes:
             node.clock.jump(_LONG_AFTER_S + (latest_us - node.clock.wall_us()) / 1e6)
         ends_s = world.loop.now_s + _ARRIVED_AFTER_S
-        while (owed := await _owed(store)) and world.loop.now_s < ends_s:
+        while (owed := await _owed(world.stored)) and world.loop.now_s < ends_s:
             await self._sleep(0.5)
         return (Violation("P14", "the journal", f"it still owes {each}") for each in owed)
 

@@ -238,13 +238,18 @@ class Hazards:
         while not disk.created:
             await self._sleep(0.01)
         shard, other = shard_of(UNREADABLE, disk.shards), "another program"
-        disk.write(Write("announce", (other, b""), {"joins": True}))
-        (answer,) = disk.write(Write("acquire", ([shard],), {"owner": other}))
-        disk.write(Write("depart", (other,), {}))
+        if partition := shard % len(self._world.stores):
+            disk = self._world.stores[partition].disk
+            disk.write(Write("take_leases", ({shard: 0},), {"owner": other}))
+            (answer,) = disk.read("read_leases", ([shard],), {})
+        else:
+            disk.write(Write("announce", (other, b""), {"joins": True}))
+            (answer,) = disk.write(Write("acquire", ([shard],), {"owner": other}))
+            disk.write(Write("depart", (other,), {}))
         event = NewEvent("of-another-program", 7, b"\xc1")
         append = Append(shard, answer.epoch, UNREADABLE, 0, (event,), 1, b"")
         disk.write(Write("append", ([append],), {}))
-        disk.sync()
+        disk.replicate()
 
     # -------------------------------------------------------------------------------------------------- what is called
 

@@ -11,7 +11,7 @@ from unittest.mock import patch
 import actorkit.workers.service  # noqa: F401
 from actorkit import Rejected, SystemSettings, Worker
 from actorkit.errors import CallError, JournalError
-from actorkit.testing.simulation import FaultPlan, Node, NodeSettings, World
+from actorkit.testing.simulation import FaultPlan, Node, NodeSettings, StoreSettings, World
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.inline_slots import InlineSlots
 from actorkit.workflow.settings import WorkflowSettings
@@ -49,9 +49,18 @@ class WorkerMachine(ClientMachine):
 class PoolWorld(World):
     """Each failed assertion begins with the name of its invariant."""
 
-    def __init__(self, seed: int = 1, plan: FaultPlan | None = None, *, workers: int = 1, meddling: float = 0) -> None:
-        super().__init__(seed, _SETTINGS, nodes=3, plan=plan or FaultPlan(), time_max_s=900)
-        parts = _SETTINGS, seed, self.store, self.network, self.trace
+    def __init__(
+        self,
+        seed: int = 1,
+        plan: FaultPlan | None = None,
+        *,
+        workers: int = 1,
+        meddling: float = 0,
+        partitions: int = 1,
+    ) -> None:
+        store = StoreSettings(partitions=partitions)
+        super().__init__(seed, _SETTINGS, nodes=3, store=store, plan=plan or FaultPlan(), time_max_s=900)
+        parts = _SETTINGS, seed, self.stores, self.network, self.trace
         self.owners = list(self.nodes)
         self.workers = [WorkerMachine(f"worker-{n + 1}", *parts) for n in range(workers)]
         self.operator = ClientMachine("operator", *parts)
@@ -127,7 +136,7 @@ class PoolWorld(World):
 
     async def reaches(self, id: str, phase: str, within_s: float = 150) -> None:
         async def has_phase():
-            row = await stored_state(self.store.disk.store, sp_run.runs, f"sp_run/{id}")
+            row = await stored_state(self.stored, sp_run.runs, f"sp_run/{id}")
             return row.is_over if phase == "over" else row.phase == phase
 
         await self.until(has_phase, f"stall: {id} is not {phase}", within_s)
@@ -169,7 +178,7 @@ class PoolWorld(World):
         return next(each for each in self.owners if each.up and each.system.runner.region.shard_of(stream).epoch)
 
     async def pool(self):
-        return await stored_state(self.store.disk.store, PoolEntity, STREAM)
+        return await stored_state(self.stored, PoolEntity, STREAM)
 
     # ------------------------------------------------------------------------------------------------------ invariants
 

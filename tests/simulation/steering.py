@@ -98,7 +98,8 @@ async def steered(run: Run, rounds: int) -> None:
 class Trial:
     """One seed. ``seen`` counts the situations that it has reached."""
 
-    def __init__(self, seed):
+    def __init__(self, seed, partitions=1):
+        self._partitions = partitions
         self.seen = Counter()
         self.clusters = SimulatedClusters(seed)
         self._random = stream(seed, "steering")
@@ -111,9 +112,15 @@ class Trial:
         return self.seen
 
     async def _run(self):
-        plan = swarm(self.clusters.seed, ["node-1", "node-2", "node-3"], duration_s=_FAULTS_S, kinds=_KINDS)
+        count = self._partitions
+        kinds = _KINDS | {name for name, kind in CATALOGUE.items() if kind.in_partitioned_swarm and count > 1}
+        plan = swarm(
+            self.clusters.seed, ["node-1", "node-2", "node-3"], duration_s=_FAULTS_S, kinds=kinds, partitions=count
+        )
         overrides = [outside.override(self._outside)]
-        self._cluster = cluster = await self.clusters(steered.runs, nodes=3, plan=plan, dependencies=overrides)
+        self._cluster = cluster = await self.clusters(
+            steered.runs, nodes=3, plan=plan, dependencies=overrides, partitions=count
+        )
         cluster.allow_errors("workflow.held .*used all its attempts")
         with suppress(TimeoutError):
             async with asyncio.timeout(_PATIENCE_S) as patience:

@@ -41,14 +41,20 @@ async def workload(world):
         world.may_restart |= any(each.lives > 1 for each in world.workers)
 
 
-def world_of(mode, seed):
+def world_of(mode, seed, partitions=1):
     faults = []
     if mode in ("nodes", "all"):
-        faults += swarm(seed, NODES, kinds=OF_NODES if mode == "nodes" else None).faults
+        faults += swarm(seed, NODES, kinds=OF_NODES if mode == "nodes" else None, partitions=partitions).faults
     if mode in ("workers", "all"):
         faults += swarm(seed + 1, WORKERS, kinds=("crash", "crash_at_step", "leave"), share=0.7, each_max=2).faults
         faults += swarm(seed + 2, WORKERS[:1], kinds=ISOLATING, share=0.5).faults
-    world = PoolWorld(seed, FaultPlan(tuple(faults), 20), workers=3, meddling=0.3 * (mode in ("messages", "all")))
+    world = PoolWorld(
+        seed,
+        FaultPlan(tuple(faults), 20),
+        workers=3,
+        meddling=0.3 * (mode in ("messages", "all")),
+        partitions=partitions,
+    )
     world.may_restart = mode in ("workers", "all")
     world.isolated = {each.target for each in faults if each.kind in ISOLATING}
     if any(each.kind in OF_ALL_LINKS for each in faults):

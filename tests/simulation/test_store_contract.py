@@ -12,7 +12,8 @@ from actorkit.testing.contract.journal import JournalSpec, MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import stream
-from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
+from actorkit.testing.simulation.store import SimulatedStore, StoreConnection, connect
+from tests.partitions.contract import PARTITIONS, RouterSpec
 
 
 class Place:
@@ -23,17 +24,27 @@ class Place:
         self.store: SimulatedStore | None = None
 
     def connect(self) -> Store:
+        return StoreConnection(self.started())
+
+    def started(self) -> SimulatedStore:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, SimulatedLoop)
         if self.store is None:
             self.store = SimulatedStore(loop, stream(self.seed, "store"))
-        return StoreConnection(self.store)
+        return self.store
 
 
 class TestSimulatedStore(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self) -> MakeStore:
         return Place(1).connect
+
+
+class TestRouterOverSimulatedStores(RouterSpec):
+    @pytest.fixture
+    def make_router(self) -> MakeStore:
+        places = [Place(seed) for seed in range(PARTITIONS)]
+        return lambda: connect([place.started() for place in places])
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -8,6 +8,8 @@ from collections.abc import Callable
 import pytest
 
 from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
+from actorkit.journal.partitioned.partition import crossings_of
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Refused, Settlement, StoredSnapshot
 from actorkit.testing.contract.journal import owing, some_append, take_shards
 from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
@@ -217,3 +219,39 @@ async def test_nobody_waits_for_ever(end: Callable[[SimulatedStore], None]) -> N
             await sent
     else:
         assert await sent == [Appended(1)]
+
+
+@pytest.mark.parametrize(("is_confirmed", "left"), [(False, {1, 2}), (True, {2})])
+async def test_a_visible_commit_is_safe_from_a_fail_over_only_once_confirmed(
+    is_confirmed: bool, left: set[int]
+) -> None:
+    """The sequence of Stolon's #514 and Patroni's #3194: the standby is away, the primary restarts, and then dies."""
+    found: set[int] = set()
+    for seed in range(20):
+        store, connection = await opened(seed)
+        await connection.append([some_append(0)])
+        store.faults.lacks_standby = True
+        with pytest.raises(AppendUncertain):
+            await connection.append([some_append(1)])
+        store.crash()
+        store.start()
+        assert await stored(connection) == 2
+        store.faults.lacks_standby = False
+        if is_confirmed:
+            await crossings_of(parts_of(connection)).confirm()
+        store.fail_over()
+        found.add(await stored(connection))
+        assert connection.generation == 2
+        assert await connection.append([some_append(2)]) == [Fenced(1 << 32)]
+    assert found == left
+
+
+async def test_a_frozen_store_later_executes_the_requests_that_have_timed_out() -> None:
+    store, connection = await opened()
+    resume = store.freeze()
+    with pytest.raises(AppendUncertain):
+        await connection.append([some_append(0)])
+    with pytest.raises(JournalUnavailable):
+        await stored(connection)
+    resume()
+    assert await connection.append([some_append(1)]) == [Appended(2)]

@@ -72,15 +72,17 @@ class Transfers:
 
     async def all_ended(self) -> Iterator[Violation]:
         """Waits until all have ended; returns what is wrong with those that have not."""
-        world, store = self._world, self._world.store.disk.store
+        world = self._world
         ends_s = world.loop.now_s + _ENDED_AFTER_S
         while under_way := {
-            phase: count for (_, phase), count in (await store.count_runs()).items() if phase not in ("done", "refused")
+            phase: count
+            for (_, phase), count in (await world.stored.count_runs()).items()
+            if phase not in ("done", "refused")
         }:
             if world.loop.now_s > ends_s:
                 break
             await self._sleep(0.5)
-        lost = [id for id in self._begun if not await store.read_stream(f"play/{id}", after=0, limit=1)]
+        lost = [id for id in self._begun if not await world.stored.read_stream(f"play/{id}", after=0, limit=1)]
         return iter(
             [
                 *(Violation("P15", "the runs", f"{count} are {phase}") for phase, count in under_way.items()),

@@ -35,6 +35,7 @@ from tests.simulation.capacity import Capacity, CapacitySettings
 from tests.simulation.errands import Errands, Porter
 from tests.simulation.hazards import Hazards, Meter
 from tests.simulation.judging import judge
+from tests.simulation.notes import notes_left
 from tests.simulation.transfers import Transfers
 from tests.workflow.plans import Purse, play
 
@@ -120,6 +121,7 @@ class _Run(Capacity):
         await self._converge()
         self.converged += await errands.all_done()
         self.converged += await transfers.all_ended()
+        self.converged += await notes_left(world)
 
     async def _read(self, name: str, node: str) -> None:
         """Looks at one pool after the other, through one node."""
@@ -163,7 +165,7 @@ class _Run(Capacity):
         self.converged += wrong
 
     async def _not_converged(self) -> list[Violation]:
-        published = await read_published(self.world.store.disk.store, entity_type_of(Pool), "availability")
+        published = await read_published(self.world.stored, entity_type_of(Pool), "availability")
         wrong: list[Violation] = []
         for node in self.world.nodes:
             system = node.system
@@ -203,6 +205,12 @@ _LIMITS = {
     "gate": _CALLS + 1,
     "deliveries": _DELIVERIES,
 }
+
+
+def _limits(load: Load) -> dict[str, float]:
+    """Each partition has a writer and a relay of its own."""
+    shared = {name: _LIMITS[name] * load.store.partitions for name in ("appends queued", "deliveries")}
+    return {**_LIMITS, **shared, "runs": load.runs_max}
 
 
 async def _left(store: Store) -> tuple[Contents, list[RefusedCall]]:
@@ -264,7 +272,7 @@ class CapacitySimulation:
         if watch:
             run.world.trace.watch = lambda at_s, line: print(f"{at_s:12.6f}  {line}")
         history = run.run()
-        contents, refused = asyncio.run(_left(run.world.store.disk.store))
+        contents, refused = asyncio.run(_left(run.world.stored))
         findings = [
             *(Finding("H", what) for what in run.findings if "is not served" in what),
             *(Finding("run", what) for what in run.world.findings()),
@@ -275,7 +283,7 @@ class CapacitySimulation:
                 converged=run.converged,
                 refused=refused,
                 readings=run.readings,
-                limits={**_LIMITS, "runs": trial.settings.runs_max},
+                limits=_limits(trial.settings),
             ),
         ]
         result = Result(

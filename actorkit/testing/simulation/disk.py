@@ -1,19 +1,23 @@
 """The content of a simulated store: its writes in order, and the state that results from them.
 
-The list of writes is the disk. A crash cuts off its unsynced end, and a restore cuts off more. The state is then
-rebuilt by replaying the remaining writes. Each write is one transaction, so a torn write is dropped as a whole, as in
-every engine's recovery.
+The list of writes is the disk. A crash cuts off its unsynced end, a fail-over the end that the standby lacks, and a
+restore more. The state is then rebuilt by replaying the remaining writes. Each write is one transaction, so a torn
+write is dropped as a whole, as in every engine's recovery.
 """
 
+# ruff: noqa: SLF001 - joining reads other instances of the same class
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
+from copy import copy
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.notes import DECISION
 from actorkit.journal.protocols import Append, Conflict, Fenced, Recorded, Settlement, Store, StoredSnapshot
+from actorkit.journal.removal import Gaps
 
 __all__ = ["Disk", "Write", "without_waiting"]
 
@@ -46,6 +50,30 @@ class _Engine(MemoryJournal):
     def _settle(self, append: Append, settles: Settlement) -> bool:
         return super()._settle(append, settles) or not self._settles
 
+    @classmethod
+    def joined(cls, engines: Sequence[_Engine]) -> _Engine:
+        """Return an engine with the present data of all partitions, and the promises that they have decided."""
+        whole, count = copy(engines[0]), len(engines)
+        whole._shards = [copy(engines[shard % count]._shards[shard]) for shard in range(whole.shards)]
+        for table in ("_streams", "_snapshots", "_due", "_runs", "_attributes", "_forms", "_origins", "_notes"):
+            setattr(whole, table, {key: row for each in engines for key, row in getattr(each, table).items()})
+        whole._gaps, whole._refused = Gaps(), {}
+        for number, shard in enumerate(whole._shards):
+            shard.promises = dict(shard.promises)
+            for gap in engines[number % count]._gaps.within(number, 0, shard.head):
+                whole._gaps.add(gap)
+        letters = {id * count + n: row for n, each in enumerate(engines) for id, row in each._refused.items()}
+        for id, (call, source, number) in sorted(letters.items()):
+            whole._refused[id] = msgspec.structs.replace(call, id=id), source, number
+        for note in whole._notes.values():
+            if note.kind == DECISION and note.counterpart in whole._notes:
+                whole._shards[note.peer].promises[note.stream] = note.body or b""
+        return whole
+
+    async def raise_epochs(self, floor: int) -> None:
+        for shard in self._shards:
+            shard.epoch = max(shard.epoch, floor)
+
     find_keys = MemoryJournal.find_keys
     """Keeps the bulk reads, which the override of ``read_stream`` would switch off. They go through that override."""
 
@@ -69,8 +97,11 @@ class Disk:
         self._payload_max_bytes = payload_max_bytes
         self._writes: list[Write] = []
         self._synced = 0
+        self._replicated = 0
         self.generation = 1
-        """A number that increases with each restore."""
+        """A number that increases with each restore and each fail-over."""
+        self.restored_generation = 1
+        """The generation that the last restore began."""
         self._engine: _Engine
         self._replay()
 
@@ -100,6 +131,11 @@ class Disk:
         """The stored data, for checkers to read. Its methods answer without waiting."""
         return self._engine
 
+    @classmethod
+    def joined(cls, disks: Sequence[Disk]) -> Store:
+        """Return the data of all partitions, like ``store``. It bypasses the router, which is under test."""
+        return disks[0].store if len(disks) == 1 else _Engine.joined([disk._engine for disk in disks])
+
     @property
     def length(self) -> int:
         """The number of writes so far, which can be passed to ``restore`` later."""
@@ -109,6 +145,11 @@ class Disk:
     def unsynced(self) -> int:
         """The number of the newest writes that a crash may take away."""
         return len(self._writes) - self._synced
+
+    @property
+    def unreplicated(self) -> int:
+        """The number of the newest writes that a fail-over may take away."""
+        return len(self._writes) - self._replicated
 
     def write(self, write: Write) -> Any:
         """Apply a write. It is visible at once, but a crash may lose it until ``sync``.
@@ -122,6 +163,10 @@ class Disk:
     def sync(self) -> None:
         self._synced = len(self._writes)
 
+    def replicate(self) -> None:
+        """Sync all writes, and give them to the standby."""
+        self._synced = self._replicated = len(self._writes)
+
     def read(self, method: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
         return self._do(Write(method, args, options))
 
@@ -134,8 +179,16 @@ class Disk:
     def restore(self, length: int) -> None:
         """Restore a backup, by dropping everything after the first ``length`` writes."""
         del self._writes[max(1, length) :]
+        self.restored_generation = self.generation = self.generation + 1
+        self.replicate()
+        self._replay()
+
+    def promote(self, keep: int) -> None:
+        """Lose the unreplicated writes, except for the oldest ``keep``. Raise all epochs above the lost ones."""
+        del self._writes[self._replicated + keep :]
+        self._writes.append(Write("raise_epochs", (self.generation << 32,), {}))
         self.generation += 1
-        self.sync()
+        self.replicate()
         self._replay()
 
     def corrupt_snapshots(self, *, part: float) -> int:

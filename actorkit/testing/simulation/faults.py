@@ -33,6 +33,8 @@ class FaultKind(msgspec.Struct, frozen=True):
     """The minimum duration, so that a fault that rarely triggers has time to do so."""
     in_swarm: bool = True
     """Whether `swarm` chooses this kind by default."""
+    in_partitioned_swarm: bool = False
+    """Whether `swarm` also chooses this kind by default if the journal has several partitions."""
 
 
 CATALOGUE: dict[str, FaultKind] = {
@@ -72,6 +74,15 @@ CATALOGUE: dict[str, FaultKind] = {
         "node",
         nodes_min=2,
     ),
+    "store_freeze": FaultKind((), "", "store", in_swarm=False, in_partitioned_swarm=True),
+    "standby_outage": FaultKind((), "", "store", in_swarm=False, in_partitioned_swarm=True),
+    "store_failover": FaultKind(
+        (),
+        "from 0.25, the server goes on without its standby until the promotion; below, it is down",
+        "store",
+        in_swarm=False,
+        in_partitioned_swarm=True,
+    ),
 }
 """All kinds of fault, by name. Cancelled calls, slow readers and failing commands come from the workload."""
 
@@ -85,6 +96,8 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     target: str = ""
     """The name of the affected node, or empty for all nodes."""
     intensity: float = 0.5
+    partition: int = 0
+    """The number of the journal's partition whose server is affected, if the fault involves a server."""
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
@@ -118,6 +131,7 @@ def swarm(
     kinds: Collection[str] | None = None,
     share: float = 0.2,
     each_max: int = 3,
+    partitions: int = 1,
 ) -> FaultPlan:
     """Generates a fault plan from a random subset of the fault kinds (swarm testing).
 
@@ -128,6 +142,7 @@ def swarm(
         kinds: The kinds to choose from. This can include kinds that are not chosen by default.
         share: The probability that a kind is included.
         each_max: The maximum number of faults of each included kind.
+        partitions: The number of the journal's partitions. A fault of the store hits one of them.
     """
     random = stream(seed, "faults")
     faults: list[Fault] = []
@@ -135,7 +150,9 @@ def swarm(
         # Drawn also where the kind is left out, so that leaving one out changes no other.
         drawn = random.random() < share
         own = stream(seed, f"faults/{name}")
-        wanted = kind.in_swarm if kinds is None else name in kinds
+        servers = stream(seed, f"faults/{name}/partitions")
+        is_default = kind.in_swarm or (kind.in_partitioned_swarm and partitions > 1)
+        wanted = is_default if kinds is None else name in kinds
         if not drawn or not wanted or len(nodes) < kind.nodes_min:
             continue
         for _ in range(own.randint(1, each_max)):
@@ -143,6 +160,7 @@ def swarm(
             target = nodes[int(own.random() * len(nodes))] if kind.hits == "node" else ""
             # As many short ones as long ones.
             lasts_s = kind.lasts_min_s * (_LASTS_MAX_S / kind.lasts_min_s) ** own.random()
-            faults.append(Fault(name, round(start_s, 6), round(lasts_s, 6), target, round(own.random(), 6)))
+            intensity, partition = round(own.random(), 6), servers.randrange(partitions)
+            faults.append(Fault(name, round(start_s, 6), round(lasts_s, 6), target, intensity, partition))
     faults.sort(key=lambda fault: fault.start_s)
     return FaultPlan(tuple(faults), duration_s)

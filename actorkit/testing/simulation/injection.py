@@ -12,6 +12,7 @@ from typing import TypeAlias
 from actorkit.testing.simulation.faults import Fault, FaultPlan
 from actorkit.testing.simulation.machines import Machines
 from actorkit.testing.simulation.node import Node
+from actorkit.testing.simulation.store import SimulatedStore
 
 __all__ = ["INJECTIONS", "Injector"]
 
@@ -24,6 +25,15 @@ _FLAP_S = (0.02, 2.0)
 
 def _node(world: Machines, fault: Fault) -> Node:
     return world.node(fault.target) if fault.target else world.nodes[0]
+
+
+def _store(world: Machines, fault: Fault) -> SimulatedStore:
+    if not 0 <= fault.partition < len(world.stores):
+        raise ValueError(
+            f"The fault {fault.kind} names partition {fault.partition}, but the journal's last partition is "
+            f"{len(world.stores) - 1}. Give the simulation more partitions."
+        )
+    return world.stores[fault.partition]
 
 
 def _pairs(world: Machines, target: str, *, to: bool, back: bool) -> list[tuple[str, str]]:
@@ -113,8 +123,9 @@ def _of_store(name: str) -> Callable[[Machines, Fault], End]:
     """A fault that is a probability, up to a half, at the store."""
 
     def inject(world: Machines, fault: Fault) -> End:
-        setattr(world.store.faults, name, fault.intensity / 2)
-        return partial(setattr, world.store.faults, name, 0.0)
+        store = _store(world, fault)
+        setattr(store.faults, name, fault.intensity / 2)
+        return partial(setattr, store.faults, name, 0.0)
 
     return inject
 
@@ -208,57 +219,64 @@ def _crash_at_step(world: Machines, fault: Fault) -> End:
 
 
 def _store_crash(world: Machines, fault: Fault) -> End:
-    world.did["store_crash"] += world.store.up
-    world.store.crash()
-    return world.store.start
+    store = _store(world, fault)
+    world.did["store_crash"] += store.up
+    store.crash()
+    return store.start
 
 
 def _machine_crash(world: Machines, fault: Fault) -> End:
+    store = _store(world, fault)
     node = _node(world, fault)
-    world.did["machine_crash"] += node.process.alive and world.store.up
+    world.did["machine_crash"] += node.process.alive and store.up
     node.crash("with its store")
-    world.store.crash()
+    store.crash()
 
     def boot() -> None:
-        world.store.start()
+        store.start()
         node.start()
 
     return boot
 
 
 def _sync_error(world: Machines, fault: Fault) -> End:
-    faults, number = world.store.faults, world.store.syncs + 1 + int(_SYNCS * fault.intensity)
+    store = _store(world, fault)
+    faults, number = store.faults, store.syncs + 1 + int(_SYNCS * fault.intensity)
     faults.fail_sync.add(number)
     return partial(faults.fail_sync.discard, number)
 
 
 def _disk_full(world: Machines, fault: Fault) -> End:
-    world.store.faults.full = True
-    return partial(setattr, world.store.faults, "full", False)
+    store = _store(world, fault)
+    store.faults.full = True
+    return partial(setattr, store.faults, "full", False)
 
 
 def _slow_disk(world: Machines, fault: Fault) -> End:
-    world.store.faults.slowness = 300.0**fault.intensity
-    return partial(setattr, world.store.faults, "slowness", 1.0)
+    store = _store(world, fault)
+    store.faults.slowness = 300.0**fault.intensity
+    return partial(setattr, store.faults, "slowness", 1.0)
 
 
 def _store_unreachable(world: Machines, fault: Fault) -> End:
+    store = _store(world, fault)
     targets = [fault.target] if fault.target else [node.name for node in world.nodes]
     for target in targets:
-        world.store.faults.unreachable[target] = fault.intensity >= 0.5
+        store.faults.unreachable[target] = fault.intensity >= 0.5
 
     def end() -> None:
         for target in targets:
-            world.store.faults.unreachable.pop(target, None)
+            store.faults.unreachable.pop(target, None)
 
     return end
 
 
 def _stolen_shards(world: Machines, fault: Fault) -> End:
-    if world.store.up and world.store.disk.created:
-        count = world.store.disk.shards
+    store, *others = world.stores
+    if all(each.up and each.disk.created for each in world.stores):
+        count = store.disk.shards
         shards = list(range(count))[: max(1, int(count * fault.intensity))]
-        world.store.steal(shards, owner=f"thief#{world.loop.now_s:.6f}")
+        store.steal(shards, owner=f"thief#{world.loop.now_s:.6f}", others=others)
     return None
 
 
@@ -270,22 +288,45 @@ def _leave(world: Machines, fault: Fault) -> End:
 
 
 def _corrupt_snapshots(world: Machines, fault: Fault) -> End:
-    found = world.store.disk.corrupt_snapshots(part=fault.intensity)
+    store = _store(world, fault)
+    found = store.disk.corrupt_snapshots(part=fault.intensity)
     world.did["corrupt_snapshots"] += found
-    world.trace.note(f"store: {found} snapshots are corrupt now")
+    world.trace.note(f"{store.name}: {found} snapshots are corrupt now")
     return None
 
 
 def _crash_in_snapshot(world: Machines, fault: Fault) -> End:
-    world.store.faults.crash_in_snapshot = fault.intensity
-    return partial(setattr, world.store.faults, "crash_in_snapshot", 0.0)
+    store = _store(world, fault)
+    store.faults.crash_in_snapshot = fault.intensity
+    return partial(setattr, store.faults, "crash_in_snapshot", 0.0)
 
 
 def _store_goes_back(world: Machines, fault: Fault) -> End:
-    length = world.store.disk.length
+    store = _store(world, fault)
+    length = store.disk.length
     world.did["store_goes_back"] += int(length * fault.intensity)
-    world.store.restore(length - int(length * fault.intensity))
+    store.restore(length - int(length * fault.intensity))
     return None
+
+
+def _store_freeze(world: Machines, fault: Fault) -> End:
+    store = _store(world, fault)
+    return store.freeze() if store.up else None
+
+
+def _standby_outage(world: Machines, fault: Fault) -> End:
+    faults = _store(world, fault).faults
+    faults.lacks_standby = True
+    return partial(setattr, faults, "lacks_standby", False)
+
+
+def _store_failover(world: Machines, fault: Fault) -> End:
+    store = _store(world, fault)
+    if fault.intensity < 0.25:
+        store.crash()
+    else:
+        store.faults.lacks_standby = True
+    return store.fail_over
 
 
 INJECTIONS: dict[str, Callable[[Machines, Fault], End]] = {
@@ -320,6 +361,9 @@ INJECTIONS: dict[str, Callable[[Machines, Fault], End]] = {
     "late_appends": _of_store("late_append"),
     "refused_payloads": _of_store("refused_payload"),
     "member_partition": _member_partition,
+    "store_freeze": _store_freeze,
+    "standby_outage": _standby_outage,
+    "store_failover": _store_failover,
 }
 """The beginning of each kind of fault."""
 
@@ -344,9 +388,8 @@ class Injector:
             return
         world = self._world
         self.begun.append(fault)
-        world.trace.note(
-            f"fault: {fault.kind} {fault.target} for {fault.duration_s:.3f} s, intensity {fault.intensity:.3f}"
-        )
+        target = f"{fault.target} (partition {fault.partition})" if fault.partition else fault.target
+        world.trace.note(f"fault: {fault.kind} {target} for {fault.duration_s:.3f} s, intensity {fault.intensity:.3f}")
         end = INJECTIONS[fault.kind](world, fault)
         if end is not None:
             self._ends[number] = end
@@ -366,7 +409,8 @@ class Injector:
         self._world.trace.note("fault: all is healed")
         for number in list(self._ends):
             self._ends.pop(number)()
-        self._world.store.heal()
+        for store in self._world.stores:
+            store.heal()
         for node in self._world.nodes:
             node.process.at_step = None
             node.start()

@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
+from typing import TYPE_CHECKING
 
+from actorkit.journal.protocols import Store
+from actorkit.testing.simulation.disk import Disk
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.network import Network, NetworkSettings
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreSettings
 from actorkit.testing.simulation.trace import WorldTrace
+
+if TYPE_CHECKING:
+    from random import Random
 
 __all__ = ["Machines"]
 
@@ -31,13 +38,38 @@ class Machines:
         """The real effects of each kind of fault: messages lost, processes ended, writes failed, clocks set."""
         self.network = Network(self.loop, stream(seed, "network"), settings=network, note=note, did=self.did)
         self.store = SimulatedStore(self.loop, stream(seed, "store"), settings=store, note=note, did=self.did)
+        """The journal's server. With several partitions, it is the server of partition 0."""
+        self.stores = [self.store]
+        """The server of each partition."""
         self.nodes: list[Node] = []
+        self.split_store(store.partitions)
+
+    @property
+    def stored(self) -> Store:
+        """The data of all partitions, for checkers. Its reads never wait or fail. Get it anew after time has passed."""
+        return Disk.joined([each.disk for each in self.stores])
+
+    def split_store(self, partitions: int) -> None:
+        """Adds servers until the journal has this many ``partitions``. Call it before ``add_nodes``."""
+        if partitions < 1:
+            raise ValueError(f"partitions is {partitions}, but a journal needs at least 1.")
+        for number in range(len(self.stores), partitions):
+            name, home = f"store-{number}", self.store
+            random = stream(self.seed, name)
+            self.stores.append(
+                SimulatedStore(self.loop, random, settings=home.settings, note=home.note, did=self.did, name=name)
+            )
+        for each in self.stores:
+            each.on_crash = partial(self._restart, each, stream(self.seed, f"{each.name}/restart"))
+
+    def _restart(self, store: SimulatedStore, random: Random) -> None:
+        self.loop.call_in(self.loop.world, 0.05 + random.random(), store.start)
 
     def add_nodes(self, count: int, settings: NodeSettings) -> None:
         """Adds nodes, named from ``node-1`` on, without starting them."""
         for _ in range(count):
             name = f"node-{len(self.nodes) + 1}"
-            self.nodes.append(Node(name, settings, self.seed, self.store, self.network, self.trace))
+            self.nodes.append(Node(name, settings, self.seed, self.stores, self.network, self.trace))
 
     def node(self, name: str) -> Node:
         return next(node for node in self.nodes if node.name == name)

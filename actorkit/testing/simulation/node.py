@@ -20,7 +20,7 @@ from actorkit.testing.simulation.clients import Door
 from actorkit.testing.simulation.network import Network
 from actorkit.testing.simulation.process import MachineClock, Process
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
-from actorkit.testing.simulation.store import SimulatedStore, StoreConnection
+from actorkit.testing.simulation.store import SimulatedStore, connect
 from actorkit.testing.simulation.trace import WorldTrace
 from actorkit.testing.simulation.transport import SimulatedTransport
 from actorkit.workflow.dependencies import Override
@@ -65,14 +65,20 @@ class Node:
     _is_client = False
 
     def __init__(
-        self, name: str, settings: NodeSettings, seed: int, store: SimulatedStore, network: Network, trace: WorldTrace
+        self,
+        name: str,
+        settings: NodeSettings,
+        seed: int,
+        store: SimulatedStore | Sequence[SimulatedStore],
+        network: Network,
+        trace: WorldTrace,
     ) -> None:
         self.name = name
         self.lives = 0
         """The number of times that a process was started."""
         self._seed = seed
-        self._loop = store.loop
-        self._store = store
+        self._stores = [store] if isinstance(store, SimulatedStore) else store
+        self._loop = self._stores[0].loop
         self._network = network
         self._trace = trace
         self._settings = settings
@@ -109,7 +115,7 @@ class Node:
             system = Context().run(
                 partial(
                     _System,
-                    StoreConnection(self._store, node=self.name, process=process),
+                    connect(self._stores, node=self.name, process=process),
                     name=self.name,
                     shards=settings.shards,
                     entities=settings.entities,

@@ -4,6 +4,9 @@ A request travels to the server, queues if it is a write, and is written, synced
 drawn from the seed, and may fail. An acknowledged write has been synced, unless ``StoreSettings.sync`` is false. That
 switch, ``fence``, ``expect`` and ``settle`` break guarantees on purpose, to test that the checkers notice.
 
+The server has a synchronous standby. An acknowledged write has reached it, together with all earlier writes. An
+unacknowledged write can be visible to reads, and then be lost in a fail-over.
+
 Every node has its own ``StoreConnection`` as its ``Store``. A request that was sent takes its course: cancelling the
 call or killing the process does not recall it.
 """
@@ -11,22 +14,26 @@ call or killing the process does not recall it.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.checks import SHARDS_DEFAULT
+from actorkit.journal.partitioned.partition import Partition
+from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.journal.parts import WRITES, StoreParts, parts_of
 from actorkit.journal.protocols import (
     Append,
     AppendResult,
     Capabilities,
     Refused,
+    Store,
 )
 from actorkit.testing.forwarding import ForwardingStore
-from actorkit.testing.simulation.disk import Disk, Write
+from actorkit.testing.simulation.disk import Disk, Write, without_waiting
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.process import Process
 
@@ -34,7 +41,7 @@ if TYPE_CHECKING:
     import asyncio
     from random import Random
 
-__all__ = ["SimulatedStore", "StoreConnection", "StoreFaults", "StoreSettings"]
+__all__ = ["SimulatedStore", "StoreConnection", "StoreFaults", "StoreSettings", "connect"]
 
 Span = tuple[float, float]
 """The minimum and maximum of a delay, in seconds."""
@@ -67,6 +74,8 @@ class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
     """If false, appends that expect another sequence number are stored."""
     settle: bool = True
     """If false, a message or reminder can be acknowledged twice, and so take effect twice."""
+    partitions: int = 1
+    """The number of the journal's partitions. Each has a simulated server of its own."""
 
 
 class StoreFaults:
@@ -99,6 +108,8 @@ class StoreFaults:
         """The chance that the store crashes while it writes a snapshot."""
         self.unreachable: dict[str, bool] = {}
         """The nodes that cannot reach the store. True means that calls fail at once, false that they time out."""
+        self.lacks_standby = False
+        """True if the standby is cut off. Writes then become visible, and fail with an unknown outcome."""
 
 
 class StoreRequest:
@@ -134,7 +145,7 @@ class StoreRequest:
 
 
 class SimulatedStore:
-    """The simulated database server that all nodes of a ``World`` share."""
+    """The simulated database server that all nodes of a ``World`` share, or the server of one partition."""
 
     def __init__(
         self,
@@ -145,9 +156,11 @@ class SimulatedStore:
         note: Callable[[str], None] = lambda line: None,
         disk: Disk | None = None,
         did: Counter[str] | None = None,
+        name: str = "store",
     ) -> None:
         """``note`` receives a line for each event in the store, and ``did`` counts the requests that each fault hit."""
         self.loop = loop
+        self.name = name
         self.did = Counter[str]() if did is None else did
         self.settings = settings
         self.faults = StoreFaults()
@@ -164,7 +177,7 @@ class SimulatedStore:
         """Called when the store has crashed by itself. The callback must ``start`` it again."""
         self._random = random
         self.secret = random.randbytes(32)
-        self._process = loop.new_process("store")
+        self._process = loop.new_process(self.name)
         self._queue: deque[StoreRequest] = deque()
         self._serving: StoreRequest | None = None
         self._written = False
@@ -193,7 +206,7 @@ class SimulatedStore:
         if request.method == "append" and faults.late_append and random.random() < faults.late_append:
             late_s = self._drawn(faults.late_s)
             self.did["late_appends"] += 1
-            self.note(f"store: an append of {request.connection.node} is late by {late_s:.3f} s")
+            self.note(f"{self.name}: an append of {request.connection.node} is late by {late_s:.3f} s")
             delay_s += late_s
             if late_s > self.settings.append_timeout_s:
                 self._lose(request)
@@ -206,6 +219,9 @@ class SimulatedStore:
             self._lose(request)
         else:
             self.loop.call_in(self._process, delay_s, self._arrive, request)
+            if self._process.holds:
+                self.did["store_freeze"] += 1
+                self._lose(request)
 
     def _lose(self, request: StoreRequest) -> None:
         """Drop a request without an answer, so that its caller times out."""
@@ -219,9 +235,12 @@ class SimulatedStore:
 
     def _arrive(self, request: StoreRequest) -> None:
         connection = request.connection
-        if connection.generation not in (0, self.disk.generation):
+        if 0 < connection.generation < self.disk.restored_generation:
             self._answer(request, JournalFailed("the store has gone back to an older copy: this process must end"))
-        elif request.shifts:
+            return
+        if connection.generation:
+            connection.generation = self.disk.generation
+        if request.shifts:
             self._queue.append(request)
             if self._serving is None:
                 self._serve()
@@ -265,7 +284,7 @@ class SimulatedStore:
             self._served(JournalUnavailable("no space left on the device: nothing was stored"))
             return
         if self.writes in faults.fail_write or (faults.write_error and random.random() < faults.write_error):
-            self.note(f"store: write {self.writes} fails ({request.method} of {request.connection.node})")
+            self.note(f"{self.name}: write {self.writes} fails ({request.method} of {request.connection.node})")
             self.did["write_errors"] += 1
             self._limbo = Write(*self._call_of(request))
             self._served(AppendUncertain("input/output error: whether the write is stored is unknown"))
@@ -274,7 +293,7 @@ class SimulatedStore:
         snapshot = request.method == "save_snapshot"
         if snapshot and faults.crash_in_snapshot and random.random() < faults.crash_in_snapshot:
             self.did["crash_in_snapshot"] += 1
-            self.note("store: crashes while it writes a snapshot")
+            self.note(f"{self.name}: crashes while it writes a snapshot")
             self._crash_by_itself()
             return
         if self.settings.sync:
@@ -287,7 +306,7 @@ class SimulatedStore:
 
     def _sync_late(self) -> None:
         self._sync_scheduled = False
-        self.disk.sync()
+        self.disk.replicate()
 
     def _synced(self) -> None:
         request = self._serving
@@ -296,7 +315,7 @@ class SimulatedStore:
         if self.syncs in self.faults.fail_sync or (
             self.faults.sync_error and self._random.random() < self.faults.sync_error
         ):
-            self.note(f"store: sync {self.syncs} fails ({request.method} of {request.connection.node})")
+            self.note(f"{self.name}: sync {self.syncs} fails ({request.method} of {request.connection.node})")
             self.did["sync_error"] += 1
             self._answer(request, JournalFailed("input/output error in fsync: this process must end"))
             self._crash_by_itself()
@@ -323,10 +342,16 @@ class SimulatedStore:
             for number in refused:
                 result.insert(number, Refused("injected: the payload is not acceptable"))
         else:
-            self.note(f"store: {method} of {request.connection.node}: {result!r}")
+            self.note(f"{self.name}: {method} of {request.connection.node}: {result!r}")
+        if self.faults.lacks_standby:
+            self.did["standby_outage"] += 1
+            self._served(request.broken("the standby has not confirmed the commit"))
+            return
+        if self.settings.sync:
+            self.disk.replicate()
         if self.faults.lost_answer and self._random.random() < self.faults.lost_answer:
             self.did["lost_store_answers"] += 1
-            self.note(f"store: the answer to {method} of {request.connection.node} is lost")
+            self.note(f"{self.name}: the answer to {method} of {request.connection.node} is lost")
             if self._random.random() < 0.5:
                 self._lose(request)
                 self._next()
@@ -348,8 +373,8 @@ class SimulatedStore:
     def _noted(self, request: StoreRequest, batch: list[Append], results: list[AppendResult]) -> list[AppendResult]:
         for append, result in zip(batch, results, strict=True):
             self.note(
-                f"store: append of {request.connection.node}: {append.stream} {append.expected}+{len(append.events)} "
-                f"epoch {append.epoch} key {append.key}: {result!r}"
+                f"{self.name}: append of {request.connection.node}: {append.stream} "
+                f"{append.expected}+{len(append.events)} epoch {append.epoch} key {append.key}: {result!r}"
             )
         return results
 
@@ -409,7 +434,7 @@ class SimulatedStore:
         self._limbo = None
         lost = self.disk.unsynced
         self.disk.crash(self._random.randint(0, lost))
-        self.note(f"store: crashes with {lost} writes not synced; {self.disk.length} are left")
+        self.note(f"{self.name}: crashes with {lost} writes not synced; {self.disk.length} are left")
         self._sync_scheduled = False
         self._queue.clear()
         for request in list(self._open_requests):
@@ -422,8 +447,26 @@ class SimulatedStore:
     def start(self) -> None:
         """Start the store again, with the data that a crash has left."""
         if not self.up:
-            self._process = self.loop.new_process("store")
-            self.note("store: is up again")
+            self._process = self.loop.new_process(self.name)
+            self.note(f"{self.name}: is up again")
+
+    def freeze(self) -> Callable[[], None]:
+        """Pause the server, and return the function that resumes it. It then executes even timed-out requests."""
+        self.loop.pause(self._process)
+        for request in list(self._open_requests):
+            self._lose(request)
+        return partial(self.loop.resume, self._process)
+
+    def fail_over(self) -> None:
+        """Kill the server and promote its standby, which has none or some of the unreplicated writes."""
+        self.crash()
+        behind = self.disk.unreplicated
+        kept = self._random.choice([0, self._random.randint(0, behind)])
+        self.disk.promote(kept)
+        self.did["store_failover"] += 1
+        self.note(f"{self.name}: fails over and loses {behind - kept} writes, generation {self.disk.generation}")
+        self.faults.lacks_standby = False
+        self.start()
 
     def heal(self) -> None:
         """End all faults, start the store, and fail the requests whose answers were lost."""
@@ -436,33 +479,36 @@ class SimulatedStore:
         """Restore the backup that holds the first ``length`` writes, and break all connections."""
         self.crash()
         self.disk.restore(length)
-        self.note(f"store: goes back to write {self.disk.length}, generation {self.disk.generation}")
+        self.note(f"{self.name}: goes back to write {self.disk.length}, generation {self.disk.generation}")
         self.start()
 
-    def steal(self, shards: list[int], *, owner: str) -> None:
+    def steal(self, shards: list[int], *, owner: str, others: Sequence[SimulatedStore] = ()) -> None:
         """Declare the live owners of ``shards`` failed, and give all their shards to ``owner``, so that ownership is
         split.
 
         The new owner never writes or sends a heartbeat. The other nodes take the shards back once its lease has
-        expired.
+        expired. ``others`` are the journal's further partitions.
         """
-        statuses = self.disk.read("status", (), {})
+        disks = [self.disk, *(each.disk for each in others)]
+        statuses = without_waiting(Disk.joined(disks).status())
         victims = {statuses[shard].owner for shard in shards} - {""}
         members = self.disk.write(Write("announce", (owner, b""), {"joins": True}))
         gone = [(each.member, each.beats) for each in members if each.member in victims]
         taken = [status.shard for status in statuses if status.owner in victims or status.shard in shards]
         self.disk.write(Write("announce", (owner, b""), {"gone": gone}))
-        self.disk.write(Write("acquire", (taken,), {"owner": owner}))
-        self.disk.sync()
+        for number, disk in enumerate(disks):
+            epochs = {shard: statuses[shard].epoch for shard in taken if shard % len(disks) == number}
+            disk.write(Write("take_leases", (epochs,), {"owner": owner}))
+            disk.replicate()
         self.did["stolen_shards"] += len(taken)
-        self.note(f"store: {owner} takes {taken}")
+        self.note(f"{self.name}: {owner} takes {taken}")
 
     def create(self, shards: int | None) -> int:
         """Open or create the store for a connection, and return its number of shards."""
         if not self.disk.created:
             wanted = SHARDS_DEFAULT if shards is None else shards
             self.disk.write(Write("open", (wanted,), {}))
-            self.disk.sync()
+            self.disk.replicate()
         elif shards is not None and shards != self.disk.shards:
             raise NamespaceMismatch("shards", self.disk.shards, shards)
         return self.disk.shards
@@ -529,3 +575,11 @@ class StoreConnection(ForwardingStore):
 
     async def close(self) -> None:
         self._open = False
+
+
+def connect(stores: Sequence[SimulatedStore], *, node: str = "", process: Process | None = None) -> Store:
+    """Return one process's ``Store``: a connection to the only server, or the router over a connection to each."""
+    connections = [StoreConnection(store, node=node, process=process) for store in stores]
+    if len(connections) == 1:
+        return connections[0]
+    return PartitionedStore([Partition(number, each) for number, each in enumerate(connections)])

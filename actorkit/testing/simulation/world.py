@@ -47,8 +47,9 @@ __all__ = ["World"]
 T = TypeVar("T")
 
 _POLL_S = 0.001
-_EXPECTED = frozenset({"journal.failed", "entity.recovery_failed"})
+_EXPECTED = frozenset({"journal.failed", "entity.recovery_failed", "partition.unavailable"})
 """Errors that are logged because of the faults; any other one is a finding."""
+_BLOCKED_BY_PARTITION = re.compile(r"transaction\.promise_blocked .*why=Another partition")
 
 
 class World(Machines):
@@ -74,7 +75,7 @@ class World(Machines):
             node: The program and settings of each node.
             nodes: The number of nodes.
             plan: The faults to inject.
-            store: The store's latencies.
+            store: The store's latencies and its number of partitions.
             network: The network's latency.
             time_max_s: The virtual time after which the run counts as stuck.
             lines_kept: The number of trace lines that are kept for `report`.
@@ -83,13 +84,11 @@ class World(Machines):
         super().__init__(seed, store, network, time_max_s=time_max_s, lines_kept=lines_kept)
         self.plan = plan
         self.repeat = repeat
-        self.store.on_crash = self._store_crashed
         self.add_nodes(nodes, node)
         self.complaints: list[str] = []
         """The logged errors that no fault explains, including allowed ones."""
-        self._allowed: list[re.Pattern[str]] = []
+        self._allowed = [_BLOCKED_BY_PARTITION]
         self._deadline_s = node.system.persistence.deadline_default_s
-        self._store_random = stream(seed, "store/restart")
 
     # -------------------------------------------------------------------------------------------------------- running
 
@@ -132,9 +131,6 @@ class World(Machines):
         await self.up()
         Injector(self, self.plan)
         return await story(self)
-
-    def _store_crashed(self) -> None:
-        self.loop.call_in(self.loop.world, 0.05 + self._store_random.random(), self.store.start)
 
     async def up(self) -> None:
         """Waits until all nodes are up."""
