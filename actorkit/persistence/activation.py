@@ -46,7 +46,7 @@ _BACKOFF_MAX_S: Final = 1.0
 
 
 class Activator:
-    """Activates entities. Their calls wait meanwhile."""
+    """Activates the entities of one partition. Their calls wait meanwhile."""
 
     def __init__(
         self, services: EntityServices, *, activated: Callable[[Entity], None], unreadable: Callable[[Entity], None]
@@ -120,7 +120,7 @@ class Activator:
                 # The shard was lost, and its calls have been routed again.
                 return
             if why := self._services.blocked.get(entity.stream):
-                raise JournalCorrupt(why)
+                raise type(why)(*why.args)
             recovery = await self._recover_in_turn(entity)
             if old is not None:
                 reconciled = await reconcile(entity, old, recovery.sequence)

@@ -90,7 +90,7 @@ class Deduplicator:
         entity.waiting = deque() if entity.waiting is None else entity.waiting
         entity.waiting.appendleft(call)
         if call.key is not None:
-            gate.services.key_reads.ask(self.keys)
+            gate.services.key_reads.ask(self.keys, gate.shard.number)
         else:
             # The read waits for an empty gate. It could otherwise miss an append that is stored while it runs.
             gate.on_empty = lambda: gate.services.begin_task(self._look_up_resent(), "actorkit.repetition")

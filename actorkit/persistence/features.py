@@ -8,6 +8,7 @@ from typing import Final
 import structlog
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.partitioned.bulkheads import home_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
 
@@ -24,6 +25,7 @@ class JournalFeatures:
 
     def __init__(self, store: Store, now_s: Callable[[], float]) -> None:
         self._store = store
+        self._home = home_of(store)
         self._now_s = now_s
         self._used: dict[Feature, int] = {}
         """The ``Store.generation`` at which each feature was last seen on. A database fail-over may turn it off."""
@@ -37,7 +39,7 @@ class JournalFeatures:
             self._add(feature)
 
     def _add(self, feature: Feature) -> None:
-        self._used[feature] = self._store.generation
+        self._used[feature] = self._home.generation
         self._rejected_until_s.pop(feature, None)
 
     def was_used(self, feature: Feature) -> bool:
@@ -45,7 +47,7 @@ class JournalFeatures:
 
     def is_on(self, feature: Feature) -> bool:
         """Return True if records that need the feature may be appended now."""
-        return self._used.get(feature) == self._store.generation
+        return self._used.get(feature) == self._home.generation
 
     def may_try(self, feature: Feature) -> bool:
         """Return False if the journal has recently rejected the feature."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, Protocol
 
 from actorkit.errors import JournalError
+from actorkit.journal.partitioned.bulkheads import PerPartition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import UNDECIDED, AskedKey
@@ -41,18 +42,26 @@ class KeyReads:
     """Looks up the idempotency keys of many entities in shared reads. Each entity is queued at most once."""
 
     def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
+        self._readers = PerPartition(store, lambda _: _Reader(store, begin_task))
+
+    def ask(self, asker: KeyAsker, shard: int) -> None:
+        reader = self._readers.all[shard % self._readers.count]
+        reader.queue.append(asker)
+        reader.start()
+
+
+class _Reader:
+    """The lookups of one partition."""
+
+    def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
         self._store = parts_of(store).bulk
         self._begin_task = begin_task
-        self._queue: deque[KeyAsker] = deque()
+        self.queue: deque[KeyAsker] = deque()
         self._readers = 0
         self._is_starting = False
 
-    def ask(self, asker: KeyAsker) -> None:
-        self._queue.append(asker)
-        self._start_reader()
-
-    def _start_reader(self) -> None:
-        if self._queue and not self._is_starting and self._readers < _READS_MAX:
+    def start(self) -> None:
+        if self.queue and not self._is_starting and self._readers < _READS_MAX:
             self._is_starting = True
             self._readers += 1
             self._begin_task(self._read_queue(), "actorkit.keys")
@@ -60,7 +69,7 @@ class KeyReads:
     async def _read_queue(self) -> None:
         self._is_starting = False
         try:
-            while self._queue:
+            while self.queue:
                 await self._read_once()
         finally:
             self._readers -= 1
@@ -68,12 +77,12 @@ class KeyReads:
     async def _read_once(self) -> None:
         askers: list[tuple[KeyAsker, list[AskedKey]]] = []
         asked: list[AskedKey] = []
-        while self._queue and len(asked) < _KEYS_AT_ONCE:
-            asker = self._queue.popleft()
+        while self.queue and len(asked) < _KEYS_AT_ONCE:
+            asker = self.queue.popleft()
             wanted = asker.keys_wanted(_KEYS_AT_ONCE - len(asked))
             askers.append((asker, wanted))
             asked += wanted
-        self._start_reader()
+        self.start()
         call_soon = asyncio.get_running_loop().call_soon
         store = self._store
         try:

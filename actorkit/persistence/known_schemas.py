@@ -11,7 +11,7 @@ To distinguish a class that was forgotten from one that a newer release added, t
 of their first start. A release is identified by a digest of its declarations, and each schema has the number of the
 release that first stored it. A known release tolerates schemas with higher numbers. An unknown release must be
 compatible with all schemas, and with the pending messages and reminders. For that last check, a change to the commands
-alone makes a release unknown.
+alone makes a release unknown. So only a known release can start while a partition is unavailable.
 """
 
 from __future__ import annotations
@@ -21,9 +21,11 @@ from hashlib import blake2b
 from math import inf
 from typing import Final, TypeAlias
 
-from actorkit.errors import DeclarationError, EventMismatch
+from actorkit.errors import DeclarationError, EventMismatch, JournalUnavailable
+from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
+from actorkit.logs import get_logger
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.pending import check_pending, commands_digest
 from actorkit.serialization.schemas import defaulted_fields, incompatibilities
@@ -38,6 +40,12 @@ MODULE: Final = "."
 Problem: TypeAlias = tuple[str, str]
 """The description of an incompatibility, and advice on how to fix it."""
 
+_log = get_logger("actorkit.persistence")
+
+_NEW_RELEASE = (
+    "This release of the program is new to the journal, so it must be checked against all partitions. Start a release "
+    "that has run before, or retry when all partitions are available. "
+)
 _NO_CLASS = (
     "If the class was renamed, keep the stored name: class ...(PersistentActor[...], name={type!r}). If its module is "
     "imported later, import it before the start. If it belongs to another application, use a separate journal. If it "
@@ -166,9 +174,12 @@ async def check_schemas(
     declaring such a type once no stream is left.
 
     Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
-    ``EventMismatch`` with all incompatibilities.
+    ``EventMismatch`` with all incompatibilities, and ``JournalUnavailable`` if a new release cannot be checked.
     """
-    found = await parts_of(store).schemas.read_schemas()
+    with partial_reads() as missing:
+        found = await parts_of(store).schemas.read_schemas()
+    if 0 in missing:
+        raise JournalUnavailable(missing[0])
     if not owns:
         found = StoredForms([schema for schema in found.forms if schema.type in declared], found.releases)
     # Omit the types that are declared on first use, so that using them does not change the digest of a program.
@@ -180,13 +191,21 @@ async def check_schemas(
     digest = blake2b(repr([*program, *sorted(jobs)]).encode(), digest_size=16).hexdigest()
     # Entries are "events:commands". Earlier versions of actorkit wrote "events" alone.
     release = min((n for entry, n in found.releases.items() if entry.partition(":")[0] == digest), default=None)
-    retired = await _retired(store, found.forms, declared, expiring_event)
+    with partial_reads() as unlisted:
+        retired = await _retired(store, found.forms, declared, expiring_event)
     needed = [schema for schema in found.forms if schema.type not in retired]
     problems, newer = _compared(needed, declared, inf if release is None else release)
     if problems:
         raise EventMismatch(problems)
     entry = f"{digest}:{commands_digest(types)}" if owns else digest
-    if entry not in found.releases and (owns or release is None):
+    is_new = entry not in found.releases and (owns or release is None)
+    if why := " ".join((unlisted | missing).values()):
+        if is_new and not read_only and (owns or types):
+            raise JournalUnavailable(_NEW_RELEASE + why)
+        _log.warning("node.schemas_incomplete", why=why)
+        # A release that has not been checked in full must not become known.
+        read_only = True
+    if is_new:
         if owns and found.releases:
             await check_pending(store, declared)
         number = len(found.releases) + 1 if read_only else await parts_of(store).schemas.register_release(entry)

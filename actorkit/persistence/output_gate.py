@@ -27,6 +27,7 @@ from typing import Any, Protocol
 from actorkit._util.spans import CommandSpan
 from actorkit.errors import AppendUncertain, CallError, JournalError, JournalFailed, Overloaded
 from actorkit.ids import PersistenceId
+from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.records import Append, Appended, AppendResult, Fenced, Gone, Outdated, Refused, StoredSnapshot
 from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
@@ -155,7 +156,7 @@ class OutputGate:
                 call.reply(reply)
             else:
                 call.fail(error)
-        elif size_bytes and self.services.memory.answers_bytes + size_bytes > limit:
+        elif size_bytes and self.services.memory.answers_bytes + size_bytes > limit and self._exceeds_share(size_bytes):
             what = "the buffer of query replies that wait for a commit"
             call.fail(Overloaded(what, limit=limit, setting="PersistenceSettings.answers_max_bytes"))
         else:
@@ -164,12 +165,27 @@ class OutputGate:
             self.hold(answer)
             self.send_ready()
 
+    def _exceeds_share(self, size_bytes: int) -> bool:
+        """Return whether a reply exceeds its partition's share of ``answers_max_bytes``, which no other can take."""
+        services = self.services
+        count, used = partition_count(services.store), services.memory.answers_bytes_by_shard
+        if count == 1:
+            return True
+        shards = range(self.shard.number % count, services.store.shards, count)
+        return (size_bytes + sum([used[shard] for shard in shards])) * count > services.settings.answers_max_bytes
+
+    def _count_bytes(self, size_bytes: int) -> None:
+        memory = self.services.memory
+        memory.answers_bytes += size_bytes
+        memory.answers_bytes_by_shard[self.shard.number] += size_bytes
+
     def hold(self, answer: Answer) -> None:
         """Queue an answer, without submitting or sending anything."""
         if type(self.answers) is not deque:
             self.answers = deque(self.answers or ())
         self.answers.append(answer)
-        self.services.memory.answers_bytes += answer.size_bytes
+        if answer.size_bytes:
+            self._count_bytes(answer.size_bytes)
 
     def send_ready(self) -> None:
         """Send the answers that may leave, in order. A closed gate sends nothing."""
@@ -184,7 +200,7 @@ class OutputGate:
                 return
             del answers[0]
             if answer.size_bytes:
-                self.services.memory.answers_bytes -= answer.size_bytes
+                self._count_bytes(-answer.size_bytes)
             self.send(answer)
         self.answers = None
         if self.on_empty is not None:
@@ -232,8 +248,8 @@ class OutputGate:
 
     def close(self) -> None:
         """Stop sending replies. The unsent answers stay queued, and the results of their commits are still recorded."""
-        if self.owner is not None:
-            self.services.memory.answers_bytes -= sum(answer.size_bytes for answer in self.answers or ())
+        if self.owner is not None and self.answers:
+            self._count_bytes(-sum(answer.size_bytes for answer in self.answers))
         self.owner = self.keys = self.on_empty = None
 
 

@@ -71,6 +71,7 @@ class MemoryUse:
     """The estimated serialized size of all active entities' states."""
     answers_bytes: int = 0
     """The size of the query replies that wait at the entities' output gates."""
+    answers_bytes_by_shard: Counter[int] = field(default_factory=Counter[int])
     keys_bytes: int = 0
     """The size of the entities' key fingerprints: short hashes of idempotency keys, which save journal reads."""
 

@@ -1,4 +1,4 @@
-"""Makes snapshots, and stores them in the background, one at a time, so that they do not delay commands.
+"""Makes snapshots, and stores them in the background, one at a time per partition, so that they delay no command.
 
 Snapshots are expendable. A failure is counted and logged, and no caller waits for the result. Only ``JournalFailed``,
 after which the journal cannot be trusted, is passed to ``fatal``. A fault in one snapshot usually affects all entities
@@ -15,6 +15,7 @@ from typing import Any, Final
 import structlog
 
 from actorkit.errors import JournalError, JournalFailed
+from actorkit.journal.partitioned.bulkheads import PerPartition
 from actorkit.journal.protocols import SnapshotStore, StoredSnapshot
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.snapshots import OTHER_CODE, encode_snapshot
@@ -34,8 +35,19 @@ Without the pause a busy entity would write snapshots constantly, which in SQLit
 _log = structlog.get_logger("actorkit.persistence")
 
 
+class _Queue:
+    """The snapshots that wait for one partition, and the task that stores them."""
+
+    def __init__(self) -> None:
+        self.waiting: OrderedDict[str, StoredSnapshot] = OrderedDict()
+        self.task: asyncio.Task[None] | None = None
+        self.saving = ""
+        """The stream whose snapshot is being stored."""
+        self.is_discarded = False
+
+
 class SnapshotWriter:
-    """The queue of snapshots to store, and its task. A newer snapshot of a stream replaces one that is waiting."""
+    """Queues snapshots and stores them. A newer snapshot of a stream replaces one that is waiting."""
 
     def __init__(
         self, store: SnapshotStore, *, keep: int, waiting_max: int, fatal: Callable[[JournalFailed], None]
@@ -44,14 +56,14 @@ class SnapshotWriter:
         self._fatal = fatal
         self._keep = keep
         self._waiting_max = waiting_max
-        self._waiting: OrderedDict[str, StoredSnapshot] = OrderedDict()
-        self._task: asyncio.Task[None] | None = None
-        self._saving = ""
-        """The stream whose snapshot is being stored."""
-        self._is_discarded = False
+        self._queues = PerPartition(store, lambda _: _Queue())
         self._logged: set[tuple[str, str]] = set()
         self.saved = 0
         self.failed = 0
+
+    @property
+    def is_idle(self) -> bool:
+        return all(queue.task is None for queue in self._queues.all)
 
     def make(
         self, entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
@@ -79,50 +91,54 @@ class SnapshotWriter:
 
     def save(self, snapshot: StoredSnapshot) -> None:
         """Queue a snapshot for storing. Its last event must already be durable."""
-        self._waiting[snapshot.stream] = snapshot
-        if len(self._waiting) > self._waiting_max:
-            self._waiting.popitem(last=False)
-        if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._save_all(), name="actorkit.snapshots")
+        queue = self._queues.of_stream(snapshot.stream)
+        queue.waiting[snapshot.stream] = snapshot
+        if len(queue.waiting) > self._waiting_max:
+            queue.waiting.popitem(last=False)
+        if queue.task is None:
+            queue.task = asyncio.get_running_loop().create_task(self._save_all(queue), name="actorkit.snapshots")
 
     def discard(self, stream: str) -> None:
         """Drop the snapshots of a deleted entity: the one that is waiting, and the one that is being stored."""
-        self._waiting.pop(stream, None)
-        self._is_discarded |= stream == self._saving
+        queue = self._queues.of_stream(stream)
+        queue.waiting.pop(stream, None)
+        queue.is_discarded |= stream == queue.saving
 
     async def close(self) -> None:
         """Stop at once, and drop the snapshots that are waiting."""
-        self._waiting.clear()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        for queue in self._queues.all:
+            queue.waiting.clear()
+        tasks = [queue.task for queue in self._queues.all if queue.task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _save(self, snapshot: StoredSnapshot) -> None:
-        self._saving, self._is_discarded = snapshot.stream, False
+    async def _save(self, queue: _Queue, snapshot: StoredSnapshot) -> None:
+        queue.saving, queue.is_discarded = snapshot.stream, False
         try:
             await self._store.save_snapshot(snapshot, keep=self._keep)
         finally:
-            self._saving = ""
-        if self._is_discarded:
+            queue.saving = ""
+        if queue.is_discarded:
             await self._store.delete_snapshots(snapshot.stream)
 
-    async def _save_all(self) -> None:
+    async def _save_all(self, queue: _Queue) -> None:
         loop = asyncio.get_running_loop()
         try:
-            while self._waiting:
-                stream, snapshot = self._waiting.popitem(last=False)
+            while queue.waiting:
+                stream, snapshot = queue.waiting.popitem(last=False)
                 begun_s = loop.time()
                 try:
-                    await self._save(snapshot)
+                    await self._save(queue, snapshot)
                     self.saved += 1
                 except JournalFailed as error:
                     self.failed += 1
-                    self._waiting.clear()
+                    queue.waiting.clear()
                     self._fatal(error)
                 except JournalError as error:
                     self.failed += 1
                     _log.warning("snapshot.not_saved", stream=stream, sequence=snapshot.sequence, why=str(error))
-                if self._waiting.keys() <= {stream}:
+                if queue.waiting.keys() <= {stream}:
                     await asyncio.sleep(min(_PAUSE_TIMES * (loop.time() - begun_s), _PAUSE_MAX_S))
         finally:
-            self._task = None
+            queue.task = None

@@ -41,6 +41,7 @@ class Gauges:
         self._name = name
         self._oldest_s: float | None = None
         self._measured_s = time.monotonic()
+        self._partial_since_s: float | None = None
         self.dead_letters = 0
         self.reason = ""
 
@@ -68,7 +69,15 @@ class Gauges:
         """Takes the time of the oldest unprocessed record, or ``None`` if there is none."""
         self._oldest_s, self._measured_s = None if time_us is None else time_us / 1e6, time.monotonic()
 
+    def set_partial(self, is_partial: bool) -> None:
+        """While a partition cannot be read, the lag grows even if the other partitions are up to date."""
+        self._partial_since_s = (self._partial_since_s or time.monotonic()) if is_partial else None
+
     def lag_s(self) -> float:
+        since_s = self._partial_since_s
+        return max(self._measured_lag_s(), 0.0 if since_s is None else time.monotonic() - since_s)
+
+    def _measured_lag_s(self) -> float:
         if (oldest_s := self._oldest_s) is not None:
             return max(0.0, time.time() - oldest_s)
         unknown_s = time.monotonic() - self._measured_s

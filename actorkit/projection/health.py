@@ -13,6 +13,8 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.identity import is_journal, journal_id
+from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.projection.gauges import Gauges
@@ -110,6 +112,8 @@ class Health:
         self.switch_error = ""
         self.waits_for = ""
         """The temporary error that the last batch failed with."""
+        self._missing: dict[int, str] = {}
+        """The partitions that the last check could not read, each with the reason."""
         self.gauges = Gauges(output.name)
         self.is_active = False
         """True if it is neither paused nor stopped."""
@@ -126,6 +130,12 @@ class Health:
         self._logged: Problem | None = None
         self._reported = ""
         self._log_again_s = self._switch_again_s = self._clear_again_s = 0.0
+
+    @property
+    def waiting(self) -> str:
+        """The report of a temporary problem, or an empty string."""
+        why = " ".join(self._missing.values()).rstrip(".") or self.waits_for
+        return why and WAITS + why
 
     def doubt(self) -> None:
         """Makes the next check compare all digests."""
@@ -164,8 +174,11 @@ class Health:
             self.gauges.set_dead_letters(len(self.letters))
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
             try:
-                heads = await heads_of(self._store)
-                self.stopped = await self._why_stopped(state, positions, heads, is_thorough)
+                with partial_reads() as missing:
+                    heads = await heads_of(self._store)
+                    is_thorough |= missing.keys() != self._missing.keys()
+                    self._set_missing(missing)
+                    self.stopped = await self._why_stopped(state, heads, is_thorough)
             except JournalError as error:
                 if state is not None and not (self.stopped or self.blocked or Followed.parse(state.journal).stopped):
                     await self._store_report(state, WAITS + first_line(error))
@@ -183,22 +196,31 @@ class Health:
         if problem := self.stopped or self.blocked:
             self.gauges.set_stopped(problem.reason)
         self.has_checked.set()
-        previous, self._heads = self._heads, heads
+        previous, self._heads = self._heads, None if missing else heads
         not_shown = ""
         if state is not None and self.is_active:
             await self._register(state)
             if state.state != "filling":
                 self.switch_error = ""
-            elif any(each is not None and covers(positions, each) for each in (heads, previous, reached)):
+            elif any(each is not None and covers(positions, each) for each in (self._heads, previous, reached)):
                 not_shown = await self._complete()
         not_shown = not_shown or self.switch_error
         await self._report(
             state, self.stopped or self.blocked or (Problem("not_shown", not_shown) if not_shown else None)
         )
 
+    def _set_missing(self, missing: dict[int, str]) -> None:
+        for number in sorted(missing.keys() - self._missing.keys()):
+            _log.warning("projection.waits", projection=self._output.name, why=missing[number])
+        self._missing = dict(sorted(missing.items()))
+        self.gauges.set_partial(bool(missing))
+
     async def _why_stopped(
-        self, state: sa.Row[Any] | None, positions: Mapping[int, int], heads: Mapping[int, int], is_thorough: bool
+        self, state: sa.Row[Any] | None, heads: Mapping[int, int], is_thorough: bool
     ) -> Problem | None:
+        count = partition_count(self._store)
+        cursors = {shard: at for shard, at in self.cursors.items() if shard % count not in self._missing}
+        positions = {shard: at.position for shard, at in cursors.items()}
         if state is None:
             return Problem("dropped", "it was dropped. Restart the program to create it again")
         if (local := parts_of(self._store).local_file) is not None and local.is_replaced:
@@ -211,14 +233,14 @@ class Health:
             return None
         if problem is None:
             turns = -(-self._store.shards // _CHECKED_AT_ONCE)
-            due = {s: at for s, at in self.cursors.items() if is_thorough or s % turns == self._begun % turns}
+            due = {s: at for s, at in cursors.items() if is_thorough or s % turns == self._begun % turns}
             if digests := await check_cursors(self._store, due):
                 await self._progress.set_digests(digests)
             return None
         self.doubt()
         if problem.reason == "journal_behind":
             # A standby that lags catches up, and the digests then tell. Without a digest nothing would.
-            for shard, cursor in self.cursors.items():
+            for shard, cursor in cursors.items():
                 if cursor.digested < cursor.position > heads.get(shard, 0):
                     text = f"shard {shard} has lost record {cursor.position} in a restore or a fail-over"
                     raise BrokenLog("diverged", shard, cursor, text)
@@ -271,7 +293,7 @@ class Health:
             self._log_again_s = now_s + _REPEAT_S
         self._logged = problem
         if state is not None:
-            await self._store_report(state, problem.text if problem else self.waits_for and WAITS + self.waits_for)
+            await self._store_report(state, problem.text if problem else self.waiting)
 
     async def _store_report(self, state: sa.Row[Any], text: str) -> None:
         reported, self._reported, now_s = self._reported, text, asyncio.get_running_loop().time()

@@ -78,10 +78,11 @@ async def prepare(store: Store, progress: Progress, output: Output) -> None:
                 return
         except ConfigurationError:
             pass  # Another process may be halfway through its own start. The check is repeated under the lock.
-    heads = await heads_of(store)
+    skips_history = output.telling is not None and not output.telling.everything
+    heads = await heads_of(store) if skips_history else {}
     async with progress.write_lock, exclusive(progress.engine) as db:
         plan = await db.run_sync(_plan, output, journal_id(store))
-        if plan.is_new and output.telling is not None and not output.telling.everything:
+        if plan.is_new and skips_history:
             await progress.add(db, heads)
         await db.run_sync(_carry_out, plan, progress)
 

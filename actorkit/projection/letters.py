@@ -17,6 +17,8 @@ import structlog
 from prometheus_client import Counter
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.projection.events import FailedEvent
@@ -167,6 +169,11 @@ class DeadLetters:
         """Retries the letters of these shards that are due."""
         async with self._progress.engine.connect() as db:
             due = [letter for letter in await self.read(db) if letter.shard in shards and self.is_due(letter)]
+        if due and (count := partition_count(store)) > 1:
+            # A retry reads the journal inside its transaction, for which other batches may have to wait.
+            with partial_reads() as missing:
+                await store.status()
+            due = [letter for letter in due if letter.shard % count not in missing]
         is_table = self._output.telling is None
         at_once = 1 if is_table else self._settings.tell_at_once
         is_failing = False

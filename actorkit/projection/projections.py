@@ -15,10 +15,10 @@ from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.bare_loop import BareLoop
 from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
+from actorkit.journal.partitioned.writers import Writer
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
-from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection.engine import engine_of
 from actorkit.projection.layout import prepare
@@ -43,7 +43,7 @@ class ProjectionHost(Protocol):
 
     store: Store
     region: Region
-    writer: GroupCommit
+    writer: Writer
 
 
 class Projections:

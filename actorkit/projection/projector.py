@@ -20,14 +20,17 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.errors import JournalError
 from actorkit.ids import shard_of
+from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.cursors import digest_of
 from actorkit.projection.deletions import forget_deleted
-from actorkit.projection.health import WAITS, Health, ProjectionStopped, first_line
+from actorkit.projection.health import Health, ProjectionStopped, first_line
 from actorkit.projection.letters import DeadLetters, letters_text
 from actorkit.projection.outputs import Output, is_ended
+from actorkit.projection.partition_reader import PartitionReader
 from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import BrokenLog, Cursor, Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
@@ -70,7 +73,7 @@ class Projector:
         self._traced = TracedOutput(output)
         self._settings = settings
         self._letters = DeadLetters(progress, output, settings)
-        self._reader = ShardReader(source.store, settings.events_max)
+        self._reader: ShardReader | PartitionReader = ShardReader(source.store, settings.events_max)
         self.health = Health(source.store, progress, self._letters, output, settings.letters_max)
         self._cursors: dict[int, Cursor] = {}
         self._is_stale = True
@@ -86,6 +89,8 @@ class Projector:
 
     async def run(self) -> None:
         """Projects until cancelled."""
+        if (partitions := partition_count(self._source.store)) > 1:
+            self._reader = PartitionReader(self._source.store, self._settings.events_max, partitions)
         _TAKEN.labels(self._output.name)
         self.health.gauges.open()
         try:
@@ -151,7 +156,7 @@ class Projector:
 
     def _waits_for(self) -> str:
         """Returns what keeps the projection from advancing although nothing has failed, or an empty string."""
-        return ""
+        return next(iter(self._reader.problems.values()), "").rstrip(".")
 
     async def _project(self) -> None:
         try:
@@ -182,9 +187,10 @@ class Projector:
             self._is_stale = False
             self._cursors = await self._progress.load(shards)
         pages = await self._reader.next(shards, self._cursors)
-        self._begins([record for page in pages for record in page.records[:1]])
+        if pages or self._reader.is_complete:
+            self._begins([record for page in pages for record in page.records[:1]])
         if not pages:
-            self._mark = mark
+            self._mark = mark if self._reader.is_complete else None
             return False
         self._moved(await (self._store(pages) if self._output.telling is None else self._deliver(pages)))
         return self._reader.has_more
@@ -298,13 +304,14 @@ class Projector:
             return problem.text
         if health.letters:
             return letters_text(len(health.letters))
-        return health.switch_error or (health.waits_for and WAITS + health.waits_for)
+        return health.switch_error or health.waiting
 
     async def reached(self, stream: str, deadline_s: float) -> None:
         """Returns once everything stored of an entity by now is consumed. Raises ``TimeoutError``."""
         store, health = self._source.store, self.health
         shard = shard_of(stream, store.shards)
-        head = next(each.head for each in await store.status([shard]))
+        with partial_reads():  # Gives up on a frozen partition.
+            head = next(each.head for each in await store.status([shard]))
         why = "it is behind"
         try:
             async with asyncio.timeout(deadline_s):
@@ -319,7 +326,7 @@ class Projector:
                     elif positions.get(shard, 0) < head:
                         why = f"it is {head - positions.get(shard, 0)} records behind"
                         why += f", and {health.blocked.text}" if health.blocked else ""
-                        why += f", and {WAITS}{health.waits_for}" if health.waits_for else ""
+                        why += f", and {health.waiting}" if health.waiting else ""
                     else:
                         return
                     await asyncio.sleep(self._settings.poll_s)

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
+from types import MappingProxyType
 from typing import NamedTuple
 
 from actorkit.errors import JournalUnavailable
@@ -127,6 +128,10 @@ async def has_consumed_from(store: Store, cursors: Mapping[int, Cursor], heads: 
 
 class ShardReader:
     """Reads batches from as few shards as possible, in no order between shards."""
+
+    is_complete = True
+    problems: Mapping[int, str] = MappingProxyType({})
+    """As for ``PartitionReader``. This reader waits for all its shards, and raises its errors."""
 
     def __init__(self, store: Store, records_max: int) -> None:
         self._store = store

@@ -5,12 +5,16 @@ document belongs to one tenure of a shard, and its writer starts it with all val
 until then. So a document of a higher epoch contains everything that earlier ones did, and replaces them. Each value
 carries its version and the highest version wins, so the order, number and source of updates do not matter.
 
+The exception is a fail-over of a partition other than home, which may lose published events. The next document then has
+another generation. It replaces the replica's values, whatever their versions. So only a shard's owner has to reach the
+partition, and the other partitions' replicas are not disturbed.
+
 This module does no I/O. The caller supplies the time and the ownership of shards.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from actorkit.errors import UpdateRefused
@@ -31,7 +35,7 @@ class _Claim(NamedTuple):
 
 
 class _Replica:
-    __slots__ = ("claim", "document", "entries", "fresh_s")
+    __slots__ = ("claim", "document", "doubted", "entries", "epoch", "fresh_s", "generation")
 
     def __init__(self) -> None:
         self.entries: dict[str, bytes] = {}
@@ -40,6 +44,12 @@ class _Replica:
         self.fresh_s = float("-inf")
         """Every value that was committed before this time is known to be in this replica."""
         self.claim: _Claim | None = None
+        self.generation = 0
+        """The ``Copy.generation`` of the entries."""
+        self.epoch = 0
+        """The epoch at which that generation was first seen."""
+        self.doubted: dict[str, None] = {}
+        """The keys of an earlier generation, which the views show until the shard has been read again."""
 
     @property
     def version(self) -> Version:
@@ -49,12 +59,25 @@ class _Replica:
 class Catalog:
     """This node's replica of the published values of every shard, in encoded form."""
 
-    def __init__(self, shards: int, *, owned_since: Callable[[int], int], views: int = 0) -> None:
+    def __init__(
+        self,
+        shards: int,
+        *,
+        owned_since: Callable[[int], int],
+        views: int = 0,
+        reloading: Callable[[int, Iterable[str]], None] = lambda shard, keys: None,
+        reloaded: Callable[[Iterable[str]], None] = lambda keys: None,
+    ) -> None:
         """Create empty replicas. ``views`` is a hash of the names and versions of this program's views.
 
         ``owned_since(shard)`` returns the epoch at which this node acquired the shard. It returns 0 unless this node is
         certain that it still owns the shard.
+
+        ``reloading(shard, keys)`` is called when the shard's partition may have lost the values of these keys.
+        ``reloaded(keys)`` follows once the shard has been read again, with the keys that it no longer has.
         """
+        self._reloading = reloading
+        self._reloaded = reloaded
         self._shards = [_Replica() for _ in range(shards)]
         self.owned_since = owned_since
         self._views = views
@@ -96,20 +119,49 @@ class Catalog:
         The position is unknown without a CRDT document, or if the document's writer has other views than this program.
         """
         document = self._shards[shard].document
-        return None if document is None or document.views != self._views else document.position
+        return None if document is None or document.is_partial or document.views != self._views else document.position
 
     # -------------------------------------------------------------------------------------------------------- changing
 
-    def begin(self, shard: int, epoch: int, position: int) -> bool:
+    def taken_over(self, shard: int, epoch: int, generation: int) -> bool:
+        """Record the generation of a newly acquired shard. Return True if that has begun a partial document.
+
+        That document lets new values reach the other nodes while the old ones are read again.
+        """
+        known = self._shards[shard]
+        if generation != known.generation:
+            self._change_generation(shard, epoch, generation)
+        return bool(known.doubted) and self.begin(shard, epoch, 0, is_partial=True)
+
+    def _change_generation(self, shard: int, epoch: int, generation: int) -> None:
+        known = self._shards[shard]
+        if known.generation:
+            self._reloading(shard, known.entries)
+            self.size_bytes -= sum(len(key) + len(data) for key, data in known.entries.items())
+            known.doubted |= dict.fromkeys(known.entries)
+            known.entries, known.document, known.claim = {}, None, None
+        known.generation, known.epoch = generation, epoch
+
+    def _end_doubt(self, shard: _Replica) -> None:
+        if shard.doubted and shard.document is not None and not shard.document.is_partial:
+            doubted, shard.doubted = shard.doubted, {}
+            self._reloaded(key for key in doubted if key not in shard.entries)
+
+    def begin(self, shard: int, epoch: int, position: int, *, is_partial: bool = False) -> bool:
         """Start writing a CRDT document for a shard that this node has acquired under ``epoch``.
 
         The local values must reflect the shard's log up to ``position``. Return ``False``, and do nothing, if there
-        already is a document of this or a later epoch.
+        already is a complete document of this epoch, or one of a later epoch.
         """
-        known = self._shards[shard]
-        if known.version.epoch >= epoch:
+        known, document = self._shards[shard], self.written_here(shard)
+        if document is not None and document.epoch == epoch and document.is_partial:
+            document.completed(position)
+        elif known.version.epoch >= epoch:
             return False
-        known.document = Document(shard, epoch, known.entries, position=position, views=self._views)
+        else:
+            known.document = Document(shard, epoch, known.entries, position=position, views=self._views)
+            known.document.generation, known.document.is_partial = known.generation, is_partial
+        self._end_doubt(known)
         return True
 
     def forget(self) -> None:
@@ -165,11 +217,17 @@ class Catalog:
         except UpdateRefused:
             self._drop(shard)
             raise
+        if document.generation != shard.generation:
+            if document.epoch < shard.epoch:
+                return {}
+            self._change_generation(update.shard, document.epoch, document.generation)
         shard.document = document
         if shard.claim is not None and shard.claim.version <= document.version:
             shard.fresh_s = max(shard.fresh_s, shard.claim.fresh_s)
             shard.claim = None
-        return {key: data for key, data in values.items() if self._keep(shard, key, data)}
+        kept = {key: data for key, data in values.items() if self._keep(shard, key, data)}
+        self._end_doubt(shard)
+        return kept
 
     def _drop(self, shard: _Replica) -> None:
         shard.document = shard.claim = None
@@ -199,7 +257,8 @@ class Catalog:
     def age_s(self, shard: int, now_s: float) -> float:
         """Return an upper bound on how far the shard's replica lags behind the journal; infinity if unknown."""
         known = self._shards[shard]
-        if isinstance(known.document, Document) and self.owned_since(shard) == known.document.epoch:
+        document = known.document
+        if isinstance(document, Document) and not document.is_partial and self.owned_since(shard) == document.epoch:
             known.fresh_s = now_s
         return now_s - known.fresh_s
 

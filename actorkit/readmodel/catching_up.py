@@ -46,7 +46,7 @@ class _TakenOver(NamedTuple):
 
 
 class CatchingUp:
-    """Brings the views up to date from the journal, in a background task.
+    """Brings the views up to date from one partition of the journal, in a background task.
 
     It replays the entities that may have committed a value without publishing it, as after a crash.
     """
@@ -138,6 +138,15 @@ class CatchingUp:
             self._task.cancel()
         self._task, self.failure = None, ""
         self._shards, self._streams, self._deferred, self._read_to = {}, {}, {}, {}
+
+    def forget_shard(self, shard: int) -> None:
+        """Do the work of ``forget`` for one shard. The reads of the other shards begin again."""
+        if self._task is not None:
+            self._task.cancel()
+        self._task = None
+        for known in (self._shards, self._deferred, self._read_to):
+            known.pop(shard, None)
+        self._begin()
 
     def _begin(self) -> None:
         if self._task is None:

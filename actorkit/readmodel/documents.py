@@ -11,7 +11,8 @@ pycrdt keeps a tombstone for each replaced value forever. When there are too man
 writer starts the document again under the next ``rotation``, and peers receive it in full.
 
 The empty key holds the position in the shard's log up to which the document is complete. It also holds a digest of the
-writer's views, because another release of the program may publish different ones.
+writer's views, because another release of the program may publish different ones. Outside the home partition, it
+also holds the generation of the shard's partition, and whether the writer is still reading the shard after a fail-over.
 
 pycrdt is slow to import, so the modules that ``import actorkit`` loads must not import this one.
 """
@@ -37,6 +38,7 @@ _READER: Final = 2
 """The Yjs client id of read-only copies of a CRDT document. A random id would make simulations non-deterministic."""
 _MARKER: Final = ""
 _MARKING: Final = Packing(">QQ")
+_PARTITION_MARKING: Final = Packing(">Q?")
 _REPLACED_MIN: Final = 32
 _REPLACED_PER_KEY: Final = 2
 
@@ -80,6 +82,10 @@ class Copy:
         self.position = 0
         """The document reflects the shard's log up to this position. That holds only for the writer's views."""
         self.views = 0
+        self.generation = 0
+        """The generation of the shard's partition from which the values come, or 0 in the home partition."""
+        self.is_partial = False
+        """True while the writer reads the shard again, because that generation has changed."""
         self._client = client
         self._latest: Update | None = None
         """The last update that was computed. It is cached because many peers need the same one."""
@@ -133,7 +139,9 @@ class Copy:
         self.rotation, self.clock = update.rotation, update.last
         marker = values.pop(_MARKER, None)
         if marker is not None:
-            self.position, self.views = _MARKING.unpack(marker)
+            self.position, self.views = _MARKING.unpack_from(marker)
+            if len(marker) > _MARKING.size:
+                self.generation, self.is_partial = _PARTITION_MARKING.unpack_from(marker, _MARKING.size)
         return values
 
 
@@ -175,6 +183,15 @@ class Document(Copy):
             self.position = position
             self._unwritten[_MARKER] = None
 
+    def completed(self, position: int) -> None:
+        """Record that a partial document now has all values up to ``position``."""
+        self.position, self.is_partial = position, False
+        self._unwritten[_MARKER] = None
+
+    def _marker(self) -> bytes:
+        marker = _MARKING.pack(self.position, self.views)
+        return marker + _PARTITION_MARKING.pack(self.generation, self.is_partial) if self.generation else marker
+
     def missing(self, known: Version) -> Update | None:
         """Write the pending changes, and return the update for a peer at the version ``known``, if it needs one."""
         try:
@@ -194,7 +211,7 @@ class Document(Copy):
             return
         with _converting_failures(self.shard), self._doc.transaction():
             for key in self._unwritten:
-                self._map[key] = self._entries[key] if key else _MARKING.pack(self.position, self.views)
+                self._map[key] = self._entries[key] if key else self._marker()
         self.clock += len(self._unwritten)
         self._unwritten.clear()
 

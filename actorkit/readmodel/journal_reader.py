@@ -8,6 +8,7 @@ that an outage of the archive delays no other entity. An entity without events i
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Final
 
 import structlog
@@ -17,6 +18,7 @@ from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.archive.files import SegmentUnreadable
 from actorkit.journal.archive.log import NeedsArchive, without_archive
 from actorkit.journal.listing import all_streams
+from actorkit.journal.partitioned.bulkheads import in_partition
 from actorkit.journal.parts import EventReader
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
@@ -38,18 +40,20 @@ class JournalReader:
         store: Store,
         types: Mapping[str, EntityType],
         *,
+        partition: int,
         page_events: int,
         publish: Callable[[int, str, str, str, int, Shown | None], None],
         defer: Callable[[str], None],
         skipped: Callable[[PersistenceId, str], None],
     ) -> None:
-        """Create a reader. ``types`` maps names to entity types, and may grow later.
+        """Create the reader of a partition. ``types`` maps names to entity types, and may grow later.
 
         ``publish(shard, type, view, id, sequence, shown)`` receives each computed value. ``defer(stream)`` is called
         for each entity that needs the archive. ``skipped(entity, view)`` is called for each value that cannot be
         computed.
         """
         self._store = store
+        self._partition = partition
         self._types = types
         self._page_events = page_events
         self._publish = publish
@@ -65,7 +69,8 @@ class JournalReader:
         for name in list(self._types):
             after = ""
             while True:
-                streams = await all_streams(self._store, name, after=after, limit=_STREAMS_AT_ONCE)
+                page = partial(all_streams, type=name, after=after, limit=_STREAMS_AT_ONCE)
+                streams = await in_partition(self._store, self._partition, page)
                 for stream in filter(where, streams):
                     read += await self._read_or_defer(stream)
                 if len(streams) < _STREAMS_AT_ONCE:

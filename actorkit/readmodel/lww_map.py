@@ -73,12 +73,13 @@ class LwwMap(Generic[V]):
 
         A value of ``None`` deletes the entry.
         """
-        if value_version <= self._value_versions.get(key, -1):
+        if value_version <= (known := self._value_versions.get(key, -1)):
             return False
         self._value_versions[key] = value_version
         version = sequence_of(value_version)
         entry = None if value is None else Entry(value, version)
-        if not self._is_reloading or entry != self._entries.get(key):
+        is_reloaded = self._is_reloading or (known < 0 and key in self._entries)
+        if not is_reloaded or entry != self._entries.get(key):
             self._set(key, entry)
         if key in self._waiting:
             self._wake_waiters(key, version)
@@ -96,6 +97,15 @@ class LwwMap(Generic[V]):
         """End a reload, and remove the entries that have not been published again since ``begin_reload``."""
         self._is_reloading = False
         for key in [key for key in self._entries if key not in self._value_versions]:
+            self._set(key, None)
+
+    def doubt(self, key: str) -> None:
+        """Do the work of ``begin_reload`` for one key."""
+        self._value_versions.pop(key, None)
+
+    def remove_doubted(self, key: str) -> None:
+        """Do the work of ``end_reload`` for one key."""
+        if key in self._entries and key not in self._value_versions:
             self._set(key, None)
 
     def _set(self, key: str, entry: Entry[V] | None) -> None:

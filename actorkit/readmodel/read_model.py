@@ -8,12 +8,13 @@ When the journal's generation changes under a running node, as in a database fai
 lost. A view could then hold a version that the journal does not have, and would ignore the entity's new values as too
 old. So every node *reloads*: it keeps showing its values and stays ready, but forgets their versions, and each owner
 reads its shards again. When every shard is up to date, the values that were not published again are removed.
+A fail-over of a partition other than home reloads only its shards; see ``catalog``.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
@@ -22,7 +23,8 @@ import structlog
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.loops import check_loop
 from actorkit.errors import ConfigurationError, JournalFailed
-from actorkit.ids import PersistenceId
+from actorkit.ids import PersistenceId, shard_of
+from actorkit.journal.partitioned.bulkheads import PerPartition, home_of
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
@@ -54,6 +56,7 @@ class ReadModel:
         fatal: Callable[[JournalFailed], None],
     ) -> None:
         self._store = store
+        self._home = home_of(store)
         self._settings = settings
         self._clock = clock
         self._randomness = randomness
@@ -73,22 +76,26 @@ class ReadModel:
         Each key maps to the value version that the view held at the time of the failure. The dict has at most one item
         for each entity and view.
         """
+        self._catching_up = PerPartition(store, partial(self._new_catching_up, page_events))
+
+    def _new_catching_up(self, page_events: int, partition: int) -> CatchingUp:
         reader = JournalReader(
-            store,
+            self._store,
             self._types,
+            partition=partition,
             page_events=page_events,
             publish=self.publish,
-            defer=lambda stream: self._catching_up.defer(stream),
+            defer=lambda stream: self._catching_up.all[partition].defer(stream),
             skipped=self._skip,
         )
-        self._catching_up: CatchingUp = CatchingUp(
-            store,
+        return CatchingUp(
+            self._store,
             reader,
             position=self._position,
             expects_document=lambda shard: self.replicator.expects_document(shard),
             caught_up=self._caught_up,
-            wait_max_s=settings.adoption_wait_s,
-            fatal=fatal,
+            wait_max_s=self._settings.adoption_wait_s,
+            fatal=self._fatal,
         )
 
     # ------------------------------------------------------------------------------------------------------ life cycle
@@ -122,7 +129,9 @@ class ReadModel:
             settings=self._settings,
             counters=self.counters,
             views=self._tables.views,
-            in_doubt=lambda: self._catching_up.busy if self._is_reloading else self._catching_up.in_doubt,
+            in_doubt=self._is_in_doubt,
+            reloading=self._begin_shard_reload,
+            reloaded=self._end_shard_reload,
             changed=self._tables.take,
             tick=self._follow_generation,
             is_off=is_off,
@@ -132,7 +141,8 @@ class ReadModel:
         self._started = True
 
     async def stop(self) -> None:
-        await self._catching_up.stop()
+        for each in self._catching_up.all:
+            await each.stop()
         await self.replicator.stop()
         self._tables.close()
 
@@ -153,8 +163,9 @@ class ReadModel:
         """The reason why the views are incomplete, for the readiness check; ``None`` if they are ready."""
         if self._is_reloading and self._was_ready:
             return None
-        if self._catching_up.is_partial and self._types:
-            return f"its read model is incomplete. {self._catching_up.failure}"
+        for each in self._catching_up.all:
+            if each.is_partial and self._types:
+                return f"its read model is incomplete. {each.failure}"
         if self.replicator.catalog.uncovered and self._types:
             return f"its read model has no data yet for {self.replicator.catalog.uncovered} shards"
         if self._types and self.oldest_s == float("inf"):
@@ -170,7 +181,7 @@ class ReadModel:
         missing = {
             key[0] for key, value_version in self._skipped.copy().items() if self._value_version(*key) <= value_version
         }
-        return len(missing) + self._catching_up.retried
+        return len(missing) + sum(each.retried for each in self._catching_up.all)
 
     def _skip(self, pid: PersistenceId, view: str) -> None:
         self._skipped[pid, view] = self._value_version(pid, view)
@@ -203,10 +214,26 @@ class ReadModel:
         ``head`` is the last position of the shard's log at that time.
         """
         self._follow_generation()
-        if self._is_reloading:
+        is_begun = self.replicator.taken_over(shard, epoch)
+        if self._is_reloading and not is_begun:
             # Start the document at once, so that new values reach the other nodes while the old ones are read.
             self.replicator.begin(shard, epoch, 0)
-        self._catching_up.taken_over(shard, epoch, head)
+        self._catching_up.of_shard(shard).taken_over(shard, epoch, head)
+
+    def _is_in_doubt(self, shard: int) -> bool:
+        catching_up = self._catching_up.all[shard % self._catching_up.count]
+        return catching_up.busy if self._is_reloading else catching_up.in_doubt
+
+    def _begin_shard_reload(self, shard: int, keys: Iterable[str]) -> None:
+        self._catching_up.of_shard(shard).forget_shard(shard)
+        shards = self._store.shards
+        self._skipped = {key: at for key, at in self._skipped.items() if shard_of(str(key[0]), shards) != shard}
+        for values, id in self._tables.located(keys):
+            values.doubt(id)
+
+    def _end_shard_reload(self, lost: Iterable[str]) -> None:
+        for values, id in self._tables.located(lost):
+            values.remove_doubted(id)
 
     def _position(self, shard: int) -> int | None:
         position = self.replicator.catalog.position(shard)
@@ -218,13 +245,14 @@ class ReadModel:
         self._end_reload()
 
     def _follow_generation(self) -> None:
-        if self.replicator.generation == self._store.generation:
+        if self.replicator.generation == self._home.generation:
             self._end_reload()
             return
         if self._types:
             _log.info("readmodel.reloading", why="the journal may have lost its newest events")
         self._was_ready, self._is_reloading = self.not_ready is None, True
-        self._catching_up.forget()
+        for each in self._catching_up.all:
+            each.forget()
         self._skipped.clear()
         self.replicator.forget()
         for table in self._tables:
@@ -239,4 +267,4 @@ class ReadModel:
     def unread(self, pid: PersistenceId) -> None:
         """Replay an entity whose recovery failed, because the views may lack its last commit."""
         if pid.type in self._types:
-            self._catching_up.read_entity(str(pid))
+            self._catching_up.of_stream(str(pid)).read_entity(str(pid))

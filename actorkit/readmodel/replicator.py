@@ -14,6 +14,8 @@ import structlog
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit.errors import JournalError, JournalFailed, WireError
+from actorkit.journal.partitioned.bulkheads import home_of, own_generation
+from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog
@@ -62,7 +64,9 @@ class Replicator:
         settings: ReadModelSettings,
         counters: ReadModelCounters,
         views: int,
-        in_doubt: Callable[[], bool],
+        in_doubt: Callable[[int], bool],
+        reloading: Callable[[int, Iterable[str]], None],
+        reloaded: Callable[[Iterable[str]], None],
         changed: Callable[[Mapping[str, bytes]], None],
         tick: Callable[[], None],
         fatal: Callable[[JournalFailed], None],
@@ -70,11 +74,12 @@ class Replicator:
     ) -> None:
         """Register the message handlers. ``start`` begins the periodic comparison of versions with peers.
 
-        ``views`` is a hash of this program's set of views. ``in_doubt()`` returns whether an entity may have an
+        ``views`` is a hash of this program's set of views. ``in_doubt(shard)`` returns whether an entity may have an
         unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each comparison.
+        ``reloading`` and ``reloaded`` are passed to the ``Catalog``.
         """
-        self.generation = store.generation
-        """The journal's generation from which the replicated values come.
+        self.generation = home_of(store).generation
+        """The generation of the journal, or of its home partition, from which the replicated values come.
 
         It falls behind ``Store.generation`` when the journal may have lost commits.
         """
@@ -88,7 +93,11 @@ class Replicator:
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self.catalog = Catalog(
-            store.shards, owned_since=lambda shard: 0 if in_doubt() else ownership.owned_since(shard), views=views
+            store.shards,
+            owned_since=lambda shard: 0 if in_doubt(shard) else ownership.owned_since(shard),
+            views=views,
+            reloading=reloading,
+            reloaded=reloaded,
         )
         self._core = AntiEntropy(
             self.catalog, generation=lambda: self.generation, settings=settings, rng=randomness, counters=counters
@@ -105,8 +114,11 @@ class Replicator:
             remoting.register(message_type, self._take)
 
     def start(self) -> None:
-        for work, name in ((self._rounds(), "rounds"), (self._note_positions(), "positions")):
-            self._tasks.append(start_task(work, name, self._fatal))
+        self._tasks.append(start_task(self._rounds(), "rounds", self._fatal))
+        count = partition_count(self._store)
+        for partition in range(count):
+            shards = range(partition, self.catalog.shards, count)
+            self._tasks.append(start_task(self._note_positions(shards), "positions", self._fatal))
 
     async def stop(self) -> None:
         """Send the last changes without waiting for acknowledgements, and stop the background tasks."""
@@ -136,6 +148,12 @@ class Replicator:
         if self.catalog.put(shard, key, data):
             self._flush_later(shard)
 
+    def taken_over(self, shard: int, epoch: int) -> bool:
+        """Start to reload a newly acquired shard, and return True, if its partition may have lost commits."""
+        if is_begun := self.catalog.taken_over(shard, epoch, own_generation(self._store, shard)):
+            self._flush_later(shard)
+        return is_begun
+
     def begin(self, shard: int, epoch: int, position: int) -> None:
         """Start replicating a shard that this node has acquired under ``epoch``.
 
@@ -146,7 +164,7 @@ class Replicator:
 
     def forget(self) -> None:
         """Discard all replicated values, because the journal may have lost commits. Adopt its new ``generation``."""
-        self.generation = self._store.generation
+        self.generation = home_of(self._store).generation
         self._core.forget()
         self._oldest = (float("-inf"), float("inf"))
 
@@ -208,11 +226,11 @@ class Replicator:
 
     # ---------------------------------------------------------------------------------------------------- log positions
 
-    async def _note_positions(self) -> None:
+    async def _note_positions(self, of_partition: range) -> None:
         """Periodically record, for each owned shard, the log position up to which all values are published."""
         while True:
             await asyncio.sleep(self._settings.position_s)
-            shards = [n for n in range(self.catalog.shards) if self.catalog.written_here(n) is not None]
+            shards = [n for n in of_partition if self.catalog.written_here(n) is not None]
             try:
                 statuses = await self._store.status(shards) if shards else []
             except JournalFailed as error:

@@ -6,7 +6,7 @@ decodes such values into the objects that applications read.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
@@ -89,6 +89,13 @@ class Tables:
             table = self._by_prefix.get(key[:view_end])
             if table is not None:
                 self._show(table, key[view_end:], value_version_in(data), data[VALUE_VERSION_BYTES:])
+
+    def located(self, keys: Iterable[str]) -> Iterator[tuple[LwwMap[Any], str]]:
+        """Yield the map and the entity's id for each replicated key whose view this program has."""
+        for key in keys:
+            type, view, id = key.split("/", 2)
+            if (table := self.get(type, view)) is not None:
+                yield table.values, id
 
     def _show(self, table: ViewTable, id: str, value_version: int, payload: bytes) -> None:
         shown: Any = None

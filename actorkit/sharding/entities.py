@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from actorkit.errors import Overloaded, Unavailable
 from actorkit.ids import PersistenceId
+from actorkit.journal.partitioned.bulkheads import PerPartition
 from actorkit.persistence.activation import Activator
 from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import without_frames
@@ -43,6 +44,19 @@ _MEMORY_PER_STORED_BYTE: Final = 5
 """Rough estimates of an entity's memory: 1,500 bytes, plus 5 bytes for each byte of its serialized state."""
 
 
+class _Activations:
+    """The activations of one partition. A silent partition fills only its own queue and limits."""
+
+    def __init__(self, queue: ActivationQueue, activator: Activator) -> None:
+        self.queue = queue
+        self.activator = activator
+        self.activating: set[Entity] = set()
+        """The new entities whose state is still being recovered."""
+        self.ticker: asyncio.TimerHandle | None = None
+        self.gathering = False
+        self.reads = 0
+
+
 class Entities:
     """The active entities of a region."""
 
@@ -67,13 +81,7 @@ class Entities:
         self._sweep_s = min(max(settings.passivate_after_s / 10, _SWEEP_MIN_S), _SWEEP_MAX_S)
         self._sweeps = 0
         """The number of periodic passivation scans so far. An entity records its last use as this number."""
-        self._ticker: asyncio.TimerHandle | None = None
-        self._gathering = False
-        self._reads = 0
-        self._queue = ActivationQueue(calls_max=settings.buffer_max_calls, entity_calls_max=services.settings.calls_max)
-        self._activator = Activator(services, activated=self._activation_ended, unreadable=self._unreadable)
-        self._activating: set[Entity] = set()
-        """The new entities whose state is still being recovered."""
+        self._partitions: list[_Activations] = PerPartition(services.store, self._new_activations).all
         self._ready: list[Entity] = []
         """The entities whose calls wait only for the loop's next turn."""
         self._spare: list[deque[Call[Any]]] = []
@@ -84,18 +92,26 @@ class Entities:
         self._maybe_busy: defaultdict[ShardOwnership, dict[PersistenceId, Entity]] = defaultdict(dict)
         """The entities whose ``was_idle`` is false. The others stay idle until ``take`` gives them a call."""
 
+    def _new_activations(self, _: int) -> _Activations:
+        services = self._services
+        return _Activations(
+            ActivationQueue(calls_max=self._settings.buffer_max_calls, entity_calls_max=services.settings.calls_max),
+            Activator(services, activated=self._activation_ended, unreadable=self._unreadable),
+        )
+
     def close(self) -> None:
         """Drop all entities and pending activations. Their calls must have ended."""
-        for timer in (self._sweeper, self._ticker):
+        for timer in [self._sweeper, *[part.ticker for part in self._partitions]]:
             if timer is not None:
                 timer.cancel()
-        self._queue.clear()
+        for part in self._partitions:
+            part.queue.clear()
         for entity in list(self.here.values()):
             self.remove(entity)
 
     @property
     def all_idle(self) -> bool:
-        return not self._queue and all(entity.idle for entity in self.here.values())
+        return not any(part.queue for part in self._partitions) and all(entity.idle for entity in self.here.values())
 
     def is_quiet(self, shard: Shard) -> bool:
         """Return True if no entity of the shard is waiting for a commit or a reconciliation."""
@@ -126,7 +142,7 @@ class Entities:
         if entity.was_idle:
             entity.was_idle, self._maybe_busy[entity.shard][entity.pid] = False, entity
         if entity.waiting is None:
-            if self._services.writer.is_busy and call.handler.is_gathered:
+            if self._services.writers[entity.shard.number].is_busy and call.handler.is_gathered:
                 waiting: deque[Call[Any]] = self._spare.pop() if self._spare else deque()
                 entity.waiting, call.context = waiting, copy_context()
                 waiting.append(call)
@@ -165,8 +181,9 @@ class Entities:
         if entity is not None:
             self.take(entity, call)
         else:
-            self._shed(self._queue.add(shard, call))
-            self.resume()
+            part = self._partitions[shard.number % len(self._partitions)]
+            self._shed(part.queue.add(shard, call))
+            self._resume(part)
 
     def _shed(self, calls: list[Call[Any]]) -> None:
         limit = self._settings.buffer_max_calls
@@ -176,15 +193,19 @@ class Entities:
 
     def resume(self) -> None:
         """Schedule the queued activations. Entities queued in one event loop iteration are recovered together."""
-        if not self._gathering and self._queue:
-            self._gathering = True
-            self._services.loop.call_soon(self._activate_group)
+        for part in self._partitions:
+            self._resume(part)
 
-    def _activate_group(self) -> None:
-        self._gathering = False
+    def _resume(self, part: _Activations) -> None:
+        if not part.gathering and part.queue:
+            part.gathering = True
+            self._services.loop.call_soon(self._activate_group, part)
+
+    def _activate_group(self, part: _Activations) -> None:
+        part.gathering = False
         group: list[Entity] = []
-        room = self._services.settings.openings_max - len(self._activating) if self._reads < _READS_MAX else 0
-        while len(group) < room and (found := self._queue.next()) is not None:
+        room = self._services.settings.openings_max - len(part.activating) if part.reads < _READS_MAX else 0
+        while len(group) < room and (found := part.queue.next()) is not None:
             shard, calls = found
             if self._too_many:
                 self._shrink(_CHECKS)
@@ -196,22 +217,22 @@ class Entities:
                 group.append(entity)
         if group:
             self._shrink(_CHECKS)
-            self._reads += 1
-            self._activating.update(group)
-            self._services.begin_task(self._recover_group(group), "actorkit.opening")
-        if self._queue and self._ticker is None:
-            self._tick()
+            part.reads += 1
+            part.activating.update(group)
+            self._services.begin_task(self._recover_group(part, group), "actorkit.opening")
+        if part.queue and part.ticker is None:
+            self._tick(part)
 
-    async def _recover_group(self, group: list[Entity]) -> None:
+    async def _recover_group(self, part: _Activations, group: list[Entity]) -> None:
         try:
-            await self._activator.activate_many(group)
+            await part.activator.activate_many(group)
         finally:
-            self._reads -= 1
-            self.resume()
+            part.reads -= 1
+            self._resume(part)
 
-    def _tick(self) -> None:
-        self._shed(self._queue.tick(self._services.loop.time()))
-        self._ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick) if self._queue else None
+    def _tick(self, part: _Activations) -> None:
+        self._shed(part.queue.tick(self._services.loop.time()))
+        part.ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick, part) if part.queue else None
 
     def _create(self, pid: PersistenceId, shard: ShardOwnership, calls: deque[Call[Any]]) -> Entity | None:
         """Create an ``Entity`` with its waiting calls. If its constructor raises, fail them and return ``None``."""
@@ -232,9 +253,10 @@ class Entities:
 
     def _activation_ended(self, entity: Entity) -> None:
         """Stop counting the entity as being activated, so that a queued activation can start."""
-        if entity in self._activating:
-            self._activating.discard(entity)
-            self.resume()
+        part = self._partitions[entity.shard.number % len(self._partitions)]
+        if entity in part.activating:
+            part.activating.discard(entity)
+            self._resume(part)
 
     def _unreadable(self, entity: Entity) -> None:
         if not entity.ended:
@@ -253,7 +275,7 @@ class Entities:
                 )
             return
         entity.predecessor = ended
-        self._activator.activate_alone(entity)
+        self._partitions[entity.shard.number % len(self._partitions)].activator.activate_alone(entity)
 
     # ------------------------------------------------------------------------------------------------ out of memory
 
@@ -301,7 +323,7 @@ class Entities:
 
         Return their unanswered calls, which the caller must route again or fail.
         """
-        calls = self._queue.take(shard)
+        calls = self._partitions[shard.number % len(self._partitions)].queue.take(shard)
         for entity in list(self._by_shard[shard].values()):
             self.remove(entity)
             calls += entity.take_back()

@@ -16,6 +16,7 @@ from typing import Any, Final
 from actorkit import call_context
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
+from actorkit.journal.partitioned.bulkheads import PerPartition
 from actorkit.journal.protocols import Append, Journal, Recorded
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import decode_metadata
@@ -32,7 +33,7 @@ __all__ = ["Following"]
 
 _PAGE_EVENTS: Final = 100
 _READS_MAX: Final = 2
-"""The maximum number of concurrent journal reads, so that followers leave connections free for commands."""
+"""The maximum number of concurrent reads of a partition, so that followers leave connections free for commands."""
 _TICK_S: Final = 0.5
 _POLLS_PER_TICK_MAX: Final = 500
 _STREAMS_PER_MESSAGE_MAX: Final = 500
@@ -88,7 +89,7 @@ class Following:
         self._unconfirmed: dict[str, _Feed] = {}
         self._shards: dict[int, _ShardFeeds] = {}
         self._polls_due = 0.0
-        self._reading = asyncio.Semaphore(_READS_MAX)
+        self._reading = PerPartition(journal, lambda _: asyncio.Semaphore(_READS_MAX))
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
         remoting.register(EntitiesChanged, self._notified)
@@ -159,7 +160,7 @@ class Following:
     async def _read(self, feed: _Feed, after: int) -> list[Recorded]:
         """Read a page of the entity's events. Retry during a journal outage, for as long as the entity has readers."""
         while True:
-            async with self._reading:
+            async with self._reading.of_shard(feed.shard.number):
                 if self._is_closed or not feed.readers:
                     return []
                 try:

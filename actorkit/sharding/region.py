@@ -158,7 +158,7 @@ class Region:
             keep_promises=self._promises.keep,
         )
         self.shards = self.leases.shards
-        self.routing = Routing(self.shards, settings=settings, randomness=randomness)
+        self.routing = Routing(self.shards, settings=settings, randomness=randomness, partitions=self.leases.partitions)
         self.router = Router(
             self.routing,
             cluster,

@@ -75,7 +75,10 @@ def _may_follow(shard: Shard, node: str | None) -> bool:
 class Routing:
     """Tracks this node's calls while they wait for a shard's owner or are in flight to another node."""
 
-    def __init__(self, shards: Sequence[Shard], *, settings: ShardingSettings, randomness: Randomness) -> None:
+    def __init__(
+        self, shards: Sequence[Shard], *, settings: ShardingSettings, randomness: Randomness, partitions: int = 1
+    ) -> None:
+        self._partitions = partitions
         self._shards = shards
         self._settings = settings
         self._connected: set[str] = set()
@@ -89,7 +92,7 @@ class Routing:
         self.waiting = 0
         """The number of calls that wait for the owners of their shards."""
         self.out = 0
-        """The number of unanswered calls sent to other nodes. ``out + waiting`` is at most ``calls_max``."""
+        """The number of unanswered calls sent to other nodes. ``calls_max`` limits ``out + waiting``."""
 
     def owner(self, shard: Shard) -> str | None:
         """Return the address of the other node that owns the shard, if calls can be sent to it now."""
@@ -118,7 +121,7 @@ class Routing:
             what = f"the call buffer of shard {shard.number}"
             full = Overloaded(what, limit=settings.buffer_max_calls, setting="ShardingSettings.buffer_max_calls")
             self.effects.append(Shed(call, full))
-        elif self.waiting + self.out >= settings.calls_max:
+        elif self.waiting + self.out >= settings.calls_max and self._has_used_share(shard):
             what = "the queue of calls that wait for shards or other nodes"
             full = Overloaded(what, limit=settings.calls_max, setting="ShardingSettings.calls_max")
             self.effects.append(Shed(call, full))
@@ -127,6 +130,14 @@ class Routing:
         else:
             self._wait(shard, [call])
             self.resume(shard)
+
+    def _has_used_share(self, shard: Shard) -> bool:
+        """Return whether the shard's partition has its share of ``calls_max``, which no other partition can take."""
+        count = self._partitions
+        if count == 1:
+            return True
+        used = sum(len(each.waiting) + each.out for each in self._shards[shard.number % count :: count])
+        return used * count >= self._settings.calls_max
 
     def _wait(self, shard: Shard, calls: list[Call[Any]]) -> None:
         shard.waiting += calls

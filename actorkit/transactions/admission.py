@@ -5,6 +5,8 @@ retries would leave no room for any transaction to commit.
 
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
+
+A transaction that needs a silent partition takes no turn. It applies again after a pause.
 """
 
 from __future__ import annotations
@@ -15,6 +17,8 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 if TYPE_CHECKING:
     import asyncio
 
+    from actorkit.journal.partitioned.bulkheads import Outages
+
 __all__ = ["Admission", "Applicant", "Bottleneck"]
 
 Bottleneck: TypeAlias = frozenset[str]
@@ -24,6 +28,8 @@ _RUNNING_MAX: Final = 256
 _AT_BOTTLENECK_MAX: Final = 4
 _TICK_S: Final = 0.5
 """An attempt stops counting after one or two ticks, so that those that wait for a failed node block no others."""
+_WATCH_S: Final = 0.025
+"""If no attempt ends for this long while others wait, a partition may be frozen."""
 
 
 class Applicant(Protocol):
@@ -31,6 +37,14 @@ class Applicant(Protocol):
 
     def bottleneck(self) -> Bottleneck:
         """Return its bottleneck, by the present load."""
+        ...
+
+    def outage(self) -> str:
+        """Return why a partition that the transaction needs is silent, or ""."""
+        ...
+
+    def postpone(self, why: str) -> None:
+        """Apply again later, or fail for this reason."""
         ...
 
     def gives_up(self) -> bool:
@@ -55,16 +69,20 @@ class _Queue:
 class Admission:
     """Begins the attempts of one node's transactions, in order for each bottleneck."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, *, entities_max: int) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, outages: Outages, *, entities_max: int) -> None:
         self._loop = loop
         # Held entities cannot be passivated.
         self._running_max = max(min(_RUNNING_MAX, entities_max // 4), 1)
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
-        self._is_ticking = False
+        self._outages = outages
+        self._is_ticking = self._is_watching = self._has_moved = False
         self.waiting = 0
         """The number of transactions that wait for their turn."""
 
     def enter(self, applicant: Applicant) -> None:
+        if self._outages.are_possible and (why := applicant.outage()):
+            applicant.postpone(why)
+            return
         turn = applicant.bottleneck()
         queue = self._queues.get(turn) or self._queues.setdefault(turn, _Queue())
         if not queue.waiting and self._has_room(turn, queue):
@@ -76,6 +94,7 @@ class Admission:
         self._keep_ticking()
 
     def ended(self, applicant: Applicant, turn: Bottleneck) -> None:
+        self._has_moved = True
         if (queue := self._queues.get(turn)) is not None:
             queue.new.discard(applicant)
             queue.old.discard(applicant)
@@ -90,7 +109,9 @@ class Admission:
             self.waiting -= 1
             if applicant.gives_up():
                 continue
-            if turn or not applicant.bottleneck():
+            if self._outages.are_possible and (why := applicant.outage()):
+                applicant.postpone(why)
+            elif turn or not applicant.bottleneck():
                 queue.new.add(applicant)
                 applicant.attempt(turn)
             else:
@@ -103,6 +124,20 @@ class Admission:
         if self.waiting and not self._is_ticking:
             self._is_ticking = True
             self._loop.call_later(_TICK_S, self._tick)
+        if self.waiting and self._outages.are_possible and not self._is_watching:
+            self._is_watching, self._has_moved = True, False
+            self._loop.call_later(_WATCH_S, self._watch)
+
+    def _watch(self) -> None:
+        """Stop counting the attempts that wait for a silent partition."""
+        if not self._has_moved:
+            self._outages.check()
+        for turn, queue in list(self._queues.items()) if self._outages.silent() else ():
+            for running in (queue.new, queue.old):
+                running.difference_update([each for each in running if each.outage()])
+            self._admit(turn, queue)
+        self._is_watching = False
+        self._keep_ticking()
 
     def _tick(self) -> None:
         self._is_ticking = False

@@ -23,6 +23,7 @@ from actorkit.errors import (
     Unavailable,
 )
 from actorkit.ids import PersistenceId
+from actorkit.journal.partitioned.bulkheads import Outages
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.services import EntityServices
@@ -41,6 +42,8 @@ _BACKOFF_FIRST_S: Final = 0.001
 _BACKOFF_MAX_S: Final = 0.1
 _ATTEMPT_MIN_S: Final = 0.1
 """A retry or a queued attempt needs this much time. If the deadline cut it short, its outcome would be unknown."""
+_POSTPONED_MIN_S: Final = 0.02
+_POSTPONED_MAX_S: Final = 1.0
 _HOLD_MAX_S: Final = 16.0
 _UNANSWERED_MAX: Final = 16_384
 
@@ -69,7 +72,10 @@ class Coordinator:
         """
         self.preparing = asyncio.Lock()
         """Lets the first transactions of a node share one request that prepares the journal."""
-        self.admission = Admission(services.loop, entities_max=entities_max)
+        self.outages = Outages(services.store)
+        self.postponed = 0
+        """The number of transactions that wait for a silent partition."""
+        self.admission = Admission(services.loop, self.outages, entities_max=entities_max)
 
     def start(self, call: Call[Any]) -> None:
         """Run a transaction whose call has begun. Raises ``ConfigurationError`` if the store cannot keep promises."""
@@ -153,6 +159,23 @@ class _Transaction:
     def bottleneck(self) -> Bottleneck:
         ranks = self._coordinator.levels.ranks(self._requests)
         return frozenset((ranks[-2][1], ranks[-1][1]) if len(ranks) > 1 and ranks[-2][0] else ())
+
+    def outage(self) -> str:
+        return self._coordinator.outages.of_streams(self._requests)
+
+    def postpone(self, why: str) -> None:
+        coordinator, services = self._coordinator, self._coordinator.services
+        age_s = services.loop.time() - self._call.begun_s
+        pause_s = min(_POSTPONED_MIN_S + age_s / 2, _POSTPONED_MAX_S, self._remaining_s() - _ATTEMPT_MIN_S)
+        if pause_s < _POSTPONED_MIN_S or coordinator.postponed >= services.settings.calls_max:
+            self._fail(Unavailable(self._call.pid.id, why))
+        else:
+            coordinator.postponed += 1
+            services.loop.call_later(pause_s, self._end_postponement)
+
+    def _end_postponement(self) -> None:
+        self._coordinator.postponed -= 1
+        self._apply()
 
     def gives_up(self) -> bool:
         if not self._call.has_ended and self._remaining_s() > _ATTEMPT_MIN_S:

@@ -275,13 +275,19 @@ class PoolEntity(
         """Place waiting tickets while there are free slots and the rules allow it. Return their ids."""
         state, monitor, now_us = self.state, self._monitor, self.context.now_us
         rules, free, placed = state.rules, self._free_slots(), list[int]()
+        outages, dropped = self._links.outages, 0
         while free and has_room(rules.total, len(state.placed)):
             ticket = backlog.next(now_us, lambda need: any(self._can_run(worker, need) for worker in free))
             total_us = token_at_us(rules.total, state.full_us)
-            if ticket is None or total_us > now_us or len(placed) == _AT_ONCE:
+            if ticket is None or total_us > now_us or len(placed) + dropped == _AT_ONCE:
                 if (at_us := backlog.next_token_us(now_us) if ticket is None else total_us) is not None:
                     monitor.hurry(max(at_us - now_us, 1_000) / 1e6)
                 break
+            if outages.are_possible and outages.of_streams([ticket.run]):
+                # The run could not use its slot. It queues again when its partition returns.
+                self._drop(backlog, [ticket.id])
+                dropped += 1
+                continue
             need = need_of(ticket)
             *_, worker = max((id != ticket.avoid, count, id) for id, count in free.items() if self._can_run(id, need))
             at_us = grant_time_us(rules, state.full_us, state.keys[ticket.key].full_us, ticket.since_us, now_us)

@@ -450,6 +450,31 @@ class RunCoordinator:
         ):
             self.start_over()
 
+    def lend_slots(self) -> None:
+        self._steps.lend_slots()
+
+    @property
+    def only_awaits_outages(self) -> bool:
+        return self.is_live and not self._steps.outcomes and self._steps.only_awaits_outages
+
+    def unload(self) -> bool:
+        """Try to close the coordinator of a run that only waits for silent partitions. Return True if it is closed.
+
+        The run first stores its outcomes, so that nothing is repeated. Its next timer brings it back.
+        """
+        execution, services = self._execution, self._services
+        if execution is None:
+            return False
+        if self._saver.stored < execution.outcome_count:
+            self._stay_in_memory(execution, is_awaited=True)
+            return False
+        if (timer_us := execution.loop.next_timer_us) is not None:
+            after_s = (timer_us - services.clock.wall_us()) / 1e6
+            services.execute_later(self._stream, min(max(after_s, 0.0), _TIMER_MAX_S), _NEVER)
+        services.note_alive(self._stream, self.shard.tenure)
+        self.close()
+        return True
+
     def poll(self) -> None:
         """Called periodically to save the run's progress for display.
 

@@ -9,6 +9,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
+from actorkit.journal.partitioned.bulkheads import PerPartition
 from actorkit.journal.protocols import EventPage, Journal
 
 __all__ = ["HistoryReads"]
@@ -28,7 +29,9 @@ class HistoryReads:
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._open: _Group | None = None
+        self._partitions = PerPartition(journal, int)
+        self._open: dict[int, _Group] = {}
+        """The group that still takes readers, by partition."""
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
         """Return the same events as ``Journal.read_events``."""
@@ -39,17 +42,18 @@ class HistoryReads:
         return await self._journal.read_events(stream, after=after, limit=limit)
 
     async def _read_in_group(self, stream: str) -> EventPage | None:
-        group = self._open
+        partition = self._partitions.of_stream(stream)
+        group = self._open.get(partition)
         if group is not None and len(group.pages) < _STREAMS_MAX:
             group.pages[stream] = None
             await group.is_read.wait()
             return group.pages[stream]
-        group = self._open = _Group({stream: None})
+        group = self._open[partition] = _Group({stream: None})
         try:
             try:
                 await asyncio.sleep(0)
             finally:
-                self._open = None
+                self._open.pop(partition, None)
             if len(streams := list(group.pages)) > 1:
                 starts = await self._journal.read_starts(streams, limit=_SHORT_EVENTS)
                 group.pages = {each: start.events for each, start in zip(streams, starts, strict=True)}

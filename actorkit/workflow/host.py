@@ -20,6 +20,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.journal.identity import journal_id
+from actorkit.journal.partitioned.bulkheads import Outages, PerPartition
 from actorkit.journal.protocols import Append, Appended, NewEvent
 from actorkit.persistence.declaration import EntityType
 from actorkit.remoting.remoting import Remoting
@@ -42,6 +43,7 @@ from actorkit.workflow.pauses import Pauses
 from actorkit.workflow.quarantine import Quarantine
 from actorkit.workflow.services import RunServices, Slots
 from actorkit.workflow.settings import WorkflowSettings
+from actorkit.workflow.stalled_runs import StalledRuns
 from actorkit.workflow.state import Phase
 from actorkit.workflow.step_region import step_region
 from actorkit.workflow.threads import StepThreads
@@ -58,8 +60,17 @@ _ENDED_IN_MEMORY_MAX: Final = 1_000
 """Ended runs are rarely called again. Without this limit they would push the application's entities out of memory."""
 _POLL_S: Final = 1.0
 """How often runs save progress that no step depends on. These saves keep listings and the console up to date."""
+_OUTAGE_POLL_S: Final = 0.05
 _THREADS_END_S: Final = 2.0
 """How long a stopping node waits for the threads of cancelled steps, before it closes the dependencies."""
+
+
+class _Unread:
+    """The shards of one partition whose active runs still have to be read from the journal."""
+
+    def __init__(self) -> None:
+        self.shards: dict[int, None] = {}
+        self.has_any = asyncio.Event()
 
 
 class RunHost:
@@ -116,6 +127,7 @@ class RunHost:
             set_idle=self._set_idle,
             left=self._left,
             pauses=self.pauses,
+            outages=Outages(store),
         )
         self._coordinators: dict[str, RunCoordinator] = {}
         self._idle: set[str] = set()
@@ -124,9 +136,8 @@ class RunHost:
         """The waiting runs whose entity may still be in memory, oldest first."""
         self._ended: OrderedDict[str, None] = OrderedDict()
         """The same for the runs that have ended."""
-        self._unread: dict[int, None] = {}
-        """The shards whose active runs still have to be read from the journal."""
-        self._has_unread = asyncio.Event()
+        self._unread = PerPartition(store, lambda _: _Unread())
+        self._stalled = StalledRuns(self.services, self._coordinators, self._idle)
         self._has_room = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_polling = False
@@ -154,8 +165,20 @@ class RunHost:
         )
 
     def start(self) -> None:
-        """Start the task that finds and executes the active runs of this node's shards."""
-        self._begin_task(self._execute_active_runs())
+        """Start the tasks that find and execute the active runs of this node's shards."""
+        for unread in self._unread.all:
+            self._begin_task(self._execute_active_runs(unread))
+        if self.services.outages.are_possible:
+            self._begin_task(self._watch_outages())
+
+    async def _watch_outages(self) -> None:
+        while True:
+            await asyncio.sleep(_OUTAGE_POLL_S)
+            if self._stalled.have_returned():
+                self._look_everywhere()
+            self._stalled.make_room(is_full=self._is_full)
+            if not self._is_full:
+                self._has_room.set()
 
     def _poll(self) -> None:
         grace = self.services.grace
@@ -226,13 +249,18 @@ class RunHost:
     def _pauses_changed(self, wakes: bool) -> None:
         for coordinator in list(self._coordinators.values()):
             coordinator.apply_pauses()
-        for shard in self.region.shards if wakes else ():
+        if wakes:
+            self._look_everywhere()
+
+    def _look_everywhere(self) -> None:
+        for shard in self.region.shards:
             if shard.epoch:
                 self._look_for_runs(shard)
 
     def _look_for_runs(self, shard: Shard) -> None:
-        self._unread[shard.number] = None
-        self._has_unread.set()
+        unread = self._unread.of_shard(shard.number)
+        unread.shards[shard.number] = None
+        unread.has_any.set()
 
     def evicted(self, shard: Shard) -> None:
         """Discard the executions of a lost shard's runs. The shard's next owner continues them."""
@@ -305,6 +333,8 @@ class RunHost:
         """Create a coordinator for a run that has none. With ``began``, the run is new and needs no replay."""
         if self._closed or stream in self._coordinators:
             return
+        if stream in self._stalled.unloaded:
+            self._stalled.unloaded.remove(stream)
         if not self.pauses.is_known:
             self.pauses.learn()
             return
@@ -358,15 +388,15 @@ class RunHost:
 
     @property
     def _is_full(self) -> bool:
-        return len(self._coordinators) - len(self._idle) >= self.settings.runs_max
+        return len(self._coordinators) - len(self._idle) - self._stalled.uncounted >= self.settings.runs_max
 
-    async def _execute_active_runs(self) -> None:
+    async def _execute_active_runs(self, unread: _Unread) -> None:
         """Read the active runs of newly acquired shards from the journal, and execute them as room allows."""
         while True:
-            await self._has_unread.wait()
-            self._has_unread.clear()
-            shards, after = list(self._unread), ""
-            self._unread.clear()
+            await unread.has_any.wait()
+            unread.has_any.clear()
+            shards, after = list(unread.shards), ""
+            unread.shards.clear()
             while True:
                 await self._wait_for_room()
                 try:
@@ -377,7 +407,8 @@ class RunHost:
                     continue
                 for stream in streams:
                     await self._wait_for_room()
-                    self._execute(stream)
+                    if stream not in self._stalled.unloaded:
+                        self._execute(stream)
                 if len(streams) < _PAGE:
                     break
                 after = streams[-1]

@@ -19,9 +19,10 @@ from typing import Final
 import msgspec
 
 from actorkit.errors import CallError, JournalError, Rejected
-from actorkit.ids import PersistenceId
+from actorkit.ids import PersistenceId, shard_of
+from actorkit.journal.partitioned.bulkheads import home_of, own_generation
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Journal
+from actorkit.journal.protocols import Store
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
@@ -76,7 +77,7 @@ class PartStreamer:
     """Reads the parts of runs, and serves them to other nodes."""
 
     def __init__(
-        self, region: Region, journal: Journal, remoting: Remoting, tail: Callable[[str, str], Tail | None]
+        self, region: Region, journal: Store, remoting: Remoting, tail: Callable[[str, str], Tail | None]
     ) -> None:
         """Register the handlers for other nodes' requests for parts, and for their replies.
 
@@ -240,7 +241,7 @@ class PartStreamer:
         cuts = [cut for cut in summary.cuts if cut.channel == channel]
         has_ended = bool(summary.began_at) and summary.is_over
         tail = None if has_ended else self._tail(stream, channel)
-        era = _era(self.journal, summary.removals)
+        era = _era(self.journal, stream, summary.removals)
         revision, offset = _revision(cuts, tail, era) if summary.began_at else _NO_RUN, request.offset
         if summary.began_at and _is_of_another_era(request.life, era):
             offset = 0
@@ -265,13 +266,14 @@ def _revision(cuts: Sequence[Cut], tail: Tail | None, era: str) -> str:
     return f"{revision}_{era}" if era else revision
 
 
-def _era(journal: Journal, removals: int) -> str:
+def _era(journal: Store, stream: str, removals: int) -> str:
     """Return the *era*: a text that changes whenever all of a run's parts may have been replaced.
 
     That happens when the journal may have lost commits, or when the run's id is reused. Until then the text is empty.
     """
     # The first copy of a journal raises its generation, but loses nothing.
-    losses = journal.generation - 1 - bool(parts_of(journal).identity)
+    losses = home_of(journal).generation - 1 - bool(parts_of(journal).identity)
+    losses += max(own_generation(journal, shard_of(stream, journal.shards)) - 1, 0)
     return f"{losses}.{removals}" if losses or removals else ""
 
 

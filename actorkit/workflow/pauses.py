@@ -4,6 +4,9 @@ A node that *follows* the list puts the version of its copy into its heartbeats.
 reads the list, and follows it from then on. It also reads the list when it acquires a shard, because the list's owner
 may have died before its next heartbeat. A pause does not wait for a node that is excluded from the cluster, so a node
 that has lost all its shards reads the list before it executes a run again.
+
+In a partitioned journal, the heartbeats also carry the names of the paused workflows. While the list's partition is
+silent, a node that starts takes them from the other nodes.
 """
 
 from __future__ import annotations
@@ -12,11 +15,13 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+import msgspec
 import structlog
 
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown
+from actorkit.journal.partitioned.bulkheads import Outages
 from actorkit.persistence.commands import Method
 from actorkit.sharding.region import Region
 from actorkit.workflow.pause_list import PAUSE_LIST, PauseList
@@ -28,6 +33,9 @@ __all__ = ["Pauses"]
 _log = structlog.get_logger("actorkit.workflow")
 
 _FACT: Final = "pauses"
+_NAMES_FACT: Final = "paused"
+_UNKNOWN_REASON: Final = "The reason cannot be read at present."
+_OUTAGE_RETRY_S: Final = 1.0
 _RETRY_S: Final = 0.1
 _SPREAD_MAX_S: Final = 30.0
 
@@ -47,6 +55,7 @@ class Pauses:
         self._cluster = cluster
         self._begin_task = begin_task
         self._changed = changed
+        self._outages = Outages(region.services.store)
         self.paused: dict[str, str] = {}
         """The reason for each paused workflow."""
         self.is_known = True
@@ -69,13 +78,33 @@ class Pauses:
     def evicted(self) -> None:
         """Take note that this node has lost a shard."""
         self._has_lost_all |= not any(shard.epoch for shard in self._region.shards)
+        if self._has_lost_all and self._outages.are_possible:
+            self._cluster.share(_NAMES_FACT, "")
 
     def learn(self) -> None:
         """Make ``is_known`` true, in the background."""
         if not self._is_reading:
             self.read()
 
+    def _learn_from_others(self) -> None:
+        facts = filter(None, self._cluster.facts_of_owners(_NAMES_FACT))
+        if copies := [msgspec.json.decode(fact, type=tuple[int, list[str]]) for fact in facts]:
+            changes, names = max(copies)
+            if changes > self._changes:
+                self.paused, self._changes = dict.fromkeys(names, _UNKNOWN_REASON), changes
+            self.is_known = True
+            self._share()
+            self._changed(True)
+
+    def _share(self) -> None:
+        self._cluster.share(_FACT, str(self._changes))
+        if self._outages.are_possible and self.is_known and not self._has_lost_all:
+            self._cluster.share(_NAMES_FACT, msgspec.json.encode((self._changes, list(self.paused))).decode())
+        self._cluster.look()
+
     def _compare(self) -> None:
+        if not self.is_known and self._outages.of_streams([str(PAUSE_LIST)]):
+            self._learn_from_others()
         if any(int(fact) != self._changes for fact in self._cluster.facts_of_owners(_FACT)):
             self.read()
 
@@ -94,14 +123,13 @@ class Pauses:
             except JournalError as error:
                 _log.warning("workflow.nothing_read", why=str(error))
                 self._is_outdated = True
-                await asyncio.sleep(_RETRY_S)
+                await asyncio.sleep(_OUTAGE_RETRY_S if self._outages.silent() else _RETRY_S)
                 continue
             learns = not self.is_known and not self._is_outdated
             if learns or (state.changes, state.paused) != (self._changes, self.paused):
                 wakes = learns or bool(self.paused.keys() - state.paused.keys())
                 self.paused, self._changes, self.is_known = state.paused, state.changes, self.is_known or learns
-                self._cluster.share(_FACT, str(state.changes))
-                self._cluster.look()
+                self._share()
                 self._changed(wakes)
         self._is_reading = False
 

@@ -21,6 +21,7 @@ from actorkit.workflow.claims import prepare_claim
 from actorkit.workflow.jobs import Job
 from actorkit.workflow.parts import ChannelBusy, Channels, TooManyParts
 from actorkit.workflow.pools import (
+    POOL_TYPE,
     UNREACHABLE_LEASES,
     Attach,
     AttemptEnd,
@@ -186,6 +187,10 @@ class PooledStep:
 
     # -------------------------------------------------------------------------------------------------------- the pool
 
+    @property
+    def pool_stream(self) -> str:
+        return f"{POOL_TYPE}/{self._on.pool}"
+
     async def _ask(self) -> Place:
         job, on = self._job, self._on
         self._must_ask = False
@@ -199,7 +204,7 @@ class PooledStep:
         run, links, failures = self._run, self._links, 0
         while self._end is None:
             try:
-                async with links.admission:
+                async with links.admission.of_stream(self.pool_stream):
                     self._locked_out = await links.enable()
                     if self._locked_out:
                         return _ABSENT

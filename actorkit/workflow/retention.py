@@ -17,15 +17,17 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
 from functools import partial
-from typing import Final, TypeVar
+from itertools import chain
+from typing import Any, Final, TypeVar
 
 import structlog
 
 from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId
 from actorkit.journal.listing import scan_streams
+from actorkit.journal.partitioned.bulkheads import PerPartition, in_partition
 from actorkit.journal.parts import Removals, parts_of
-from actorkit.journal.protocols import Feature
+from actorkit.journal.protocols import Feature, RunEntry, Store
 from actorkit.journal.removal import PendingOrigin, Removal
 from actorkit.journal.removed_ids import count_removals
 from actorkit.persistence.declaration import EntityType
@@ -77,8 +79,12 @@ class Retention:
         if removing is None or entity_type.name in self._types or self._is_closed:
             return
         self._types.add(entity_type.name)
-        parts = self._region, self._services, removing, entity_type
-        for sweeper in ([] if keep is None else [_HistorySweeper(*parts, keep)]) + [_LeftoverSweeper(*parts)]:
+
+        def sweepers(partition: int) -> list[_Sweeper]:
+            parts = self._region, self._services, removing, entity_type, partition
+            return [*([] if keep is None else [_HistorySweeper(*parts, keep)]), _LeftoverSweeper(*parts)]
+
+        for sweeper in chain.from_iterable(PerPartition(self._services.store, sweepers).all):
             self._sweepers.append(sweeper)
             self._tasks.append(self._services.loop.create_task(sweeper.run(), name="actorkit.retention"))
 
@@ -101,12 +107,15 @@ class Retention:
 
 
 class _Sweeper(ABC):
-    """Periodically removes one kind of expired record, for one entity type."""
+    """Periodically removes one kind of expired record, for one entity type in one partition."""
 
     _first_s = _postponed_s = _INTERVAL_MAX_S
     _interval_s = _LEFTOVERS_INTERVAL_S
 
-    def __init__(self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType) -> None:
+    def __init__(
+        self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType, partition: int
+    ) -> None:
+        self._partition = partition
         self._region = region
         self._services = services
         self._removing = removing
@@ -148,6 +157,11 @@ class _Sweeper(ABC):
 
     @abstractmethod
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None: ...
+
+    async def _list(self, read: Callable[..., Awaitable[T]], after: object) -> T:
+        """Read the next page of a listing of this sweeper's partition."""
+        page = partial(read, after=after, limit=_LISTED_AT_ONCE)
+        return await in_partition(self._services.store, self._partition, page)
 
     async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
         """Remove the records that ``plan`` selects for each entity, in rounds, until it selects no more."""
@@ -203,9 +217,15 @@ class _HistorySweeper(_Sweeper):
     """
 
     def __init__(
-        self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType, keep: timedelta
+        self,
+        region: Region,
+        services: EntityServices,
+        removing: Removals,
+        entity_type: EntityType,
+        partition: int,
+        keep: timedelta,
     ) -> None:
-        super().__init__(region, services, removing, entity_type)
+        super().__init__(region, services, removing, entity_type, partition)
         self._has_runs = issubclass(entity_type.cls, RunEntity)
         self._keeps_deletion = entity_type.cls.__keeps_deletion__
         self._keep = keep
@@ -220,8 +240,11 @@ class _HistorySweeper(_Sweeper):
         await self._sweep_stream_starts(trimmer, until_us)
 
     async def _sweep_runs(self, trimmer: Trimmer, phase: str, until_us: int) -> None:
-        read, after = partial(self._services.store.read_runs, self.type, phase, until_us=until_us), None
-        while runs := await read(after=after, limit=_LISTED_AT_ONCE):
+        async def read(store: Store, **page: Any) -> list[RunEntry]:
+            return await store.read_runs(self.type, phase, until_us=until_us, **page)
+
+        after = None
+        while runs := await self._list(read, after):
             after = runs[-1].step, runs[-1].begun_us, runs[-1].stream
             ended = {run.stream: run.changed_us for run in runs if run.changed_us <= until_us}
             for streams in self._batches(ended):
@@ -230,8 +253,13 @@ class _HistorySweeper(_Sweeper):
                 await self._trim(trimmer, await self._expire(trimmer, streams, ended))
 
     async def _sweep_stream_starts(self, trimmer: Trimmer, until_us: int) -> None:
-        read, after = partial(self._removing.read_origins, self.type, until_us=until_us), PendingOrigin(-1, "", 0)
-        while starts := await read(after=after, limit=_LISTED_AT_ONCE):
+        async def read(store: Store, **page: Any) -> list[PendingOrigin]:
+            removing = parts_of(store).removals
+            assert removing is not None
+            return await removing.read_origins(self.type, until_us=until_us, **page)
+
+        after = PendingOrigin(-1, "", 0)
+        while starts := await self._list(read, after):
             after = starts[-1]
             newest = {start.stream: start.sequence for start in starts}
             for streams in self._batches(newest):
@@ -298,7 +326,7 @@ class _LeftoverSweeper(_Sweeper):
             shard = self._region.shard_of(stream)
             return await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
 
-        while page := await scan_streams(store, self.type, after=after, limit=_LISTED_AT_ONCE):
+        while page := await self._list(partial(scan_streams, type=self.type), after):
             after = page[-1].stream
             is_deleted = {each.stream: each.is_deleted for each in page if each.has_leftovers}
             for streams in self._batches(is_deleted):

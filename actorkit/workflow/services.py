@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
+from actorkit.journal.partitioned.bulkheads import Outages
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
 from actorkit.workflow.cohorts import Cohorts
@@ -37,6 +38,10 @@ class Slots:
     def __init__(self, count: int) -> None:
         self._free = count
         self._waiting: deque[Callable[[], bool]] = deque()
+
+    @property
+    def is_full(self) -> bool:
+        return not self._free
 
     def request(self, take: Callable[[], bool]) -> None:
         """Call ``take`` when a slot is free, in order of request.
@@ -90,6 +95,7 @@ class RunServices:
     left: Callable[[str], None]
     """Called with a run's ``workflow/id`` when this node has stopped executing the run."""
     pauses: Pauses
+    outages: Outages
     parking: Parking = field(default_factory=Parking)
     step_seconds: Histogram = field(default_factory=lambda: Histogram(LONG_BOUNDS_S))
     """The duration of each attempt of a step function."""

@@ -37,6 +37,8 @@ __all__ = ["StepDispatcher"]
 
 _log = structlog.get_logger("actorkit.workflow")
 
+_LENT: Final = Slots(0)
+"""Stands in for the slot that a step has given back while it waits for a silent partition."""
 _UNSTORED_MAX: Final = 128
 """No step starts while more than this many of the run's outcomes are not yet known to be stored."""
 _SHOWN_FAILURES: Final = 3
@@ -178,6 +180,19 @@ class StepDispatcher:
         """True if another node may have continued the run, or is about to."""
         shard = self._shard
         return not shard.epoch or shard.draining or shard.tenure != self._fence[1]
+
+    @property
+    def only_awaits_outages(self) -> bool:
+        """True if the run has steps, and all of them call entities or pools in silent partitions."""
+        of_streams = self._services.outages.of_streams
+        return bool(self._jobs) and all(of_streams(self._called_by(job)) for job in self._jobs.values())
+
+    def _called_by(self, job: Job) -> list[str]:
+        work = job.step.work
+        if isinstance(work, Call):
+            return [str(each.pid) for each in work.args] if work.handler.kind.is_transaction else [str(work.pid)]
+        pooled = self.pooled.get(job)
+        return [] if pooled is None or pooled.place.token else [pooled.pool_stream]
 
     def activity(self) -> Activity | None:
         """Describe the step that matters most to an operator; ``None`` if there is no step."""
@@ -631,8 +646,8 @@ class StepDispatcher:
             self._free_slot(job)
             self._deferred.append(job)
             return False
-        if not self._shard.lease_is_valid():
-            # Another node may have paused or ended the run by now.
+        if not self._shard.lease_is_valid() or (job.is_recorded and self._services.outages.of_shard(self._fence[0])):
+            # Another node may have paused or ended the run by now, or the attempt cannot be stored.
             self._free_slot(job)
             job.timer = self._services.loop.call_later(_LEASE_POLL_S, self._start_again, job)
             return False
@@ -643,6 +658,20 @@ class StepDispatcher:
             self._services.loop.call_soon(self.changed)
         else:
             self._begin_task(job)
+        return True
+
+    def lend_slots(self) -> None:
+        """Give back the slots of the steps that wait for their attempt to be stored. They queue again after that."""
+        for job in self._jobs.values() if self.running else ():
+            if job.task is None and (slots := job.slots) is not None and slots is not _LENT:
+                job.slots = _LENT
+                slots.give_back()
+
+    def _retake_slot(self, job: Job, slots: Slots) -> bool:
+        if job.slots is not _LENT:
+            return False
+        job.slots = slots
+        self._services.loop.call_soon(self._begin_task, job)
         return True
 
     def _free_slot(self, job: Job) -> None:
@@ -659,6 +688,10 @@ class StepDispatcher:
             job.is_interrupted = False
             self._free_slot(job)
             self._start(job)
+        elif job.slots is _LENT:
+            assert isinstance(job.step.work, FunctionCall)
+            slots = self._services.slots[job.step.work.slot]
+            slots.request(partial(self._retake_slot, job, slots))
         elif not job.is_stopped and not self._is_halted:
             job.reply = None
             # A wait for another run takes no slot. Its duration spans coordinators and retries, so it begins only once.

@@ -32,7 +32,7 @@ async def saved(store: FailingStore) -> tuple[SnapshotWriter, list[JournalFailed
     writer = SnapshotWriter(store, keep=1, waiting_max=10, fatal=fatal.append)
     for name in "abc":
         writer.save(StoredSnapshot(f"pool/{name}", 1, 1, b""))
-    while writer._task is not None:
+    while not writer.is_idle:
         await asyncio.sleep(0)
     return writer, fatal
 

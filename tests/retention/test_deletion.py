@@ -177,7 +177,7 @@ async def test_commands_around_the_first_deletion_keep_their_order(journal):
         for _ in range(2):
             calls = [notebook.note("a", 5), notebook.close(), notebook.note("b"), notebook.read(), notebook.close()]
             assert await asyncio.gather(*calls) == [5, None, 1, ["b"], None]
-        await until(lambda: asyncio.sleep(0, system.snapshots._task is None))
+        await until(lambda: asyncio.sleep(0, system.snapshots.is_idle))
         assert await journal.load_snapshots("retention.notebook/n") == []
         assert await journal.features() == {"deletion"}
 

@@ -1,0 +1,132 @@
+"""Bulkheads keep a silent partition from stopping the work of the others.
+
+A queue, batch, limit or loop that waits for the journal exists once for each partition. Work that spans partitions
+cannot be divided like that, so it steps aside while one of its partitions is silent. A journal of one database counts
+as one partition that is never silent. Use this module only after the store is open.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from operator import attrgetter
+from typing import Final, Generic, TypeVar
+
+from actorkit.ids import shard_of
+from actorkit.journal.partitioned.partition import Partition, crossings_of
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
+
+__all__ = ["Outages", "PerPartition", "home_of", "in_partition", "own_generation"]
+
+T = TypeVar("T")
+
+_TICK_S: Final = 0.02
+_PATIENCE_TICKS: Final = 4
+"""A stalled event loop lengthens one tick, and so does not count as silence."""
+_SUSPECTED_TICKS_MAX: Final = 250
+_IS_STALLED: Final = attrgetter("is_stalled")
+
+
+class PerPartition(Generic[T]):
+    """One object for each partition, which ``make`` creates from the partition's number."""
+
+    def __init__(self, store: object, make: Callable[[int], T]) -> None:
+        partitions = _partitions(store)
+        self._shards = partitions[0].store.shards if partitions else 0
+        self.count = len(partitions) or 1
+        self.all = [make(number) for number in range(self.count)]
+
+    def of_shard(self, shard: int) -> T:
+        return self.all[shard % self.count]
+
+    def of_stream(self, stream: str) -> T:
+        return self.all[self._shards and shard_of(stream, self._shards) % self.count]
+
+
+class Outages:
+    """Tells which partitions are silent: those that cannot commit, and those that ``check`` suspects."""
+
+    def __init__(self, store: Store) -> None:
+        self._partitions = _partitions(store)
+        self._shards = store.shards
+        self._checked: set[int] = set()
+        self._suspects: set[int] = set()
+        self.are_possible = bool(self._partitions)
+        """False for a journal of one database."""
+
+    def check(self) -> None:
+        """Suspect, within 0.1 s, each partition that does not answer a read. Call it while a shared limit is reached.
+
+        The node's probe takes seconds to notice a freeze. A suspicion is often wrong, so it must only delay work.
+        """
+        for each in self._partitions:
+            if each.is_open and not each.is_stalled and each.number not in self._checked:
+                self._checked.add(each.number)
+                each.begin(self._check(each))
+
+    async def _check(self, partition: Partition) -> None:
+        read = partition.begin(partition.call(lambda parts: crossings_of(parts).read_leases([])))
+        try:
+            for tick in range(1, _SUSPECTED_TICKS_MAX):
+                await asyncio.sleep(_TICK_S)
+                if partition.is_stalled or (read.done() and read.exception() is None):
+                    return
+                if tick >= _PATIENCE_TICKS:
+                    self._suspects.add(partition.number)
+                    if read.done():
+                        await partition.probe()
+                        return
+        finally:
+            read.cancel()
+            self._checked.remove(partition.number)
+            self._suspects.discard(partition.number)
+
+    def silent(self) -> set[int]:
+        """Return the numbers of the silent partitions."""
+        return {each.number for each in self._partitions if each.is_stalled or self._is_suspected(each.number)}
+
+    def _is_suspected(self, number: int) -> bool:
+        # If no partition answers, this node is probably overloaded.
+        return number in self._suspects and len(self._suspects) < len(self._partitions)
+
+    def of_shard(self, shard: int) -> str:
+        """Return why the shard's partition is silent, or ""."""
+        if not self._partitions:
+            return ""
+        partition = self._partitions[shard % len(self._partitions)]
+        if partition.is_stalled:
+            return partition.why_stalled
+        return f"{partition} has not answered in time. Retry later." if self._is_suspected(partition.number) else ""
+
+    def of_streams(self, streams: Iterable[str]) -> str:
+        """Return why the partition of one of these streams is silent, or ""."""
+        for stream in streams if self._suspects or any(map(_IS_STALLED, self._partitions)) else ():
+            if problem := self.of_shard(shard_of(stream, self._shards)):
+                return problem
+        return ""
+
+
+async def in_partition(store: Store, number: int, read: Callable[[Store], Awaitable[T]]) -> T:
+    """Run a listing on one partition alone."""
+    if partitions := _partitions(store):
+        return await partitions[number].call(lambda _: read(partitions[number].store))
+    return await read(store)
+
+
+def home_of(store: Store) -> Store:
+    """Return the store that has the members and the features."""
+    partitions = _partitions(store)
+    return partitions[0].store if partitions else store
+
+
+def own_generation(store: Store, shard: int) -> int:
+    """Return the generation of the shard's partition, or 0 for the home partition. Only the shard's owner knows it."""
+    partitions = _partitions(store)
+    number = shard % (len(partitions) or 1)
+    return number and partitions[number].store.generation
+
+
+def _partitions(store: object) -> Sequence[Partition]:
+    router = parts_of(store).router
+    return () if router is None else router.partitions.all
