@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import click
@@ -80,6 +80,7 @@ def lag(primary: str, replica: str, max_s: float | None, as_json: bool) -> None:
     """Show how far a REPLICA is behind its PRIMARY.
 
     Both are journal URLs. The lag is the number of records that a fail-over would lose now, and the age of the oldest.
+    For a partitioned journal, give two servers of one partition.
     """
 
     async def work(leading: Store, following: Store) -> None:
@@ -105,7 +106,8 @@ def diff(old: str, new: str) -> None:
     """Export the records that OLD has and NEW lacks.
 
     After a fail-over, OLD is the URL of the former primary and NEW that of the current one. Run this before pg_rewind,
-    which destroys the lost records. Nodes may run on NEW meanwhile.
+    which destroys the lost records. Nodes may run on NEW meanwhile. For a partitioned journal, give the two servers of
+    the partition that failed over.
 
     Prints one JSON object per record to stdout, each entity's records in order, and a summary to stderr.
     """
@@ -128,18 +130,37 @@ def diff(old: str, new: str) -> None:
 
 def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable[None]]) -> None:
     async def both(one: KeptStore) -> None:
-        other = store_of(second)
+        stores: Sequence[KeptStore] = one, store_of(second)
+        standbys = [standby for store in stores if (standby := parts_of(store).standby) is not None]
+        for standby in standbys:
+            standby.allow_standby()
+        if len(standbys) == len(stores):
+            stores = await _one_partition(first, second) or stores
         try:
-            for store in (one, other):
-                if (standby := parts_of(store).standby) is not None:
-                    standby.allow_standby()
+            for store in stores:
                 await store.find()
                 await store.open(None)
-            await work(one, other)
+            await work(*stores)
         finally:
-            await other.close()
+            for store in stores:
+                await store.close()
 
     with_store(first, both)
+
+
+async def _one_partition(first: str, second: str) -> Sequence[KeptStore]:
+    """Return a store for each PostgreSQL URL if they name two servers of one partition, otherwise none."""
+    # The driver is an extra.
+    from actorkit.journal.postgres.partitions.replicas import find_replicas
+
+    if (found := await find_replicas(first, second)) is None:
+        return ()
+    click.echo(
+        f"This compares only partition {found.number}. The journal has {found.partitions} partitions; run the command "
+        "with the servers of each.",
+        err=True,
+    )
+    return found.stores
 
 
 def _exported(record: Recorded) -> dict[str, Any]:

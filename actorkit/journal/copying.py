@@ -1,8 +1,8 @@
-"""Copies a journal into another one, of the same or of another engine.
+"""Copies a journal into another one, of any engine and any number of partitions.
 
-Logs grow only at the end. So they are copied shard by shard, an interrupted copy resumes where it stopped, and most
-records can be copied while nodes run. The outbox and the other small tables are copied once the nodes have stopped.
-Finally every row is read again on both sides and compared.
+A copy takes one or more passes, each of which can be interrupted and repeated. While nodes run, a pass copies and
+compares the new records (``copy_logs``), and updates the tables that grow with the journal (``copy_tables``). The last
+pass, without nodes, also copies the messages (``copy_outbox``) and the other small tables, and compares every table.
 
 Until then no other program can open the copy, because its generation is a negative number. That number, the copy's
 *mark*, also identifies the source.
@@ -11,50 +11,44 @@ Until then no other program can open the copy, because its generation is a negat
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from hashlib import blake2b
-from typing import Any, Final, TypeAlias
-
-import msgspec
+from typing import Final
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.copy_logs import LogCopy
+from actorkit.journal.copy_outbox import AdaptedOutbox, last_id_in_use
+from actorkit.journal.copy_tables import Read, compare_table, maintenance_of, pages, rows_of, update_table
 from actorkit.journal.identity import identity_of
-from actorkit.journal.parts import Maintenance, parts_of
-from actorkit.journal.positions import POSITION_MASK
-from actorkit.journal.protocols import Row, ShardStatus, Store
+from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Feature, Row, ShardStatus, Store
 from actorkit.journal.removed_ids import removal_counts
 from actorkit.journal.run_attributes import warn_not_indexed
 from actorkit.journal.run_search import attribute_index
 
 __all__ = ["copy_journal"]
 
-_Read: TypeAlias = Callable[[Row, int], Awaitable[Sequence[Row]]]
-"""A function that reads rows. It takes the key after which to start, and the maximum number of rows."""
-
 _TABLES: Final[dict[str, Row]] = {
     "message": (b"", b"", 0),
     "reminder": (b"", b""),
     "run": (b"",),
+    "run_attribute": (b"", b""),
     "refused": (0,),
     "form": (b"", b"", 0, b""),
     "release": (0,),
+    "origin": (b"", 0),
+    "removed_id": (-1,),
+    "promise": (-1, b""),
 }
-"""The tables that every copy includes besides the logs. Each maps to a key that sorts before all of its rows."""
-_ORIGINS: Final[dict[str, Row]] = {"origin": (b"", 0)}
-_GAPS: Final[dict[str, Row]] = {"gap": (0,)}
-"""The table of gaps. It and ``_ORIGINS`` are copied only if the source has used deletion or retention, because
-other journals may lack these tables.
+"""The tables besides the logs and their gaps. Each maps to a key that sorts before all of its rows. Attributes follow
+the runs, because deleting a run deletes them too.
 """
-_REMOVED_IDS: Final[dict[str, Row]] = {"removed_id": (-1,)}
-"""The table that counts removed run ids. It is copied only if it exists: PostgreSQL adds it in an upgrade."""
-_PROMISES: Final[dict[str, Row]] = {"promise": (-1, b"")}
-"""The appends that committed transactions still lack. Only a source that has used transactions surely has the table."""
-_RUN_ATTRIBUTES: Final[dict[str, Row]] = {"run_attribute": (b"", b"")}
-"""The attributes of runs. They are copied after the runs, if both journals have the table."""
+_LARGE: Final = frozenset({"reminder", "run", "run_attribute", "origin", "removed_id"})
+"""The tables that every pass updates. The last pass writes the others anew."""
+_NOT_COPIED: Final = frozenset({"archive", "packing", "partitions"})
+"""The features that say how the source stores its data. The copy has no archive, and its gaps are plain rows."""
 _HEARTBEAT_WITHIN_S: Final = 3.0
-_ROWS_FIRST: Final = 64
-_ROWS_MAX: Final = 2_000
-_PAGE_BYTES: Final = 4 << 20
 
 
 async def copy_journal(
@@ -65,7 +59,7 @@ async def copy_journal(
     Args:
         source: The journal to copy.
         target: An empty journal, or an unfinished copy of ``source``.
-        in_use: Allow nodes to be running on ``source``. Only the logs are copied then.
+        in_use: Allow nodes to be running on ``source``. The copy stays unfinished then.
         progress: Called with the current stage, the amount done and the total.
 
     Returns:
@@ -73,7 +67,7 @@ async def copy_journal(
 
     Raises:
         ConfigurationError: Nodes are running without ``in_use``, the inbox has commands, or the target is not empty.
-        JournalUnavailable: The source changed during the copy.
+        JournalUnavailable: The source changed during the copy, or a database does not answer.
         JournalCorrupt: The copy differs from the source.
     """
     users = await _live_members(source)
@@ -82,51 +76,26 @@ async def copy_journal(
             f"These nodes use the journal: {', '.join(users[:5])}. Stop them first. Or copy most of it now with "
             "--in-use, and the rest after they have stopped."
         )
+    if not users and (router := parts_of(source).router) is not None:
+        # Receipts are not copied, so a handled message that still had its row would be delivered again.
+        await router.sweep()
     shards = await source.status()
     await _begin(source, target)
-    # The copy has all records in its database, so it has no archive, and its gaps are plain rows.
-    features = await source.features() - {"archive", "packing"}
-    for feature in sorted(features):
-        await target.use_feature(feature)
-    removes = not features.isdisjoint({"deletion", "retention"})
-    tables, gaps = (_TABLES | _ORIGINS, _GAPS) if removes else (_TABLES, {})
-    if await removal_counts(source, [""]) is not None:
-        tables = tables | _REMOVED_IDS
-    if "transactions" in features:
-        tables = tables | _PROMISES
-    if await attribute_index(source) is not None:
-        if await attribute_index(target) is None:
-            warn_not_indexed("the copy")
-        else:
-            tables = tables | _RUN_ATTRIBUTES
-    # Records that were removed since an earlier attempt go first, because a removed id may have new records.
-    await _copy_tables(source, target, gaps)
-    copied = {shard.shard: shard.head for shard in await target.status()}
-    done, total = sum(copied.values()), sum(shard.head for shard in shards)
-    for shard in shards:
-        async for _, rows in _pages(_log(source, shard.shard, shard.head), (shard.shard, copied[shard.shard]), 2):
-            await _maintenance(target).add_rows("record", rows)
-            done += len(rows)
-            progress("copied", done, total)
-    if done < total:  # Removed records leave positions that have no row.
-        progress("copied", total, total)
+    logs = LogCopy(source, target, {shard.shard: shard.head for shard in shards}, progress)
     if users:
+        await _copy_once(source, target, logs, is_last=False)
         return False
-    await _maintenance(target).clear_rows()
-    await _copy_tables(source, target, tables)
-    await _compare(source, target, shards, tables | gaps, progress)
-    if _written(await source.status()) != _written(shards):
-        raise JournalUnavailable(
-            "The journal was used while it was copied. Stop its nodes, and run the copy again to finish it."
-        )
-    if (inbox := parts_of(source).inbox) is not None and await inbox.last_posted():
-        raise ConfigurationError(
-            "The journal's inbox has posted commands, which are not copied. Stop the programs that post them, let a "
-            "node process them, and run the copy again."
-        )
-    await _maintenance(target).add_rows("head", [(shard.shard, shard.head) for shard in shards])
-    await _maintenance(target).add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
-    await _maintenance(target).add_rows(
+    try:
+        await _copy_once(source, target, logs, is_last=True)
+    except JournalCorrupt:
+        # A node that has started meanwhile explains the difference, and the copy need not be deleted.
+        await _check_unused(source, shards)
+        raise
+    await _check_unused(source, shards)
+    await maintenance_of(target).add_rows("head", [(shard.shard, shard.head) for shard in shards])
+    await maintenance_of(target).add_rows("shard", [(shard.shard, shard.epoch) for shard in shards])
+    await logs.forget()
+    await maintenance_of(target).add_rows(
         "meta", [(b"identity", identity_of(source)), (b"generation", source.generation + 1)]
     )
     return True
@@ -144,88 +113,81 @@ async def _live_members(store: Store) -> list[str]:
 async def _begin(source: Store, target: Store) -> None:
     """Open the target, and mark it as a copy of this source."""
     mark = -1 - int.from_bytes(blake2b(source.secret, digest_size=7).digest(), "big")
-    await _maintenance(target).open(source.shards, copy_of=mark)
+    await maintenance_of(target).open(source.shards, copy_of=mark)
     if target.generation > 0:
         if any(shard.epoch for shard in await target.status()):
             raise ConfigurationError(
                 "The target already holds another journal, or a finished copy of this one. Choose an empty target."
             )
-        await _maintenance(target).add_rows("meta", [(b"generation", mark)])
+        await maintenance_of(target).add_rows("meta", [(b"generation", mark)])
 
 
-async def _copy_tables(source: Store, target: Store, tables: Mapping[str, Row]) -> None:
+async def _copy_once(source: Store, target: Store, logs: LogCopy, *, is_last: bool) -> None:
+    features = await source.features() - _NOT_COPIED
+    for feature in sorted(features):
+        await target.use_feature(feature)
+    if parts_of(target).reports_features:
+        # An earlier pass may have copied rows of a feature that a restore has since taken from the source.
+        features |= await target.features()
+    tables = await _tables_of(source, target, features)
+    # Records that were removed since an earlier pass go first, because a removed id may have new records.
+    has_new_gaps = "origin" in tables and await logs.copy_gaps()
+    await logs.copy()
+    if (deletion := parts_of(target).row_deletion) is not None:
+        for table in [table for table in tables if table in _LARGE]:
+            await update_table(rows_of(source, table), target, deletion, table, tables.pop(table), verify=is_last)
+    written = await _write_anew(source, target, tables) if is_last else {}
+    await logs.compare(is_last=is_last)
+    for table, read in written.items():
+        await compare_table(read, target, table, tables[table])
+    if is_last and has_new_gaps:
+        await compare_table(rows_of(source, "gap"), target, "gap", (0,))
+
+
+async def _tables_of(source: Store, target: Store, features: frozenset[Feature]) -> dict[str, Row]:
+    """Return the tables to copy. A journal that awaits an upgrade lacks the tables of the features it has not used."""
+    tables = dict(_TABLES)
+    if features.isdisjoint({"deletion", "retention"}):
+        del tables["origin"]
+    if await removal_counts(source, [""]) is None:
+        del tables["removed_id"]
+    if "transactions" not in features:
+        del tables["promise"]
+    if await attribute_index(source) is None:
+        del tables["run_attribute"]
+    elif await attribute_index(target) is None:
+        warn_not_indexed("the copy")
+        del tables["run_attribute"]
+    return tables
+
+
+async def _write_anew(source: Store, target: Store, tables: Mapping[str, Row]) -> dict[str, Read]:
+    """Empty these tables of the target and fill them. Return the readers of the rows that they must have."""
+    maintenance, deletion = maintenance_of(target), parts_of(target).row_deletion
+    readers, last_id = {table: rows_of(source, table) for table in tables}, await last_id_in_use(source)
+    if partition_count(source) != partition_count(target):
+        outbox = AdaptedOutbox(source, target, last_id)
+        readers |= {"message": outbox.messages, "refused": outbox.dead_letters}
+    if deletion is None:
+        await maintenance.clear_rows()
     for table, first in tables.items():
-        async for _, rows in _pages(_table(source, table), first, len(first)):
-            await _maintenance(target).add_rows(table, rows)
+        if deletion is not None:
+            async for rows in pages(rows_of(target, table), first):
+                await deletion.delete_rows(table, [row[: len(first)] for row in rows])
+        async for rows in pages(readers[table], first):
+            await maintenance.add_rows(table, rows)
+    if last_id and deletion is not None:
+        await maintenance.add_rows("last_refused", [(last_id,)])
+    return readers
 
 
-async def _compare(
-    source: Store,
-    target: Store,
-    shards: Sequence[ShardStatus],
-    tables: Mapping[str, Row],
-    progress: Callable[[str, int, int], None],
-) -> None:
-    done, total = 0, sum(shard.head for shard in shards)
-    for shard in shards:
-        first = (shard.shard, 0)
-        await _compare_rows(_log(source, shard.shard), _log(target, shard.shard), first, f"shard {first[0]}")
-        done += shard.head
-        progress("compared", done, total)
-    for table, first in tables.items():
-        await _compare_rows(_table(source, table), _table(target, table), first, table)
-
-
-async def _compare_rows(read: _Read, read_copy: _Read, first: Row, name: str) -> None:
-    """Raise ``JournalCorrupt`` unless the rows are the same on both sides."""
-    last = first
-    async for after, rows in _pages(read, first, len(first)):
-        if await read_copy(after, len(rows)) != rows:
-            raise JournalCorrupt(
-                f"The copy differs from the journal in {name}, after {after}. Delete the copy, and copy again."
-            )
-        last = rows[-1][: len(first)]
-    if await read_copy(last, 1):
-        raise JournalCorrupt(f"The copy has more rows than the journal in {name}. Delete the copy, and copy again.")
-
-
-async def _pages(read: _Read, after: Row, keys: int) -> AsyncIterator[tuple[Row, Sequence[Row]]]:
-    """Read all rows in pages that have about the same size in bytes. Yield ``(after, rows)`` for each page.
-
-    ``after`` is the key after which the page starts. A row's key is its first ``keys`` columns.
-    """
-    limit = _ROWS_FIRST
-    while rows := await read(after, limit):
-        yield after, rows
-        after = rows[-1][:keys]
-        size = sum(len(value) for row in rows for value in row if isinstance(value, bytes))
-        limit = min(_PAGE_BYTES * len(rows) // max(size, 1) + 1, _ROWS_MAX)
-
-
-def _maintenance(store: Store) -> Maintenance:
-    if (maintenance := parts_of(store).maintenance) is None:
-        raise ConfigurationError(
-            f"{type(store).__name__} cannot be copied or copied into, because it is not a KeptStore. Use a SQLite "
-            "or PostgreSQL journal."
+async def _check_unused(source: Store, shards: Sequence[ShardStatus]) -> None:
+    if [(each.epoch, each.head) for each in await source.status()] != [(each.epoch, each.head) for each in shards]:
+        raise JournalUnavailable(
+            "The journal was used while it was copied. Stop its nodes, and run the copy again to finish it."
         )
-    return maintenance
-
-
-def _table(store: Store, table: str) -> _Read:
-    return lambda after, limit: _maintenance(store).read_rows(table, after=after, limit=limit)
-
-
-def _log(store: Store, shard: int, until: int = POSITION_MASK) -> _Read:
-    async def read(after: Row, limit: int) -> Sequence[Row]:
-        records = await store.read_log(shard, after=after[1], limit=limit)
-        return [tuple(map(_as_bytes, msgspec.structs.astuple(each))) for each in records if each.position <= until]
-
-    return read
-
-
-def _as_bytes(value: Any) -> Any:
-    return value.encode() if isinstance(value, str) else value
-
-
-def _written(shards: Sequence[ShardStatus]) -> list[tuple[int, int]]:
-    return [(shard.epoch, shard.head) for shard in shards]
+    if (inbox := parts_of(source).inbox) is not None and await inbox.last_posted():
+        raise ConfigurationError(
+            "The journal's inbox has posted commands, which are not copied. Stop the programs that post them, let a "
+            "node process them, and run the copy again."
+        )

@@ -29,8 +29,28 @@ class _Table(NamedTuple):
     """
     cleared: str = ""
     """The table that ``clear_rows`` empties, if any."""
+    delete: str = ""
+    """The statement that deletes rows. It takes one array for each column of the key."""
 
 
+def _deleting(table: str, condition: str = "true", **key: str) -> str:
+    """Return a statement that deletes rows by their ``key``, which maps columns to types.
+
+    It asks for the key's order, so that even a plan that was made for an empty table scans no other index.
+    """
+    *leading, last = key
+    arrays = ", ".join(f"${n}::{type}[]" for n, type in enumerate(key.values(), 1))
+    equal = " AND ".join([condition, *(f"{column} = given.{column}" for column in leading)])
+    return f"""DELETE FROM {table} WHERE ctid = ANY(ARRAY(
+        SELECT (SELECT ctid FROM {table} WHERE {equal} AND {last} BETWEEN given.{last} AND given.{last}
+            ORDER BY {last} LIMIT 1)
+        FROM unnest({arrays}) AS given({", ".join(key)})))"""  # noqa: S608 - our own constants
+
+
+_SET_META: Final = """
+    INSERT INTO meta SELECT convert_from(name, 'UTF8'), value
+    FROM unnest($1::bytea[], $2::bigint[]) AS each(name, value)
+    ON CONFLICT (name) DO UPDATE SET value = excluded.value"""
 _TABLES: Final = {
     "record": _Table(
         add=f"""
@@ -67,6 +87,12 @@ _TABLES: Final = {
                 ON CONFLICT DO NOTHING)
             INSERT INTO message SELECT sender, target, number, call FROM given""",
         cleared="message",
+        delete="""
+            WITH given AS MATERIALIZED (
+                SELECT DISTINCT sender, target
+                FROM unnest($1::bytea[], $2::bytea[], $3::bigint[]) AS each(sender, target, number)),
+            lanes AS (DELETE FROM due USING given WHERE lane AND stream = sender AND name = target)
+            DELETE FROM message USING given WHERE message.sender = given.sender AND message.target = given.target""",
     ),
     "reminder": _Table(
         read="""
@@ -77,6 +103,7 @@ _TABLES: Final = {
             FROM unnest($1::bytea[], $2::bytea[], $3::integer[], $4::bigint[], $5::bytea[])
                 AS each(stream, name, shard, at_us, call)""",
         cleared="due",
+        delete=_deleting("due", "NOT lane", stream="bytea", name="bytea"),
     ),
     "run": _Table(
         read="SELECT * FROM run WHERE stream > $1 ORDER BY stream LIMIT $2",
@@ -85,12 +112,14 @@ _TABLES: Final = {
                 $1::bytea[], $2::bytea[], $3::bytea[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[],
                 $8::bytea[], $9::integer[])""",
         cleared="run",
+        delete=_deleting("run", stream="bytea"),
     ),
     "run_attribute": _Table(
         read="SELECT * FROM run_attribute WHERE (stream, name) > ($1, $2) ORDER BY stream, name LIMIT $3",
         add="""
             INSERT INTO run_attribute
             SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bytea[], $4::bigint[], $5::bigint[])""",
+        delete=_deleting("run_attribute", stream="bytea", name="bytea"),
     ),
     "refused": _Table(
         read="""
@@ -104,6 +133,7 @@ _TABLES: Final = {
                 RETURNING id)
             SELECT setval(pg_get_serial_sequence('refused', 'id'), max(id)) FROM added""",
         cleared="refused",
+        delete=_deleting("refused", id="bigint"),
     ),
     "form": _Table(
         read="""
@@ -111,11 +141,13 @@ _TABLES: Final = {
             ORDER BY type, event, version, form LIMIT $5""",
         add="INSERT INTO form SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bigint[], $4::bytea[], $5::bigint[])",
         cleared="form",
+        delete=_deleting("form", type="bytea", event="bytea", version="bigint", form="bytea"),
     ),
     "release": _Table(
         read="SELECT * FROM release WHERE number > $1 ORDER BY number LIMIT $2",
         add="INSERT INTO release SELECT * FROM unnest($1::bigint[], $2::bytea[])",
         cleared="release",
+        delete=_deleting("release", number="bigint"),
     ),
     "gap": _Table(
         add="SELECT {schema}.copy_gaps($1, $2, $3) WHERE {guard}",
@@ -123,6 +155,7 @@ _TABLES: Final = {
     "origin": _Table(
         read="SELECT * FROM origin WHERE (stream, sequence) > ($1, $2) ORDER BY stream, sequence LIMIT $3",
         add="INSERT INTO origin SELECT * FROM unnest($1::bytea[], $2::bigint[], $3::bigint[], $4::bytea[])",
+        delete=_deleting("origin", stream="bytea", sequence="bigint"),
     ),
     "removed_id": _Table(
         read="SELECT * FROM removed_id WHERE first > $1 ORDER BY first LIMIT $2",
@@ -130,10 +163,12 @@ _TABLES: Final = {
             INSERT INTO removed_id SELECT * FROM unnest($1::bigint[], $2::bigint[], $3::bigint[], $4::bytea[])
             ON CONFLICT (first) DO UPDATE
             SET version = excluded.version, base = excluded.base, entries = excluded.entries""",
+        delete=_deleting("removed_id", first="bigint"),
     ),
     "promise": _Table(
         read="SELECT * FROM promise WHERE (shard, stream) > ($1, $2) ORDER BY shard, stream LIMIT $3",
         add="INSERT INTO promise SELECT * FROM unnest($1::integer[], $2::bytea[], $3::bytea[])",
+        delete=_deleting("promise", shard="integer", stream="bytea"),
     ),
     "head": _Table(
         add="""
@@ -145,17 +180,24 @@ _TABLES: Final = {
             UPDATE shard SET epoch = given.epoch FROM unnest($1::integer[], $2::bigint[]) AS given(shard, epoch)
             WHERE shard.shard = given.shard""",
     ),
-    "meta": _Table(
+    "meta": _Table(add=_SET_META),
+    "compared": _Table(
+        read="""
+            SELECT convert_to(name, 'UTF8'), value FROM meta
+            WHERE name LIKE 'compared:%' AND convert_to(name, 'UTF8') > $1 ORDER BY 1 LIMIT $2""",
+        add=_SET_META,
+        delete="DELETE FROM meta WHERE convert_to(name, 'UTF8') = ANY($1::bytea[])",
+    ),
+    "last_refused": _Table(
         add="""
-            INSERT INTO meta SELECT convert_from(name, 'UTF8'), value
-            FROM unnest($1::bytea[], $2::bigint[]) AS each(name, value)
-            ON CONFLICT (name) DO UPDATE SET value = excluded.value""",
+            SELECT setval(pg_get_serial_sequence('refused', 'id'), greatest(last, (SELECT max(id) FROM refused)))
+            FROM unnest($1::bigint[]) AS given(last)""",
     ),
 }
 
 
 class PostgresRows:
-    """The operations of ``Maintenance`` that copy a journal."""
+    """The operations of ``Maintenance`` that copy a journal, and ``RowDeletion``."""
 
     def __init__(self, connections: Connections, schemas: PostgresSchemas, gap_tables: GapTables) -> None:
         self._connections = connections
@@ -165,7 +207,7 @@ class PostgresRows:
     async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]:
         if table == "gap":
             return await all_rows(self._gap_tables, after=after[0], limit=limit)
-        return [tuple(row) for row in await self._connections.read(_TABLES[table].read, *after, limit)]
+        return [row[:] for row in await self._connections.read(_TABLES[table].read, *after, limit)]
 
     async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
         try:
@@ -174,6 +216,9 @@ class PostgresRows:
             raise JournalUnavailable(
                 f"Another process is copying into {self._connections.place} ({error}). Run only one copy at a time."
             ) from error
+
+    async def delete_rows(self, table: str, keys: Sequence[Row]) -> None:
+        await self._connections.write(_TABLES[table].delete, *map(list, zip(*keys, strict=True)))
 
     async def clear_rows(self) -> None:
         tables = [table.cleared for table in _TABLES.values() if table.cleared]

@@ -27,6 +27,8 @@ class _Table(NamedTuple):
     """The query for the rows after a given key, in key order. Empty if ``journal copy`` reads this table through
     another method of the store.
     """
+    delete: str = ""
+    """The statement that deletes the row with a given key."""
 
 
 _FIRST = """FROM owed AS first WHERE first.lane = 1 AND first.stream = owed.stream AND first.name = owed.name
@@ -49,6 +51,7 @@ _TABLES: Final = {
                 (SELECT at_us {_FIRST}), (SELECT tries {_FIRST}), call
             FROM owed WHERE lane = 1 AND (stream, name, number) > (CAST(? AS TEXT), CAST(? AS TEXT), ?)
             ORDER BY stream, name, number LIMIT ?""",  # noqa: S608
+        delete="DELETE FROM owed WHERE lane = 1 AND stream = CAST(? AS TEXT) AND name = CAST(? AS TEXT)",
     ),
     "reminder": _Table(
         add="""
@@ -58,6 +61,7 @@ _TABLES: Final = {
             SELECT CAST(stream AS BLOB), CAST(name AS BLOB), shard, number, call
             FROM owed WHERE lane = 0 AND (stream, name) > (CAST(? AS TEXT), CAST(? AS TEXT))
             ORDER BY stream, name LIMIT ?""",
+        delete="DELETE FROM owed WHERE lane = 0 AND stream = CAST(? AS TEXT) AND name = CAST(? AS TEXT)",
     ),
     "run": _Table(
         add="""
@@ -67,18 +71,21 @@ _TABLES: Final = {
             SELECT CAST(stream AS BLOB), CAST(type AS BLOB), CAST(phase AS BLOB), CAST(step AS BLOB), begun_us,
                 changed_us, tries, CAST(why AS BLOB), shard
             FROM run WHERE stream > CAST(? AS TEXT) ORDER BY stream LIMIT ?""",
+        delete="DELETE FROM run WHERE stream = CAST(? AS TEXT)",
     ),
     "run_attribute": _Table(
         add="INSERT INTO run_attribute VALUES (CAST(? AS TEXT), CAST(? AS TEXT), CAST(? AS TEXT), ?, ?)",
         read="""
             SELECT CAST(stream AS BLOB), CAST(name AS BLOB), CAST(value AS BLOB), digest, begun_us FROM run_attribute
             WHERE (stream, name) > (CAST(? AS TEXT), CAST(? AS TEXT)) ORDER BY stream, name LIMIT ?""",
+        delete="DELETE FROM run_attribute WHERE stream = CAST(? AS TEXT) AND name = CAST(? AS TEXT)",
     ),
     "refused": _Table(
         add="INSERT INTO refused VALUES (?, ?, CAST(? AS TEXT), CAST(? AS TEXT), ?, ?, ?, ?)",
         read="""
             SELECT id, shard, CAST(sender AS BLOB), CAST(target AS BLOB), number, call, refusal, time_us
             FROM refused WHERE id > ? ORDER BY id LIMIT ?""",
+        delete="DELETE FROM refused WHERE id = ?",
     ),
     "form": _Table(
         add="INSERT INTO form VALUES (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT), ?)",
@@ -86,10 +93,14 @@ _TABLES: Final = {
             SELECT CAST(type AS BLOB), CAST(event AS BLOB), version, CAST(form AS BLOB), release
             FROM form WHERE (type, event, version, form) > (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT))
             ORDER BY type, event, version, form LIMIT ?""",
+        delete="""
+            DELETE FROM form
+            WHERE (type, event, version, form) = (CAST(? AS TEXT), CAST(? AS TEXT), ?, CAST(? AS TEXT))""",
     ),
     "release": _Table(
         add="INSERT INTO release VALUES (?, CAST(? AS TEXT))",
         read="SELECT number, CAST(digest AS BLOB) FROM release WHERE number > ? ORDER BY number LIMIT ?",
+        delete="DELETE FROM release WHERE number = ?",
     ),
     "gap": _Table(add="INSERT INTO gap VALUES (?, ?, ?)"),
     "origin": _Table(
@@ -97,27 +108,40 @@ _TABLES: Final = {
         read="""
             SELECT CAST(stream AS BLOB), sequence, time_us, CAST(pending_type AS BLOB)
             FROM origin WHERE (stream, sequence) > (CAST(? AS TEXT), ?) ORDER BY stream, sequence LIMIT ?""",
+        delete="DELETE FROM origin WHERE stream = CAST(? AS TEXT) AND sequence = ?",
     ),
     "removed_id": _Table(
         add="INSERT OR REPLACE INTO removed_id VALUES (?, ?, ?, ?)",
         read="SELECT * FROM removed_id WHERE first > ? ORDER BY first LIMIT ?",
+        delete="DELETE FROM removed_id WHERE first = ?",
     ),
     "promise": _Table(
         add="INSERT INTO promise(shard, stream, body) VALUES (?, CAST(? AS TEXT), ?)",
         read="""
             SELECT shard, CAST(stream AS BLOB), body
             FROM promise WHERE (shard, stream) > (?, CAST(? AS TEXT)) ORDER BY shard, stream LIMIT ?""",
+        delete="DELETE FROM promise WHERE shard = ? AND stream = CAST(? AS TEXT)",
     ),
     "head": _Table(add="UPDATE shard SET head = ?2 WHERE shard = ?1"),
     "shard": _Table(add="UPDATE shard SET epoch = ?2 WHERE shard = ?1"),
     "meta": _Table(add="INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)"),
+    "compared": _Table(
+        add="INSERT OR REPLACE INTO meta VALUES (CAST(? AS TEXT), ?)",
+        read="""
+            SELECT CAST(name AS BLOB), value FROM meta
+            WHERE name LIKE 'compared:%' AND name > CAST(? AS TEXT) ORDER BY name LIMIT ?""",
+        delete="DELETE FROM meta WHERE name = CAST(? AS TEXT)",
+    ),
+    "last_refused": _Table(
+        add="INSERT INTO sqlite_sequence SELECT 'refused', max(?, coalesce((SELECT max(id) FROM refused), 0))",
+    ),
 }
 _CLEARED: Final = ("owed", "run_attribute", "run", "refused", "form", "release", "origin", "promise")
 """The SQLite names of the tables that ``actorkit journal copy`` empties before it fills them."""
 
 
 class SqliteRows:
-    """The row operations of a SQLite store's ``Maintenance``."""
+    """The row operations of a SQLite store's ``Maintenance``, and its ``RowDeletion``."""
 
     def __init__(self, database: SqliteDatabase) -> None:
         self._database = database
@@ -130,6 +154,11 @@ class SqliteRows:
     async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
         await self._database.write(lambda db: _add(db, table, rows), pages=lambda: len(rows))
 
+    async def delete_rows(self, table: str, keys: Sequence[Row]) -> None:
+        given = [key[:2] for key in keys] if table == "message" else keys
+        statement = _TABLES[table].delete
+        await self._database.write(lambda db: db.executemany(statement, given).rowcount, pages=lambda: len(keys))
+
     async def clear_rows(self) -> None:
         await self._database.write(_clear)
 
@@ -140,6 +169,8 @@ def _add(db: sqlite3.Connection, table: str, rows: Sequence[Row]) -> None:
         db.executemany("INSERT OR IGNORE INTO stream(name) VALUES (CAST(? AS TEXT))", names)
         shard, head = rows[-1][:2]
         db.execute("UPDATE shard SET head = ? WHERE shard = ?", (head, shard))
+    elif table == "last_refused":
+        db.execute("DELETE FROM sqlite_sequence WHERE name = 'refused'")
     elif table == "gap":
         for last, first, _ in rows:
             db.execute("DELETE FROM gap WHERE last BETWEEN ? AND ?", (first, last))

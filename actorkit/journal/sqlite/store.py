@@ -116,6 +116,7 @@ class SqliteJournal(ComposedStore):
             gap_tables=gap_tables,
             archive=self.archive,
             maintenance=cast("Maintenance", self),  # ``add_rows`` keeps its public parameter name
+            row_deletion=SqliteRows(database),
             local_file=self,
         )
 

@@ -1,0 +1,38 @@
+"""Opens two servers of one partition without the router, for ``actorkit journal lag`` and ``diff``.
+
+A replica of home lists the primaries of the other partitions, so routers would compare those with themselves.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from actorkit._postgres.address import parse_address
+from actorkit.errors import ConfigurationError
+from actorkit.journal.postgres.partitions.layout import COUNT, ID, NUMBER, Connector
+from actorkit.journal.postgres.partitions.store import PartitionStore
+
+__all__ = ["Replicas", "find_replicas"]
+
+
+class Replicas(NamedTuple):
+    """Two copies of partition ``number``. The stores are not open yet."""
+
+    number: int
+    partitions: int
+    stores: list[PartitionStore]
+
+
+async def find_replicas(first: str, second: str) -> Replicas | None:
+    """Return ``None`` unless both URLs name partitions of one journal, which must then have the same number."""
+    connectors = [Connector(parse_address(url)) for url in (first, second)]
+    connectors = [each.reading() if len(each.home.hosts) == 1 else each for each in connectors]
+    one, other = [(await each.look(each.home_url)).meta for each in connectors]
+    if ID not in one or one[ID] != other.get(ID):
+        return None
+    if one[NUMBER] != other[NUMBER]:
+        raise ConfigurationError(
+            f"The URLs name partitions {one[NUMBER]} and {other[NUMBER]}, which hold different shards. Give two "
+            "servers of the same partition."
+        )
+    return Replicas(one[NUMBER], one[COUNT], [PartitionStore(each, each.home_url) for each in connectors])

@@ -1,0 +1,40 @@
+"""``actorkit journal lag`` and ``diff`` compare two servers of one partition."""
+
+import json
+import tempfile
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from actorkit.testing.contract.kit import some_append, take_shards
+from tests.replication.kit import cli
+from tests.retention.test_gaps import opened
+from tests.support.partitions import create_journal, schema_urls
+from tests.support.postgres import PostgresServer, running_server
+
+
+@pytest.mark.slow
+async def test_a_standby_that_is_cut_off_lacks_the_records_of_its_own_partition():
+    with running_server() as primary, tempfile.TemporaryDirectory(prefix="actorkit-postgres-") as directory:
+        create_journal(urls := schema_urls(primary, 2), shards=2)
+        primary.stop()
+        standby = PostgresServer(Path(directory), copy_of=primary)
+        standby.options["primary_conninfo"] = ""
+        primary.start()
+        standby.start()
+        try:
+            async with opened(urls[0]) as store:
+                await take_shards(store, range(2))
+                await store.append([replace(some_append(0, shard=1), metadata=b"")])
+            replicas = [url.replace(primary.url, standby.url) for url in urls]
+            for number, pair in enumerate(zip(urls, replicas, strict=True)):
+                lag = await cli("journal", "lag", *pair, "--json")
+                assert f"only partition {number}" in lag.stderr
+                assert json.loads(lag.stdout)["records"] == number
+                assert len((await cli("journal", "diff", *pair)).stdout.splitlines()) == number
+            mixed = await cli("journal", "lag", urls[0], replicas[1])
+            assert mixed.exit_code == 1
+            assert "partitions 0 and 1" in mixed.stderr
+        finally:
+            standby.stop()
