@@ -8,10 +8,11 @@ from heapq import nlargest, nsmallest
 from itertools import chain
 from typing import TypeVar
 
-from actorkit.journal.browsing import browser_of
+from actorkit.journal.browsing import PagingBrowser, browser_of
 from actorkit.journal.partitioned.partition import required
 from actorkit.journal.partitioned.partitions import Partitions
 from actorkit.journal.parts import Browser
+from actorkit.journal.protocols import Store
 from actorkit.journal.records import (
     POSTED,
     AttributedRun,
@@ -86,15 +87,19 @@ class PartitionedRuns:
 
 
 class PartitionedBrowser:
-    """The ``Browser`` of a partitioned journal."""
+    """The ``Browser`` of a partitioned journal. ``store`` is the whole journal."""
 
-    def __init__(self, partitions: Partitions) -> None:
+    def __init__(self, partitions: Partitions, store: Store) -> None:
         self._partitions = partitions
+        self._store = store
 
     def _everywhere(self, read: Callable[[Browser], Awaitable[_T]]) -> Awaitable[list[_T]]:
         return self._partitions.listing(lambda partition, _: read(browser_of(partition.store)))
 
     async def count_streams(self) -> dict[str, int]:
+        if self._partitions.home.parts.browser is None:
+            # That browser finds the types by their schemas, which may lie in other partitions.
+            return await PagingBrowser(self._store).count_streams()
         return _added(await self._everywhere(lambda each: each.count_streams()))
 
     async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:

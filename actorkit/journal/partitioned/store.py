@@ -61,7 +61,7 @@ class PartitionedStore(ComposedStore):
             removed_ids=home.removed_ids,
             promises=self.decisions,
             inbox=home.inbox,
-            browser=PartitionedBrowser(partitions),
+            browser=PartitionedBrowser(partitions, self),
             router=self,
         )
 
