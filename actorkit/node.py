@@ -55,10 +55,10 @@ from actorkit.workflow.reference import RunReference
 if TYPE_CHECKING:
     from actorkit.assembly import NodeParts
     from actorkit.clustering import Clustering
-    from actorkit.journal.writer import GroupCommit
+    from actorkit.journal.partitioned.writers import Writer
     from actorkit.operations.activity import ActivityRecorder
     from actorkit.operations.guard import Handler
-    from actorkit.outbox.relay import Relay
+    from actorkit.outbox.relays import AnyRelay
     from actorkit.persistence.known_schemas import KnownSchemas
     from actorkit.persistence.snapshot_writer import SnapshotWriter
     from actorkit.readmodel.read_model import ReadModel
@@ -253,6 +253,10 @@ class ActorSystem:
         self._leaving = False
         self._has_served = False
         """True once this node has served its share of the shards."""
+        self._excused: set[int] = set()
+        """The failed partitions for whose views `ready` does not wait. They stay here until the views are complete, or
+        all nodes would stop being ready when a partition returns.
+        """
         self._failed: JournalFailed | None = None
         self._opened = AsyncExitStack()
         """The cleanup of the running parts, which ``stop`` runs in the reverse order of their start."""
@@ -267,11 +271,11 @@ class ActorSystem:
         self.started_s: float
         """The loop's time at which the system was last started. For advanced use."""
         self.runtime: ActorRuntime
-        self.writer: GroupCommit
+        self.writer: Writer
         self.region: Region
         self.snapshots: SnapshotWriter
         self.read_model: ReadModel
-        self.relay: Relay
+        self.relay: AnyRelay
         """Delivers the messages and reminders in the outbox. For advanced use."""
         self.runner: RunHost
         """Executes workflow runs on this node. For advanced use."""
@@ -320,6 +324,7 @@ class ActorSystem:
             # A new incarnation, so that no peer mistakes this node for the one that has left.
             self.node = NodeId(self.node.name, self._options.randomness.token(8).hex())
         self._leaving = self._has_served = False
+        self._excused = set()
         async with AsyncExitStack() as opened:
             with detached():
                 self._schemas = await open_store(self.store, self._options, opened)
@@ -431,7 +436,8 @@ class ActorSystem:
     def ready(self) -> str | None:
         """`None` if this node is a full member and its read model has caught up; otherwise the reason why not.
 
-        Use it for readiness checks. A node that is not ready still serves the calls that it can.
+        Use it for readiness checks. A node that is not ready still serves the calls that it can. A failed
+        partition other than home leaves the node ready; see `partition_problems`.
         """
         if self._failed is not None:
             return f"the journal has failed: {self._failed}"
@@ -443,20 +449,37 @@ class ActorSystem:
             return "it is leaving"
         if self._read_only:
             return None
+        cluster, problems = self.clustering.cluster, self.partition_problems
         if self.standby.state.problem:
-            return self.standby.state.problem
-        cluster = self.clustering.cluster
+            return problems.get(0, self.standby.state.problem)
+        failure = problems.get(0, cluster.store_failure)
         if waits_for := cluster.joining_state:
-            return f"it is joining the cluster: {cluster.store_failure or waits_for}"
+            return f"it is joining the cluster: {failure or waits_for}"
         if not cluster.valid():
-            return ": ".join(
-                filter(None, ["its journal does not respond or does not accept writes", cluster.store_failure])
-            )
+            return ": ".join(filter(None, ["its journal does not respond or does not accept writes", failure]))
         if not self._has_served:
             if self.region.leases.waits_for_shards:
                 return "it is waiting for its shards"
             self._has_served = True
-        return self.read_model.not_ready
+        reason = self.read_model.not_ready
+        self._excused = (self._excused | problems.keys()) - {0} if reason else problems.keys() - {0}
+        if reason and self._excused:
+            from actorkit.operations.partitions import has_other_views
+
+            return None if has_other_views(self.store, self.read_model, self._excused) else reason
+        return reason
+
+    @property
+    def partition_problems(self) -> dict[int, str]:
+        """The problem of each partition that is down, is frozen or lacks its required standby, by its number.
+
+        It is always empty for a journal of one database.
+        """
+        if self._state is not _State.RUNNING or parts_of(self.store).router is None:
+            return {}
+        from actorkit.operations.partitions import known_health
+
+        return {each.number: each.problem for each in known_health(self.store, self.standby) if each.problem}
 
     @property
     def read_model_age_s(self) -> float:
@@ -765,7 +788,7 @@ class ActorSystem:
 
         @property
         @deprecated("ActorSystem.courier", since="0.3.0", advice="use ActorSystem.relay")
-        def courier(self) -> Relay:
+        def courier(self) -> AnyRelay:
             return self.relay
 
         def __dir__(self) -> list[str]:

@@ -26,6 +26,7 @@ from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
 from actorkit.operations.guard import CONSOLE, Access, Guard
 from actorkit.operations.members import living_members
+from actorkit.operations.partitions import surveyed
 from actorkit.operations.port import listen_on
 from actorkit.persistence.declaration import EntityType
 from actorkit.queries.cluster import MemberWatch
@@ -132,8 +133,12 @@ async def _no_members() -> list[Any]:
 
 
 async def _named_classes(store: Store) -> dict[str, EntityType]:
-    forms, classes = await store.read_forms(), dict[str, EntityType]()
-    for each in await count_entities(store):
+    async with surveyed(store) as survey:
+        forms, counts = await store.read_forms(), await count_entities(store)
+    for problem in survey.missing.values():
+        click.echo(printable(f"{problem} To see the states of types that only it has, use --app."), err=True)
+    classes: dict[str, EntityType] = {}
+    for each in counts:
         found = import_entity_class(each.type, forms)
         if isinstance(found, str):
             click.echo(printable(f"Showing {each.type} without states, because {found}."), err=True)

@@ -11,14 +11,14 @@ import click
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.modules import import_entity_class
 from actorkit.cli.node import import_modules
-from actorkit.cli.opened import as_json, journal_option, with_journal
+from actorkit.cli.opened import as_json, journal_option, with_listing
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store, StoredForms
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
 from actorkit.persistence.known_schemas import modules_of
 from actorkit.queries.changes import Change, changes
-from actorkit.queries.entities import entity_ids, version_at
+from actorkit.queries.entities import entity_ids, known_promise, version_at
 from actorkit.queries.values import decoded
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import (
@@ -27,7 +27,6 @@ from actorkit.transactions.history import (
     TransactionReader,
     TransactionSummary,
     entry_as_json,
-    promised_records,
 )
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, decode_rejection
@@ -57,7 +56,7 @@ def entities(type: str, as_json: bool, journal: str) -> None:
                 f"The journal has no entity of type {type!r}. Run `actorkit journal stats` to list the types."
             )
 
-    with_journal(journal, show)
+    with_listing(journal, show)
 
 
 @click.command()
@@ -97,7 +96,7 @@ def history(
         only_changes = not as_json and at is None
 
     async def show(store: Store) -> None:
-        if promised := await promised_records(store, entity):
+        if promised := await known_promise(store, entity):
             note = (
                 f"A committed transaction takes {entity} to version {promised[-1].sequence}. Its events are not in the "
                 "entity's log yet. The node that owns the entity stores them."
@@ -141,7 +140,7 @@ def history(
         if state is not None and not as_json:
             click.echo(printable(f"state: {_named(state)}"))
 
-    with_journal(journal, show)
+    with_listing(journal, show, of_one=True)
 
 
 def _class_of(type: str, forms: StoredForms) -> EntityType | None:

@@ -12,7 +12,7 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.terminal import printable
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
 from actorkit.cli.options import Duration
 from actorkit.errors import CallError, ConfigurationError
 from actorkit.journal.protocols import Store
@@ -75,7 +75,7 @@ def limits(name: str | None, key: str | None, limit: int, as_json: bool, journal
         for status in found:
             _print_notes(status)
 
-    with_journal(journal, show)
+    with_listing(journal, show, of_one=name is not None)
 
 
 @limits.command("set")

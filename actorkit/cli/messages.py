@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
+from typing import Literal
 
 import click
 
 from actorkit._util.terminal import printable_json
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
-from actorkit.queries.messages import RejectedMessage, rejected_messages
+from actorkit.queries.messages import RejectedMessage, rejected_messages, resolve_rejected
 
 __all__ = ["messages"]
 
@@ -34,6 +36,8 @@ def list_messages(journal: str, as_json: bool) -> None:
 
     async def read(store: Store) -> None:
         found = [message async for message in rejected_messages(store)]
+        if parts_of(store).router is not None:  # Each partition numbers its own.
+            found.sort(key=lambda message: message.time)
         if as_json:
             click.echo(printable_json(found))
             return
@@ -42,7 +46,7 @@ def list_messages(journal: str, as_json: bool) -> None:
             table.add_row(*_described(message))
         print_table(table)
 
-    with_journal(journal, read)
+    with_listing(journal, read)
 
 
 @messages.command()
@@ -54,7 +58,7 @@ def retry(journal: str, ids: tuple[int, ...], every: bool) -> None:
 
     They are delivered before newer messages to the same receiver.
     """
-    _for_each(journal, ids, every, lambda store, number: store.retry_refused(number), "queued for redelivery")
+    _for_each(journal, ids, every, "retry", "queued for redelivery")
 
 
 @messages.command()
@@ -63,18 +67,16 @@ def retry(journal: str, ids: tuple[int, ...], every: bool) -> None:
 @_every
 def drop(journal: str, ids: tuple[int, ...], every: bool) -> None:
     """Delete the messages with these IDS."""
-    _for_each(journal, ids, every, lambda store, number: store.drop_refused(number), "dropped")
+    _for_each(journal, ids, every, "drop", "dropped")
 
 
-def _for_each(
-    journal: str, ids: tuple[int, ...], every: bool, act: Callable[[Store, int], Awaitable[bool]], done: str
-) -> None:
+def _for_each(journal: str, ids: tuple[int, ...], every: bool, how: Literal["retry", "drop"], done: str) -> None:
     if bool(ids) == every:
         raise click.UsageError("Give either message ids or --all. `actorkit messages list` shows the ids.")
 
     async def work(store: Store) -> None:
         wanted = [message.id async for message in rejected_messages(store)] if every else list(ids)
-        unknown = [id for id in wanted if not await act(store, id)]
+        unknown = await resolve_rejected(store, wanted, how)
         click.echo(f"{len(wanted) - len(unknown)} {done}")
         if unknown:
             raise click.ClickException(

@@ -24,6 +24,7 @@ from actorkit.cli.opened import (
     table_of,
     tables_console,
     with_journal,
+    with_listing,
 )
 from actorkit.journal.protocols import Store
 from actorkit.operations.members import MemberView, living_members, members_of, shards_of
@@ -78,7 +79,7 @@ def shards(journal: str, as_json: bool, every: bool) -> None:
         else:
             print_shards(found, every=every)
 
-    with_journal(journal, show)
+    with_listing(journal, show)
 
 
 @also_by_address(drain_at, "wait", "within_s")

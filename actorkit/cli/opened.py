@@ -38,6 +38,7 @@ __all__ = [
     "table_of",
     "tables_console",
     "with_journal",
+    "with_listing",
     "with_store",
 ]
 
@@ -100,6 +101,33 @@ def with_journal(url: str, work: Callable[[KeptStore], Awaitable[None]]) -> None
         await work(store)
 
     with_store(url, open_and_work)
+
+
+def with_listing(url: str, read: Callable[[KeptStore], Awaitable[None]], *, of_one: bool = False) -> None:
+    """Like ``with_journal``, for a command that only reads. Its output leaves out partitions that are unavailable.
+
+    It then names them on stderr, and exits with status 1, unless the output is that ``of_one`` entity.
+    """
+
+    async def read_available(store: KeptStore) -> None:
+        from actorkit.operations.partitions import surveyed
+
+        async with surveyed(store) as (_, missing):
+            try:
+                await read(store)
+            except click.ClickException:
+                if of_one or not missing:
+                    raise
+                # What was not found may be in a missing partition.
+        if missing:
+            numbers = sorted(missing)
+            names = f"partition{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
+            problems = "\n".join(printable(missing[number]) for number in numbers)
+            if not of_one:
+                raise click.ClickException(f"The output is incomplete: it leaves out {names}.\n{problems}")
+            click.echo(f"Any details from {names} are left out.\n{problems}", err=True)
+
+    with_journal(url, lambda store: read(store) if parts_of(store).router is None else read_available(store))
 
 
 async def migrate_sqlite(store: object) -> None:

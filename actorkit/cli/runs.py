@@ -14,15 +14,14 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.terminal import printable
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
 from actorkit.cli.options import Duration
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
 from actorkit.queries import run_actions
-from actorkit.queries.entities import workflow_names
-from actorkit.queries.operators import described_pauses
+from actorkit.queries.operators import described_pauses, pausable_workflows
 from actorkit.queries.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
 from actorkit.queries.run_activity import SLOT_WANTED, shown_phases, stored_activity
 from actorkit.queries.run_timeline import read_run
@@ -30,7 +29,6 @@ from actorkit.queries.runs import RunFilter, matching_runs, newest_runs
 from actorkit.workers import PoolStatus, list_pools
 from actorkit.workflow.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.listing import PHASES, ListedRun
-from actorkit.workflow.pause_list import paused_workflows
 from actorkit.workflow.state import OPEN_PHASES, Phase
 
 __all__ = ["runs"]
@@ -135,7 +133,7 @@ def runs(
     )
     context.obj = _Filter(journal, wanted, as_json)
     if context.invoked_subcommand is None:
-        with_journal(journal, partial(_list, wanted, as_json) if wanted.is_set else partial(_count, as_json))
+        with_listing(journal, partial(_list, wanted, as_json) if wanted.is_set else partial(_count, as_json))
 
 
 @runs.command("show")
@@ -184,7 +182,7 @@ def show_run(wanted: _Filter, name: str, as_json: bool) -> None:
                 click.echo(printable(f"{label}: {text}"))
         await _print_pauses(store, [run.partition("/")[0]])
 
-    with_journal(wanted.journal, show)
+    with_listing(wanted.journal, show, of_one=True)
 
 
 @runs.command("pause")
@@ -336,7 +334,13 @@ def _pairs(attributes: dict[str, str]) -> str:
 
 
 async def _print_pauses(store: Store, workflows: Container[str] | None = None) -> None:
-    for name, text in (await described_pauses(store)).items():
+    try:
+        pauses = await described_pauses(store)
+    except JournalUnavailable as error:
+        # The command's own work is done by now, and may not have needed the partition that has this list.
+        click.echo(printable(f"The paused workflows cannot be read: {error}"), err=True)
+        return
+    for name, text in pauses.items():
         if workflows is None or name in workflows:
             click.echo(printable(text))
             click.echo(printable(f"To end that pause, run `actorkit runs resume --whole-workflow {name}`."))
@@ -362,7 +366,7 @@ def _pause_workflow(wanted: _Filter, names: tuple[str, ...], key: str | None, na
         raise click.UsageError("--whole-workflow takes no run names, and no options that select runs.")
 
     async def work(store: Store) -> None:
-        if name not in (known := {*await workflow_names(store), *await paused_workflows(store)}):
+        if name not in (known := await pausable_workflows(store, name)):
             raise click.ClickException(
                 f"The journal knows no workflow {name!r}. Workflows: {', '.join(sorted(known)) or 'none'}"
             )

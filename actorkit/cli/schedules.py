@@ -13,7 +13,7 @@ import msgspec
 
 from actorkit import logs
 from actorkit._util.terminal import printable
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
 from actorkit.errors import CallError, Rejected
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
@@ -39,7 +39,7 @@ def schedules(context: click.Context, journal: str, workflow: str | None, as_jso
     """
     context.obj = journal
     if context.invoked_subcommand is None:
-        with_journal(journal, partial(_print_json if as_json else _print_table, workflow))
+        with_listing(journal, partial(_print_json if as_json else _print_table, workflow))
     elif workflow is not None:
         raise click.UsageError("--workflow applies only to the listing. Name the schedules instead.")
 

@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 import click
 
 from actorkit._util.terminal import printable, printable_json
-from actorkit.cli.opened import as_json, journal_option, with_journal
+from actorkit.cli.opened import as_json, journal_option, with_listing
 from actorkit.journal.protocols import Store
 from actorkit.queries.lineage import (
     EVENTS_DEFAULT,
@@ -58,7 +58,7 @@ def trace(id: str, limit: int, is_request: bool, as_json: bool, journal: str) ->
             raise click.ClickException(" ".join([problem, *await why_not_found(store)]))
         click.echo(printable_json(lineage) if as_json else "\n".join(map(printable, _lines(lineage))))
 
-    with_journal(journal, show)
+    with_listing(journal, show)
 
 
 def _lines(lineage: Lineage) -> Iterator[str]:

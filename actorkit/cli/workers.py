@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from actorkit._util.terminal import printable
-from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal
+from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_listing
 from actorkit.journal.protocols import Store
 from actorkit.workers import PoolStatus, list_pools, read_pool
 
@@ -51,7 +51,7 @@ def workers(pool: str | None, key: str | None, limit: int, as_json: bool, journa
         for each in (each for status in found for each in status.unserved):
             click.echo(printable(f"{each.step} cannot start ({each.waiting:,} waiting). {each.why}"))
 
-    with_journal(journal, show)
+    with_listing(journal, show, of_one=pool is not None)
 
 
 def _print_summary(found: list[PoolStatus]) -> None:

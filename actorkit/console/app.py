@@ -17,6 +17,7 @@ from actorkit.console.rendering import ROOT
 from actorkit.console.source import Host, Source
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, Rejected
 from actorkit.operations.guard import VISITOR
+from actorkit.operations.partitions import surveyed
 from actorkit.operations.sessions import is_cross_site
 from actorkit.operations.turns import Turns
 from actorkit.problems import Problem
@@ -94,7 +95,7 @@ class Console:
         if route.access == "open":
             return await route.handler(page)
         if route.access == "view":
-            async with self._turns.turn():
+            async with self._turns.turn(), surveyed(self._source.store) as page.survey:
                 return await route.handler(page)
         if page.session is None or not page.signer.is_csrf_token(page.session, page.text("csrf")):
             raise PageError(403, "The form has expired", "Nothing was changed. Go back, reload the page and try again.")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple
 from urllib.parse import unquote
@@ -16,6 +16,7 @@ from actorkit.console.rendering import templates, url
 from actorkit.console.source import Source
 from actorkit.errors import InvalidId
 from actorkit.ids import PersistenceId
+from actorkit.operations.partitions import Survey
 from actorkit.operations.sessions import Session, Signer
 from actorkit.queries.run_actions import KEY_MAX_CHARS
 
@@ -92,6 +93,8 @@ class Page:
     may_view: bool
     parameters: dict[str, list[str]]
     """The query of a GET, or the form of a POST."""
+    survey: Survey = field(default_factory=lambda: Survey([], {}))
+    """The partitions during a view. An action has no survey, so its reads are complete or fail."""
 
     @property
     def actions_problem(self) -> str:

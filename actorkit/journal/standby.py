@@ -3,55 +3,79 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from functools import partial
+from typing import Final, TypeAlias
 
 import structlog
 
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.journal.parts import Standby, parts_of
+from actorkit.journal.parts import StoreParts, parts_of
 from actorkit.journal.records import StandbyState
 
 __all__ = ["StandbyWatch"]
 
 _log = structlog.get_logger("actorkit.journal")
 
+_Read: TypeAlias = Callable[[], Awaitable[StandbyState]]
+
 _POLL_S: Final = 1.0
 _POLL_WHILE_MISSING_S: Final = 0.25
 
 
 class StandbyWatch:
-    """Polls a store's standby state for readiness and metrics. No write depends on the result."""
+    """Polls the standby state of a store or its partitions, for readiness and metrics. No write depends on it."""
 
     def __init__(self) -> None:
-        self.state = StandbyState()
-        self._task: asyncio.Task[None] | None = None
+        self._states: dict[int, StandbyState] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def state(self) -> StandbyState:
+        """The state of the one database, or of the home partition."""
+        return self.state_of(0)
+
+    def state_of(self, partition: int) -> StandbyState:
+        return self._states.get(partition, StandbyState())
 
     async def start(self, store: object) -> None:
-        """Read the state once, and start polling it. Does nothing for a store that cannot have standbys."""
-        if (standby := parts_of(store).standby) is not None:
-            await self._read(standby)
-            self._task = asyncio.create_task(self._poll(standby), name="actorkit.standby")
+        """Read ``state`` once, and start polling. Does nothing for a store that cannot have standbys."""
+        parts, reads = parts_of(store), list[_Read]()
+        if parts.router is None:
+            reads = [] if parts.standby is None else [parts.standby.standby_state]
+        elif parts.router.partitions.home.parts.standby is not None:
+            reads = [partial(each.call, _read_partition) for each in parts.router.partitions.all]
+        for number, read in enumerate(reads):
+            fields = {} if parts.router is None else {"partition": number}
+            if number == 0:
+                await self._read(number, read, fields)
+            self._tasks.append(asyncio.create_task(self._poll(number, read, fields), name="actorkit.standby"))
 
     async def close(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-            self._task = None
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _poll(self, standby: Standby) -> None:
+    async def _poll(self, number: int, read: _Read, fields: dict[str, int]) -> None:
         while True:
-            await asyncio.sleep(_POLL_WHILE_MISSING_S if self.state.problem else _POLL_S)
-            await self._read(standby)
+            if number in self._states:
+                await asyncio.sleep(_POLL_WHILE_MISSING_S if self._states[number].problem else _POLL_S)
+            await self._read(number, read, fields)
 
-    async def _read(self, standby: Standby) -> None:
-        before = self.state
-        # Membership reports an unreachable store. Until the store answers, no standby is known to be connected.
+    async def _read(self, number: int, read: _Read, fields: dict[str, int]) -> None:
+        before = self.state_of(number)
+        # Membership or a probe reports an unreachable store. Until it answers, no standby is known to be connected.
         state = StandbyState(before.required)
         with suppress(JournalError, ConfigurationError):
-            state = await standby.standby_state()
-        self.state = state
+            state = await read()
+        self._states[number] = state
         if state.problem and state.problem != before.problem:
-            _log.error("journal.standby_missing", why=state.problem)
+            _log.error("journal.standby_missing", why=state.problem, **fields)
         elif before.problem and state.connected:
-            _log.info("journal.standby_connected", standbys=state.connected)
+            _log.info("journal.standby_connected", standbys=state.connected, **fields)
+
+
+async def _read_partition(parts: StoreParts) -> StandbyState:
+    return StandbyState() if parts.standby is None else await parts.standby.standby_state()

@@ -101,7 +101,9 @@ class ActivityRecorder:
                 entities=node.region.entities,
                 runs=node.runner.under_way,
                 blocked=len(blocked),
-                blocked_reasons={name: why[:_REASON_MAX_CHARS] for name, why in islice(blocked.items(), _BLOCKED_MAX)},
+                blocked_reasons={
+                    name: str(why)[:_REASON_MAX_CHARS] for name, why in islice(blocked.items(), _BLOCKED_MAX)
+                },
             )
         )
         self._totals, self._read_s = totals, now_s

@@ -15,7 +15,9 @@ import structlog
 
 from actorkit._util.clock import Clock
 from actorkit._util.loops import running_loop
+from actorkit.errors import JournalUnavailable
 from actorkit.journal.browsing import browser_of
+from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import RunSearch
 from actorkit.sharding.region import Region
@@ -56,7 +58,7 @@ class Attention:
         self._store = store
         self._clock = clock
         self.waiting: Waiting | None = None
-        """The result of the last successful read."""
+        """The result of the last successful read. While a partition is missing, the counts can only rise."""
         self.has_failed = False
         """True if the last read failed."""
         self._next_s = float("-inf")
@@ -78,7 +80,7 @@ class Attention:
         began_s, pause_s = loop.time(), _PAUSE_MIN_S
         try:
             async with asyncio.timeout(_LOOK_MAX_S):
-                self.waiting = await _count(self._store, self._clock.wall_us())
+                await self._read()
         except Exception as error:  # noqa: BLE001 - logged and exported; no metric is worth the node's life
             if not self.has_failed:
                 _log.warning("operations.journal_not_read", why=str(error) or f"no answer within {_LOOK_MAX_S:g} s")
@@ -87,6 +89,15 @@ class Attention:
             self.has_failed = False
             pause_s = min(max(pause_s, (loop.time() - began_s) * _PAUSE_PER_SECOND_READ_S), _PAUSE_MAX_S)
         self._next_s = loop.time() + pause_s
+
+    async def _read(self) -> None:
+        with partial_reads() as missing:
+            found = await _count(self._store, self._clock.wall_us())
+        if missing:
+            # The other partitions can still raise an alert, but a partial count must not resolve one.
+            self.waiting = Waiting(*(max(pair) for pair in zip(found, self.waiting or found, strict=True)))
+            raise JournalUnavailable(" ".join(missing.values()))
+        self.waiting = found
 
 
 async def _count(store: Store, now_us: int) -> Waiting:

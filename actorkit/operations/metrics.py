@@ -16,13 +16,14 @@ from actorkit._util.histogram import Histogram
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
+from actorkit.journal.partitioned.writers import Writer
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
-from actorkit.journal.writer import GroupCommit
 from actorkit.operations.attention import Attention
-from actorkit.outbox.relay import Relay
+from actorkit.operations.partitions import PartitionHealth, known_health
+from actorkit.outbox.relays import AnyRelay
 from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
@@ -118,8 +119,8 @@ class Measured(Protocol):
     started_s: float
     store: Store
     region: Region
-    writer: GroupCommit
-    relay: Relay
+    writer: Writer
+    relay: AnyRelay
     counters: Counters
     clustering: Clustering
     read_model: ReadModel
@@ -161,6 +162,8 @@ class NodeMetrics(Collector):
         yield from _of_transactions(node)
         yield from _of_the_journal(node.writer)
         yield from _of_standbys(node.standby.state)
+        if partitions := known_health(node.store, node.standby):
+            yield from _of_partitions(partitions)
         yield from _of_deliveries(node.relay, node.runner)
         yield from _of_pools(node.runner.services.workers.figures.copy())  # A scrape may run in another thread.
         yield from _of_schedules(node.counters.schedules)
@@ -227,7 +230,7 @@ def _of_transactions(node: Measured) -> Iterator[Metric]:
     yield _gauge("transaction_blocked_entities", blocked, len(node.region.services.blocked))
 
 
-def _of_the_journal(writer: GroupCommit) -> Iterator[Metric]:
+def _of_the_journal(writer: Writer) -> Iterator[Metric]:
     yield _counter("journal_batches", "Commits to the journal.", writer.batches)
     yield _counter("journal_failed_batches", "Commits that failed or timed out.", writer.failed_batches)
     yield _counter("journal_appends", "Commands whose events were committed.", writer.appends)
@@ -243,7 +246,16 @@ def _of_standbys(state: StandbyState) -> Iterator[Metric]:
     yield _gauge("journal_standbys", help, math.nan if is_unknown else state.connected)
 
 
-def _of_deliveries(relay: Relay, runner: RunHost) -> Iterator[Metric]:
+def _of_partitions(partitions: list[PartitionHealth]) -> Iterator[Metric]:
+    only = "Only a partitioned journal has this metric."
+    up = {str(each.number): each.status != "unavailable" for each in partitions}
+    writable = {str(each.number): each.status == "up" for each in partitions}
+    yield _gauge("partition_up", f"1 while the partition answers this node; otherwise 0. {only}", up, "partition")
+    help = f"1 while the partition answers, and its standby confirms commits if one is required; otherwise 0. {only}"
+    yield _gauge("partition_writable", help, writable, "partition")
+
+
+def _of_deliveries(relay: AnyRelay, runner: RunHost) -> Iterator[Metric]:
     yield _counter(
         "messages_delivered", "Messages and reminders that were delivered, including rejected ones.", relay.delivered
     )

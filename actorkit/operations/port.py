@@ -27,6 +27,7 @@ from actorkit.operations.guard import CONSOLE, LIVE, READY, Access, Guard, Handl
 from actorkit.operations.history import history_page
 from actorkit.operations.members import members_of, shards_of
 from actorkit.operations.metrics import Measured, NodeMetrics
+from actorkit.operations.partitions import surveyed
 from actorkit.operations.turns import Turns
 from actorkit.persistence.declaration import EntityType
 from actorkit.problems import Problem
@@ -53,6 +54,9 @@ class Operated(Measured, Protocol):
 
     @property
     def ready(self) -> str | None: ...
+
+    @property
+    def partition_problems(self) -> dict[int, str]: ...
 
     @property
     def members(self) -> tuple[Member, ...]: ...
@@ -154,6 +158,9 @@ class OperationsPort:
         reason = self._node.ready
         if reason is not None:
             raise Problem(503, "unavailable", reason, retryable=True)
+        if problems := self._node.partition_problems:
+            # Every node has the same problems, so a 503 would take the healthy partitions out of service too.
+            return _json({"status": "ready", "partition_problems": problems})
         return _json({"status": "ready"})
 
     async def _metrics(self, _: web.Request) -> web.Response:
@@ -194,7 +201,8 @@ class OperationsPort:
             raise Problem(400, "invalid-request", "The parameter after must be a version number, such as ?after=12.")
         store, entity_type = self._node.store, self._node.entity_type(type)
         try:
-            async with self._histories.turn():
+            # A transaction's entities in a frozen partition are then marked as unreadable, without a wait.
+            async with self._histories.turn(), surveyed(store):
                 page = await history_page(store, stream, entity_type, after=int(after[:18]), executor=self._encoders)
         except (ConfigurationError, EventError) as error:
             raise Problem(409, "unreadable-history", str(error)[:_DETAIL_MAX_CHARS]) from error

@@ -9,10 +9,11 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.errors import EventError, JournalCorrupt
+from actorkit.errors import EventError, JournalCorrupt, JournalUnavailable
 from actorkit.journal.browsing import browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
+from actorkit.operations.partitions import missing_partitions
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
 from actorkit.persistence.known_schemas import modules_of
@@ -21,7 +22,7 @@ from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.queries.fields import STATE_MAX_BYTES, FieldChange, field_changes, size_of
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.values import decoded, microseconds_of, time_of
-from actorkit.transactions.history import TransactionReader, TransactionSummary, callers_key
+from actorkit.transactions.history import TransactionReader, TransactionSummary, callers_key, promised_records
 from actorkit.transactions.records import is_transaction_id
 from actorkit.workflow.declaration import Workflow
 
@@ -34,6 +35,7 @@ __all__ = [
     "count_entities",
     "entity_ids",
     "find_entities",
+    "known_promise",
     "read_timeline",
     "stream_types",
     "timeline_events",
@@ -227,6 +229,16 @@ async def timeline_events(records: list[Recorded], entity_type: EntityType | Non
         events.append(TimelineEvent(each.sequence, time, each.type, _fields(each, entity_type), metadata, key))
         await asyncio.sleep(0)
     return events
+
+
+async def known_promise(store: Store, entity: str) -> list[Recorded]:
+    """The entity's ``promised_records``. In a survey, none if the decision may lie in a missing partition."""
+    try:
+        return await promised_records(store, entity)
+    except JournalUnavailable:
+        if not missing_partitions():
+            raise
+        return []
 
 
 async def transactions_of(store: Store, entity: str, events: list[TimelineEvent]) -> dict[int, TransactionSummary]:

@@ -19,6 +19,7 @@ from actorkit.ids import event_link, request_link
 from actorkit.journal.browsing import browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import PendingRow
+from actorkit.operations.partitions import is_missing, missing_partitions
 from actorkit.persistence.records import decode_metadata
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.lineage_nodes import (
@@ -120,7 +121,14 @@ async def why_not_found(store: Store) -> list[str]:
         reasons.append("The journal has an archive, which is not searched for requests. Trace one of their events.")
     if await has_removed(store, since_us=0):
         reasons.append("Retention has removed records from the journal, and may have removed this one.")
-    return reasons
+    return reasons + _unsearched_partitions()
+
+
+def _unsearched_partitions() -> list[str]:
+    return [
+        f"Partition {number} is unavailable: its commands, and everything that they caused, are left out."
+        for number in sorted(missing_partitions())
+    ]
 
 
 class _Command(msgspec.Struct):
@@ -175,6 +183,7 @@ class _Reader:
                 "Retention has removed records, such as those of finished runs. If any belong to this trace, they are "
                 "left out with everything that they caused."
             )
+        self._notes += _unsearched_partitions()
         nodes = [root.node for root in roots]
         return Lineage(id, causes, nodes, earlier, self._truncated, self._notes, self._cause_is_gone)
 
@@ -183,11 +192,15 @@ class _Reader:
     async def _named(self, id: str) -> Recorded | None:
         if "/" not in id:
             return None
-        newest = await last_sequence(self._store, id)
-        if (record := await self._event(id)) is not None:
+        # As an entity and as an event, the id may lead to different partitions.
+        may_be_entity, may_be_event = (not is_missing(self._store, each) for each in (id, id.rpartition("/")[0]))
+        newest = await last_sequence(self._store, id) if may_be_entity else 0
+        if may_be_event and (record := await self._event(id)) is not None:
             if newest:
                 self._notes.append(f"{id} is also the name of an entity or run. Its newest event is {id}/{newest}.")
             return record
+        if not may_be_entity:
+            return None
         after = 0 if self._is_run(id) else newest - 1
         return next(iter(await self._store.read_stream(id, after=after, limit=1)), None)
 

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from datetime import datetime
 from typing import Any, Final, Literal
 
 import msgspec
 
+from actorkit.errors import JournalUnavailable
 from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import RefusedCall, Store
 from actorkit.journal.records import PendingRow
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.queries.values import decoded, time_of
 
-__all__ = ["PendingCall", "RejectedMessage", "failing_messages", "pending_calls", "rejected_messages"]
+__all__ = [
+    "PendingCall",
+    "RejectedMessage",
+    "failing_messages",
+    "pending_calls",
+    "rejected_messages",
+    "resolve_rejected",
+]
 
 _PAGE: Final = 1_000
 
@@ -48,11 +56,23 @@ class PendingCall(msgspec.Struct, frozen=True):
 
 
 async def rejected_messages(store: Store, *, after: int = 0, page: int = _PAGE) -> AsyncGenerator[RejectedMessage]:
-    """Yields the rejected messages with an id above ``after``, oldest first. Reads ``page`` of them at a time."""
+    """Yields the rejected messages with an id above ``after``, by id. Reads ``page`` of them at a time."""
     while found := await store.read_refused(after=after, limit=page):
         for refused in found:
             yield _rejected(refused)
         after = found[-1].id
+
+
+async def resolve_rejected(store: Store, ids: Sequence[int], how: Literal["retry", "drop"]) -> list[int]:
+    """Retries or drops rejected messages, and returns the ids that do not exist. An error says how far it got."""
+    act, unknown = store.retry_refused if how == "retry" else store.drop_refused, list[int]()
+    for done, id in enumerate(ids):
+        try:
+            if not await act(id):
+                unknown.append(id)
+        except JournalUnavailable as error:
+            raise JournalUnavailable(f"Stopped at message {id}, after {done:,} of {len(ids):,}. {error}") from error
+    return unknown
 
 
 async def pending_calls(store: Store, entity: str, *, limit: int) -> list[PendingCall]:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
+from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Store
+from actorkit.operations.partitions import surveyed
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, decode_metadata
-from actorkit.queries.entities import version_at
+from actorkit.queries.entities import version_at, workflow_names
 from actorkit.queries.values import time_of
 from actorkit.workflow.pause_list import PAUSE_LIST, PauseList, WorkflowPaused, paused_workflows
 
-__all__ = ["described_pauses", "operator_of"]
+__all__ = ["described_pauses", "operator_of", "pausable_workflows"]
 
 _EVENTS_MAX: Final = 1_000
 
@@ -21,6 +23,15 @@ def operator_of(metadata: Metadata | None) -> str:
     if metadata is None or metadata.origin is None or metadata.origin.parent or metadata.causation:
         return ""
     return metadata.context.get("operator", "")
+
+
+async def pausable_workflows(store: Store, wanted: str) -> set[str]:
+    """Return the known and the paused workflows. An unavailable partition is an error only if ``wanted`` is absent."""
+    async with surveyed(store) as survey:
+        known = {*await workflow_names(store), *await paused_workflows(store)}
+    if survey.missing and wanted not in known:
+        raise JournalUnavailable(" ".join([f"Workflow {wanted!r} was not found.", *survey.missing.values()]))
+    return known
 
 
 async def described_pauses(store: Store) -> dict[str, str]:

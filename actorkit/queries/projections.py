@@ -14,7 +14,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.projection.health import journal_problem
 from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
-from actorkit.projection.reading import heads_of, oldest_unread
+from actorkit.projection.reading import oldest_unread
 from actorkit.queries.values import decoded, time_of
 
 __all__ = [
@@ -104,10 +104,13 @@ async def projection_lags(engine: AsyncEngine, store: Store) -> dict[tuple[str, 
         states = (await db.execute(sa.select(STATE))).all()
         for row in await db.execute(sa.select(CURSOR.c.name, CURSOR.c.version, CURSOR.c.shard, CURSOR.c.position)):
             cursors.setdefault((row[0], row[1]), {})[row[2]] = row[3]
-    heads = await heads_of(store)
+    heads = {each.shard: each.head for each in await store.status()}
+    # The shards of an unavailable partition must not look like a journal that has lost records.
+    unread = set(range(store.shards)) - heads.keys()
     lags: dict[tuple[str, int], Lag] = {}
     for state in states:
-        positions = cursors.get((state.name, state.version), {})
+        stored = cursors.get((state.name, state.version), {})
+        positions = {shard: position for shard, position in stored.items() if shard not in unread}
         behind = {shard: positions.get(shard, 0) for shard, head in heads.items() if positions.get(shard, 0) < head}
         oldest_us = await oldest_unread(store, positions, heads)
         problem = journal_problem(state, positions, store, heads)

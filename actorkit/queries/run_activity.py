@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, Final
 
 import msgspec
@@ -19,6 +20,7 @@ from actorkit.queries.values import decoded
 from actorkit.workers import PoolStatus
 from actorkit.workflow.calls import run_call
 from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.messages import RunStatus
 from actorkit.workflow.pools import slot_wanted
 from actorkit.workflow.state import Phase
 
@@ -69,9 +71,14 @@ async def live_activity(node: CallTarget, run: PersistenceId, stored: RunActivit
     """Ask a running run for its activity. Return ``stored`` if its node does not answer in time."""
     if stored.phase != Phase.RUNNING:
         return stored
+
+    async def ask() -> RunStatus:
+        return await run_call(node, run, RunEntity.status)
+
     with suppress(CallError, TimeoutError):
         async with asyncio.timeout(_LIVE_MAX_S):
-            now = await run_call(node, run, RunEntity.status)
+            # The call may activate the run, whose tasks must not inherit a page's partial reads.
+            now = await asyncio.create_task(ask(), context=Context())
         if now.phase == Phase.RUNNING:
             # The status has one step's progress, and does not say which of several calls of that step it is.
             is_single = now.progress is not None and len(stored.progress) <= 1

@@ -76,6 +76,20 @@ groups:
         annotations:
           summary: The journal requires a synchronous standby and has none, so commits fail.
           description: Reconnect the standby.
+      - alert: ActorkitPartitionDown
+        expr: count by (job, partition) (actorkit_partition_up == 0)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Partition {{ $labels.partition }} does not answer {{ $value }} of the nodes."
+          description: Check its server, or promote its standby. The log event partition.unavailable has the cause.
+      - alert: ActorkitPartitionNotWritable
+        expr: count by (job, partition) (actorkit_partition_writable == 0 and actorkit_partition_up == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Partition {{ $labels.partition }} answers, but cannot commit."
+          description: Check its synchronous standby. A node's route /health/ready gives the cause.
       - alert: ActorkitShardsUnserved
         expr: actorkit_sharding_shards{phase="wanted"} > 0
         for: 1m

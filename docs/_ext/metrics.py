@@ -11,13 +11,16 @@ from prometheus_client import REGISTRY
 from prometheus_client.core import Metric
 
 from actorkit import ActorSystem
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.partitioned.partition import Partition
+from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.operations import NodeMetrics
 from actorkit.workflow.worker_links import PoolFigures
 from docs._ext.library import modules, prose, table
 
 
 async def _of_a_node() -> list[Metric]:
-    async with ActorSystem("memory://") as system:
+    async with ActorSystem(PartitionedStore([Partition(n, MemoryJournal()) for n in range(2)])) as system:
         system.runner.services.workers.figures["any"] = PoolFigures(0, 0, 0, 0, 0, 0.0)  # for the label
         return list(NodeMetrics(system).collect())
 

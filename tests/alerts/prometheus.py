@@ -94,6 +94,10 @@ class Prometheus:
         samples = self._of_the_port(self._collectors.setdefault(system := self.targets["n1"](), NodeMetrics(system)))
         return max((each.value for each in samples if each.name == f"actorkit_{name}"), default=0)
 
+    def last(self, name):
+        """The value of a metric of the one node at the last scrape."""
+        return self._series[self._name(f"actorkit_{name}", "n1", {})][self._scrapes - 1]
+
     def _record(self, values):
         for series, value in values.items():
             self._series[series][self._scrapes] = value
@@ -119,8 +123,10 @@ class Prometheus:
 
     # -------------------------------------------------------------------------------------------------- expectations
 
-    def firing(self, *alerts):
-        """Exactly these alerts are firing now."""
+    def firing(self, *alerts, **labels):
+        """Exactly these alerts are firing now, and only with these labels."""
+        for label, value in labels.items():
+            self._expect(f'ALERTS{{alertstate="firing", {label}!="{value}"}}', ())
         self._expect('ALERTS{alertstate="firing"}', alerts)
         self.fired.update(alerts)
 

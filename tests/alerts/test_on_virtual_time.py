@@ -17,6 +17,7 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
 from actorkit.testing.systems import ALONE
 from tests.alerts.app import AlertShelf, AlertTill, alert_order, scenario
+from tests.partitions.operated import SHARDS, id_in, journal_of
 
 RETRYING = replace(ALONE, sharding=replace(ALONE.sharding, due_poll_s=10.0))
 CALM = SystemSettings(
@@ -153,6 +154,35 @@ async def test_a_node_leaves_and_never_stops(prometheus, start):
 
 
 # ------------------------------------------------------------------------------------------------------------ journal
+
+
+@scenario("PartitionDown", "PartitionNotWritable")
+async def test_a_partition_fails(prometheus, actor_system):
+    journal, databases = journal_of()
+    system = prometheus.watch(await actor_system(AlertTill, journal=journal, settings=RETRYING, shards=SHARDS))
+    await healthy(prometheus, minutes=1)
+    for fault, alert in ("down", "Down"), ("frozen", "Down"), ("no standby", "NotWritable"):
+        databases[1].fault = fault
+        await prometheus.passes(1.5)
+        prometheus.firing(f"Partition{alert}", partition="1")
+        assert system.ready is None
+        databases[1].fault = ""
+        await healthy(prometheus, minutes=0.5)
+
+
+async def test_a_partition_that_is_down_neither_resolves_nor_hides_alerts(prometheus, actor_system):
+    journal, databases = journal_of()
+    system = prometheus.watch(await actor_system(AlertTill, journal=journal, settings=RETRYING, shards=SHARDS))
+    await system.get(alert_order, id_in(1, "alert_order")).start(cancelled=True)
+    await prometheus.passes(1.5)
+    prometheus.firing("RunsStuck")
+    databases[1].fault = "down"
+    await prometheus.passes(1.5)
+    prometheus.firing("RunsStuck", "PartitionDown")
+    for prefix in "ab":
+        await system.get(alert_order, id_in(0, "alert_order", prefix)).start(cancelled=True)
+    await prometheus.passes(1.5)
+    assert (prometheus.last("runs_newly_stuck"), prometheus.last("journal_reads_failing")) == (2, 1)
 
 
 @scenario("CommitsFailing")

@@ -37,7 +37,8 @@ def test_the_log_events_that_alerts_name_exist():
 
 def test_the_dashboards_queries_parse(tmp_path):
     dashboard = json.loads((DEPLOY / "monitoring" / "grafana-dashboard.json").read_text())
-    queries = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    panels = [each for panel in dashboard["panels"] for each in (panel, *panel.get("panels", ()))]
+    queries = [target["expr"] for panel in panels for target in panel.get("targets", ())]
     assert len(queries) > 30
     recorded = [
         {"record": f"query_{number}", "expr": query.replace("$__rate_interval", "1m")}

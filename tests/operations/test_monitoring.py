@@ -12,6 +12,9 @@ from prometheus_client import REGISTRY
 from actorkit import ActorSystem
 from actorkit._util.histogram import Histogram
 from actorkit.cli.main import main
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.partitioned.partition import Partition
+from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.operations import NodeMetrics
 from actorkit.projection import Projections
 from actorkit.projection.verifying import verify_table
@@ -32,7 +35,8 @@ def rules():
 def queries():
     """Each expression, with the text that shows its labels."""
     dashboard = json.loads((MONITORING / "grafana-dashboard.json").read_text())
-    targets = [target for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    panels = [each for panel in dashboard["panels"] for each in (panel, *panel.get("panels", ()))]
+    targets = [target for panel in panels for target in panel.get("targets", ())]
     scaling = yaml.safe_load((MONITORING.parent / "workers" / "autoscaling.yaml").read_text())["spec"]
     return [
         *((each["metadata"]["query"].replace('job="actorkit", ', ""), "") for each in scaling["triggers"]),
@@ -60,6 +64,8 @@ async def samples(tmp_path):
         await verify_table(system.store, tables.engine, OtelTotals, lambda *_: None)
         system.runner.services.workers.figures["images"] = PoolFigures(0, 0, 0, 0, 0, 0.0)
         metrics = [*NodeMetrics(system).collect(), *REGISTRY.collect()]
+    async with ActorSystem(PartitionedStore([Partition(n, MemoryJournal()) for n in range(2)]), shards=2) as system:
+        metrics += [each for each in NodeMetrics(system).collect() if each.name.startswith("actorkit_partition_")]
     return [sample for metric in metrics for sample in metric.samples]
 
 

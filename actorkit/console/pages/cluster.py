@@ -9,6 +9,7 @@ from aiohttp import web
 
 from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.rendering import url
+from actorkit.journal.parts import parts_of
 from actorkit.operations.members import MemberView, members_of
 from actorkit.queries.cluster import drain_node
 
@@ -24,6 +25,7 @@ async def cluster(page: Page) -> web.Response:
     owned = Counter(shard.owner for shard in shards)
     owners = sorted(owner for owner in owned if owner)
     members = await page.source.host.members()
+    count = len(page.survey.partitions)
     return page.render(
         "cluster.html",
         nodes=nodes,
@@ -33,6 +35,8 @@ async def cluster(page: Page) -> web.Response:
         total=len(shards),
         records=sum(shard.head for shard in shards),
         owned=owned,
+        by_partition=[[each for each in shards if each.shard % count == number] for number in range(count)],
+        is_replica=parts_of(page.source.store).read_only,
         colours={owner: place % _COLOURS + 1 for place, owner in enumerate(owners)},
     )
 

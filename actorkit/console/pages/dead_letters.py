@@ -11,7 +11,7 @@ from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.pages.projections import database_of
 from actorkit.console.rendering import url
 from actorkit.console.source import first_of
-from actorkit.queries.messages import failing_messages, rejected_messages
+from actorkit.queries.messages import failing_messages, rejected_messages, resolve_rejected
 
 __all__ = ["ROUTES"]
 
@@ -37,8 +37,7 @@ async def _letters(page: Page, database: Database) -> list[Any]:
 async def resolve_messages(page: Page) -> web.Response:
     store, (how, ids) = page.source.store, _selection(page)
     page.log_action(f"message.{how}", ids)
-    act = store.retry_refused if how == "retry" else store.drop_refused
-    return _back(how, sum([await act(id) for id in ids]) == len(ids))
+    return _back(how, not await resolve_rejected(store, ids, how))
 
 
 async def resolve_events(page: Page) -> web.Response:

@@ -15,6 +15,7 @@ from actorkit.persistence.history import plain
 from actorkit.queries.entities import (
     Timeline,
     find_entities,
+    known_promise,
     read_timeline,
     timeline_events,
     transactions_of,
@@ -23,7 +24,7 @@ from actorkit.queries.entities import (
 )
 from actorkit.queries.fields import STATE_MAX_BYTES, size_of
 from actorkit.queries.messages import pending_calls
-from actorkit.transactions.history import TransactionSummary, promised_records
+from actorkit.transactions.history import TransactionSummary
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.stored_state import stored_state
 
@@ -57,7 +58,7 @@ async def entity(page: Page) -> web.Response:
         return redirect(url("/entity", id=name, version=version))
     is_part = page.text("part") == "state"
     # A promise is read first, so that its events are found even if they are stored meanwhile.
-    promised = [] if is_part else await promised_records(store, name)
+    promised = [] if is_part else await known_promise(store, name)
     newest = await version_at(store, name)
     promised = [record for record in promised if record.sequence > newest]
     pending = [] if is_part else await pending_calls(store, name, limit=_PENDING_MAX)

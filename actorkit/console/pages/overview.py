@@ -18,6 +18,7 @@ from actorkit.errors import EventError, JournalError
 from actorkit.limits import LimitStatus
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.operations.activity import SAMPLE_S
+from actorkit.operations.partitions import PartitionHealth
 from actorkit.queries.cluster import NodeActivity, Point, percentile
 from actorkit.queries.runs import RunCount
 from actorkit.schedules import ScheduleStatus
@@ -50,6 +51,7 @@ async def overview(page: Page) -> web.Response:
     rejected = len(await source.store.read_refused(after=0, limit=_REJECTED_COUNTED_MAX))
     databases = await source.projections.get()
     findings = [
+        *_of_partitions(page.survey.partitions),
         *_of_nodes(nodes, points),
         *_of_blocked_entities(nodes),
         *_of_pauses(await source.pauses.get()),
@@ -120,6 +122,13 @@ def _charts(points: Sequence[Point]) -> dict[str, Chart]:
         "Command latency": chart_of(latencies, duration, slots=slots, least_top=0.002),
         "Backlog in the nodes": chart_of(waiting, number, slots=slots, least_top=2),
     }
+
+
+def _of_partitions(partitions: Sequence[PartitionHealth]) -> Iterator[Finding]:
+    for each in partitions:
+        if each.problem:
+            title = f"Partition {each.number} {'has' if each.status == 'no standby' else 'is'} {each.status}"
+            yield Finding("error", title, each.problem, url("/cluster"))
 
 
 def _of_nodes(nodes: Sequence[NodeActivity], points: Sequence[Point]) -> Iterator[Finding]:

@@ -10,6 +10,7 @@ from aiohttp import web
 from actorkit.console.lag import Database
 from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.rendering import url
+from actorkit.operations.partitions import surveyed
 
 __all__ = ["ROUTES", "database_of"]
 
@@ -30,7 +31,9 @@ async def pause_or_resume(page: Page) -> web.Response:
 
 async def database_of(page: Page) -> Database:
     """The database that a form names."""
-    for database in await page.source.projections.get():
+    async with surveyed(page.source.store):  # An action needs no lags.
+        databases = await page.source.projections.get()
+    for database in databases:
         if database.name == unquote(page.text("database")):
             if database.error:
                 raise PageError(503, "The database cannot be read", database.error)

@@ -10,6 +10,7 @@ from actorkit.console.page import Page, Route, redirect
 from actorkit.console.pages.runs import by_attributes
 from actorkit.console.rendering import url
 from actorkit.errors import ConfigurationError
+from actorkit.operations.partitions import is_missing
 from actorkit.queries.entities import find_entities, stream_types, version_at, workflow_names
 from actorkit.queries.lineage import read_lineage, why_not_found
 from actorkit.queries.runs import RunFilter, newest_runs
@@ -32,7 +33,7 @@ async def search(page: Page) -> web.Response:
         attributed, notes = [], [str(error)]
     trace = ""
     for exact in dict.fromkeys((given, text)):
-        if "/" in exact and await version_at(store, exact):
+        if "/" in exact and not is_missing(store, exact) and await version_at(store, exact):
             return redirect(url("/entity", id=exact))
         try:
             if await read_lineage(store, exact, limit=1) is not None:

@@ -8,8 +8,7 @@ from aiohttp import web
 
 from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.rendering import url
-from actorkit.queries.entities import workflow_names
-from actorkit.workflow.pause_list import paused_workflows
+from actorkit.queries.operators import pausable_workflows
 
 __all__ = ["ROUTES"]
 
@@ -18,7 +17,7 @@ async def act(page: Page) -> web.Response:
     store, name, action = page.source.store, page.text("workflow"), page.text("action")
     if action not in ("pause", "resume"):
         raise PageError(400, "Invalid parameter", "action must be pause or resume.")
-    known = {*await workflow_names(store), *await paused_workflows(store)}
+    known = await pausable_workflows(store, name)
     if name not in known and page.source.host.workflow(name) is None:
         raise PageError(404, f"There is no workflow {name}", "Choose a workflow in the list of runs.")
     reason, key = page.text("reason") if action == "pause" else None, page.idempotency_key()

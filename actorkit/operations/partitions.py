@@ -1,0 +1,109 @@
+"""The health of a journal's partitions, as operators see it. A journal of one database has no partitions."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from typing import Literal, NamedTuple
+
+from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.partition import MISSING, Partition, crossings_of
+from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.parts import StoreParts, parts_of
+from actorkit.journal.protocols import Store
+from actorkit.journal.records import StandbyState
+from actorkit.journal.standby import StandbyWatch
+from actorkit.readmodel.documents import NOTHING
+from actorkit.readmodel.read_model import ReadModel
+
+__all__ = [
+    "PartitionHealth",
+    "Survey",
+    "has_other_views",
+    "is_missing",
+    "known_health",
+    "missing_partitions",
+    "surveyed",
+]
+
+
+class PartitionHealth(NamedTuple):
+    """One partition. One that has ``no standby`` or is ``stalled`` can be read, but commits nothing."""
+
+    number: int
+    address: str
+    standby: StandbyState
+    status: Literal["up", "unavailable", "no standby", "stalled"] = "up"
+    problem: str = ""
+    """Names the partition, the cause and the remedy. Empty if the partition is up."""
+
+
+class Survey(NamedTuple):
+    """The partitions during one page or one command."""
+
+    partitions: list[PartitionHealth]
+    """Their health at the start."""
+    missing: dict[int, str]
+    """The problem of each partition that reads have left out so far."""
+
+
+def known_health(store: Store, watch: StandbyWatch) -> list[PartitionHealth]:
+    """Return what a node's background checks have last found. Any thread may call this."""
+    router = parts_of(store).router
+    partitions = () if router is None else router.partitions.all
+    return [_health(each, each.problem, watch.state_of(each.number)) for each in partitions]
+
+
+def has_other_views(store: Store, read_model: ReadModel, excused: set[int]) -> bool:
+    """Return True if the read model has data for every shard outside the ``excused`` partitions."""
+    count, catalog = partition_count(store), read_model.replicator.catalog
+    return all(shard % count in excused or catalog.version(shard) != NOTHING for shard in range(store.shards))
+
+
+def missing_partitions() -> set[int]:
+    """Return the partitions that the surrounding ``surveyed`` block has left out so far."""
+    return set(MISSING.get() or ())
+
+
+def is_missing(store: Store, stream: str) -> bool:
+    """Return True if the stream would lie in one of the ``missing_partitions``."""
+    router = parts_of(store).router
+    return router is not None and router.partitions.of_stream(stream).number in missing_partitions()
+
+
+@asynccontextmanager
+async def surveyed(store: Store) -> AsyncGenerator[Survey]:
+    """Check all partitions. Listings in the block leave out unavailable ones, so the caller must show ``missing``.
+
+    Start no node and call no entity in the block, because their tasks would inherit this mode.
+    """
+    if (router := parts_of(store).router) is None:
+        yield Survey([], {})
+        return
+    with partial_reads() as missing:
+        states = dict(await router.partitions.listing(_check))
+        found = [
+            _health(each, missing.get(each.number, ""), states.get(each.number, StandbyState()))
+            for each in router.partitions.all
+        ]
+        yield Survey(found, missing)
+
+
+async def _check(partition: Partition, parts: StoreParts) -> tuple[int, StandbyState]:
+    if partition.is_stalled:
+        partition.begin(partition.probe())  # Only a node probes by itself.
+    if parts.standby is None or parts.read_only:
+        await crossings_of(parts).read_leases([])
+        return partition.number, StandbyState()
+    return partition.number, await parts.standby.standby_state()
+
+
+def _health(partition: Partition, problem: str, standby: StandbyState) -> PartitionHealth:
+    facts = partition.number, partition.place, standby
+    if problem:
+        return PartitionHealth(*facts, "unavailable", problem)
+    if standby.problem:
+        return PartitionHealth(*facts, "no standby", f"{partition} cannot commit. {standby.problem}")
+    if partition.is_stalled and not partition.problem:
+        return PartitionHealth(*facts, "stalled", partition.why_stalled)
+    return PartitionHealth(*facts)

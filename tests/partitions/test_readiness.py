@@ -1,0 +1,81 @@
+"""A node stays ready while a partition other than home has failed, and names that partition."""
+
+import asyncio
+
+import pytest
+
+from actorkit import CallError, SystemSettings
+from actorkit.operations import NodeMetrics
+from actorkit.persistence.declaration import entity_type_of
+from tests.alerts.app import AlertShelf
+from tests.partitions.operated import SHARDS, id_in, journal_of
+from tests.support.waiting import until
+
+HERE, THERE = (id_in(n, entity_type_of(AlertShelf).name) for n in range(2))
+FAULTS = ["down", "frozen", "no standby"]
+
+
+@pytest.fixture
+def start(actor_system):
+    return lambda journal: actor_system(AlertShelf, journal=journal, shards=SHARDS, settings=SystemSettings())
+
+
+async def stays_ready(system, seconds):
+    for _ in range(seconds * 20):
+        assert system.ready is None
+        await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_a_node_stays_ready_and_can_stop(start, fault):
+    journal, databases = journal_of()
+    system = await start(journal)
+    await system.get(AlertShelf, THERE).sell()
+    await until(lambda: system.ready is None)
+    assert system.partition_problems == {}
+    databases[1].fault = fault
+    call = asyncio.ensure_future(system.get(AlertShelf, THERE).sell())
+    await stays_ready(system, 30)
+    with pytest.raises(CallError):
+        await call
+    assert list(system.partition_problems) == [1]
+    assert "Partition 1" in system.partition_problems[1]
+    await system.get(AlertShelf, HERE).sell()
+    async with asyncio.timeout(30):  # the grace period of Kubernetes, on virtual time
+        await system.leave()
+        await system.stop()
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_a_node_starts_during_the_outage_and_stays_ready_when_it_ends(start, fault):
+    journal, databases = journal_of()
+    system = await start(journal)
+    for id in HERE, THERE:
+        await system.get(AlertShelf, id).sell(5)
+    await system.stop()
+    databases[1].fault = fault
+    async with asyncio.timeout(30):
+        system = await start(journal)
+        await system.served()
+        await until(lambda: system.ready is None)
+    assert system.view(AlertShelf.cents).get(HERE).value == 5
+    assert list(system.partition_problems) == [1]
+    databases[1].fault = ""
+    await stays_ready(system, 15)
+    assert (system.partition_problems, system.view(AlertShelf.cents).get(THERE).value) == ({}, 5)
+
+
+async def test_a_node_is_not_ready_without_home(start):
+    journal, databases = journal_of()
+    system = await start(journal)
+    await until(lambda: system.ready is None)
+    databases[0].fault = "down"
+    await until(lambda: "Partition 0" in (system.ready or ""))
+    databases[0].fault = ""
+    await until(lambda: system.ready is None)
+
+
+async def test_one_database_shows_no_partitions(actor_system):
+    system = await actor_system(AlertShelf)
+    assert system.partition_problems == {}
+    assert not [each.name for each in NodeMetrics(system).collect() if "partition" in each.name]
