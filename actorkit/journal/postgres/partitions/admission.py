@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Final
 
 from actorkit._postgres.address import Address
 from actorkit._postgres.driver import FAILURES, described
@@ -20,6 +21,9 @@ from actorkit.journal.postgres.partitions.layout import COUNTER, Connector, Layo
 from actorkit.journal.postgres.partitions.store import PartitionStore
 
 __all__ = ["Admission"]
+
+_OTHERS_S: Final = 2.0
+"""How long a frozen partition may delay the return of home."""
 
 
 class Admission:
@@ -68,7 +72,7 @@ class Admission:
             await counters.check_home()
         elif self._compared is not None:
             # At the start, opening the others checks home. Their pools may be waiting for home, so do not use them.
-            sights = await asyncio.gather(*(self._connector.glance(each.url) for each in self._stores[1:]))
+            sights = await asyncio.gather(*(self._connector.glance(each.url, _OTHERS_S) for each in self._stores[1:]))
             for number, sight in enumerate(sights, 1):
                 if sight is not None and self._layout.holds(number, sight.meta):
                     counters.learn(sight.meta)

@@ -30,7 +30,7 @@ _LEAP: Final = 1 << 24
 _READ: Final = "SELECT name, value FROM {schema}.meta WHERE {guard}"
 
 _INTERVAL_S: Final = 1.0
-_CLOSING_STEP_S: Final = 1.0
+_CLOSING_STEP_S: Final = 3.0
 _RAISE: Final = """
     INSERT INTO meta VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET value = greatest(meta.value, $2) + $3
     RETURNING value"""
@@ -69,7 +69,7 @@ async def read_recorded(connector: Connector, layout: Layout) -> list[int]:
 
 
 async def leap(connector: Connector, layout: Layout, number: int, *, above: int) -> None:
-    """Raise a counter by ``_LEAP``, from at least ``above``, and record it."""
+    """Raise a counter by ``_LEAP``, from at least ``above``, and record it in the partitions that answer."""
 
     async def run(partition: int, statement: str, *arguments: object) -> int:
         with naming(partition):
@@ -78,8 +78,9 @@ async def leap(connector: Connector, layout: Layout, number: int, *, above: int)
 
     value = await run(number, _RAISE, COUNTER, above, _LEAP)
     for witness in [0] if number else range(1, len(layout.urls)):
-        layout.check(witness, layout.urls[witness], (await connector.look(layout.urls[witness])).meta)
-        await run(witness, _RAISE, f"{RECORDED}{number}", value, 0)
+        sight = await connector.glance(layout.urls[witness])
+        if sight is not None and layout.holds(witness, sight.meta):
+            await run(witness, _RAISE, f"{RECORDED}{number}", value, 0)
 
 
 class Counters:
@@ -116,19 +117,26 @@ class Counters:
         numbers = range(len(self._stores))
         self._tasks = [asyncio.create_task(self._keep(number), name="actorkit.counter") for number in numbers]
 
-    async def close(self) -> None:
-        """Stop, and cover this process's last writes in the partitions that answer."""
+    async def close(self, stalled: set[int]) -> None:
+        """Stop, and cover this process's last writes in the partitions that are not ``stalled``."""
         tasks, self._tasks = self._tasks, []
         if not tasks:
             return
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+        async def update(number: int) -> None:
+            try:
+                async with asyncio.timeout(_CLOSING_STEP_S):
+                    await self._update(number)
+            except TimeoutError:
+                stalled.add(number)
+                _log.warning("journal.counter_not_stored", partition=number, why="no answer while closing")
+
         others = range(1, len(self._stores))
         for numbers in (others, [0], others):
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_CLOSING_STEP_S):
-                    await asyncio.gather(*map(self._update, numbers))
+            await asyncio.gather(*(update(number) for number in numbers if number not in stalled))
 
     async def _keep(self, number: int) -> None:
         while True:

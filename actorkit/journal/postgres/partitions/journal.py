@@ -51,7 +51,7 @@ class PartitionedJournal:
     async def close(self) -> None:
         try:
             if self._counters is not None:
-                await self._counters.close()
+                await self._counters.close({each.number for each in self._partitions if each.is_stalled})
         finally:
             await self.router.close()
             await asyncio.gather(*(store.close() for store in self.stores))

@@ -53,7 +53,6 @@ RECORDED: Final = "counter_of:"
 
 ADDRESSES: Final = "CREATE TABLE partition(number integer PRIMARY KEY, url text NOT NULL);"
 
-_GLANCE_S: Final = 2.0
 _WHERE: Final = f"""
     SELECT {STARTED_US}, current_database(), pg_is_in_recovery(), to_regclass($1 || '.secret') IS NOT NULL
         AND to_regclass($1 || '.meta') IS NOT NULL"""
@@ -111,7 +110,8 @@ class Layout(NamedTuple):
         """Like ``check_identity``, and also reject the old copy of a partition that has moved."""
         self.check_identity(number, url, meta)
         if MOVED in meta:
-            raise ConfigurationError(
+            # Processes follow every partition but home, so they may start during its move.
+            raise (JournalUnavailable if number else ConfigurationError)(
                 f"{url} holds the old copy of partition {number}, which is moving or has moved. Let `actorkit journal "
                 f"move-partition` finish, or run it again.{'' if number else ' Then use the new URL.'}"
             )
@@ -173,10 +173,10 @@ class Connector:
     async def look(self, url: str) -> Sight:
         return await self.transaction(url, lambda connection: read_sight(connection, self.schema(url)))
 
-    async def glance(self, url: str) -> Sight | None:
-        """Like ``look``, but return ``None`` if the database does not answer soon."""
+    async def glance(self, url: str, limit_s: float | None = None) -> Sight | None:
+        """Like ``look``, but return ``None`` if the database fails, or has not answered after ``limit_s``."""
         with suppress(ConfigurationError, JournalUnavailable, TimeoutError):
-            async with asyncio.timeout(_GLANCE_S):
+            async with asyncio.timeout(limit_s):
                 return await self.look(url)
         return None
 

@@ -2,7 +2,7 @@
 
 A server may go on running for other partitions, so the old copy is retired first: it gets a random mark, and its tables
 are renamed. Reads and writes there then fail, which makes processes ask home for the address. A replica that shows the
-mark has every commit. Once it is promoted, the mark is removed there, and home gets the new address.
+mark has every commit. Once it is promoted, home gets the new address, and the mark is removed there.
 """
 
 from __future__ import annotations
@@ -64,15 +64,18 @@ async def move_partition(
             await connection.execute(_SET_URL, number, url)
 
     with naming(number):
-        await connector.transaction(url, activate)
+        await connector.look(url)  # Fails for a standby.
     if number:
+        # The address comes first, because a second attempt would not trust a copy without the mark.
         await connector.transaction(layout.urls[0], lambda connection: connection.execute(_SET_URL, number, url))
-    if old is None:
+    with naming(number):
+        await connector.transaction(url, activate)
+    if old is None or (not number and old.location != new.location):
         try:
             check_counter(number, url, new.meta, recorded)
         except ConfigurationError as error:
             raise ConfigurationError(f"The address was changed, but {error}") from error
-        # The old copy is then refused if it comes back.
+        # The old copy is then refused if it comes back. An old home cannot otherwise learn that it was replaced.
         urls = (*layout.urls[:number], url, *layout.urls[number + 1 :])
         await leap(connector, layout._replace(urls=urls), number, above=recorded)
     return url
