@@ -119,7 +119,9 @@ class Partition:
 
     async def call(self, work: Work[_T]) -> _T:
         """Run ``work`` on the partition, within the store's own time limits. In ``partial_reads`` it is ``watched``."""
-        if MISSING.get() is not None:
+        if (missing := MISSING.get()) is not None:
+            if self.number in missing:
+                raise JournalUnavailable(missing[self.number])
             return await self.watched(work)
         try:
             if not self.is_open:
