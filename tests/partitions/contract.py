@@ -159,10 +159,11 @@ class RouterSpec(JournalSpec, RemovalSpec):
         assert [(item.at_us, item.tries) for item in await due(store)] == [(102, 0)]
 
     async def test_a_batch_changes_promises_in_its_order(self, store: Store, promises: Promises) -> None:
-        """Fulfilling deletes the intents before it in the batch, and leaves those after it."""
+        """Fulfilling deletes the stored intent, and leaves the next one. It never shares a batch with its own."""
         router, own = router_of(store), owing(stream=B, shard=1)
         first, second = (required(router.decisions.intent_for(own, A)) for _ in range(2))
-        assert await router.append([first, fulfilling(own), second]) == [Appended(0)] * 3
+        assert await router.append([first]) == [Appended(0)]
+        assert await router.append([fulfilling(own), second]) == [Appended(0)] * 2
         assert [note.number for note in await notes_in(router.partitions.all[1].store)] == [second.promises[0].intent]
 
     # ------------------------------------------------ a dead letter arises when it is collected, and gets a new number

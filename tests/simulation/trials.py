@@ -208,9 +208,9 @@ _LIMITS = {
 
 
 def _limits(load: Load) -> dict[str, float]:
-    """Each partition has a writer and a relay of its own."""
+    """Each partition has a writer and a relay of its own. Runs that wait for a silent partition have extra room."""
     shared = {name: _LIMITS[name] * load.store.partitions for name in ("appends queued", "deliveries")}
-    return {**_LIMITS, **shared, "runs": load.runs_max}
+    return {**_LIMITS, **shared, "runs": load.runs_max * min(load.store.partitions, 2)}
 
 
 async def _left(store: Store) -> tuple[Contents, list[RefusedCall]]:

@@ -450,7 +450,9 @@ class SimulatedLoop(BareLoop):
     def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None, **more: Any) -> Any:
         if self._closed:
             # Cleanup code may get here during ``close``. Its coroutine would warn that it was never awaited.
+            # An error here would leave the other coroutines of a ``gather`` to warn.
             coro.close()
+            return self.create_future()
         if self._factory is not None:
             return self._factory(self, coro, **({} if context is None else {"context": context}), **more)
         if name is None:

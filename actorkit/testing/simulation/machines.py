@@ -67,6 +67,8 @@ class Machines:
 
     def add_nodes(self, count: int, settings: NodeSettings) -> None:
         """Adds nodes, named from ``node-1`` on, without starting them."""
+        if count and len(self.stores) > max(settings.shards, 1):
+            raise ValueError(f"{len(self.stores)} partitions need a shard each, but shards is {settings.shards}.")
         for _ in range(count):
             name = f"node-{len(self.nodes) + 1}"
             self.nodes.append(Node(name, settings, self.seed, self.stores, self.network, self.trace))

@@ -45,6 +45,8 @@ __all__ = ["SimulatedStore", "StoreConnection", "StoreFaults", "StoreSettings", 
 
 Span = tuple[float, float]
 """The minimum and maximum of a delay, in seconds."""
+_STANDBY_WAIT_S = 2.0
+"""How long a visible commit may wait for the standby, as on PostgreSQL."""
 
 
 class StoreSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -345,7 +347,9 @@ class SimulatedStore:
             self.note(f"{self.name}: {method} of {request.connection.node}: {result!r}")
         if self.faults.lacks_standby:
             self.did["standby_outage"] += 1
-            self._served(request.broken("the standby has not confirmed the commit"))
+            error = request.broken("the standby has not confirmed the commit")
+            self.loop.call_in(self._process, self._random.choice([0.0, _STANDBY_WAIT_S]), self._answer, request, error)
+            self._next()
             return
         if self.settings.sync:
             self.disk.replicate()
