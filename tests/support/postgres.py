@@ -44,8 +44,11 @@ parent has died, and the watcher also removes the files. The stop skips the last
 class PostgresServer:
     """One server with one database. Each test takes a schema of its own."""
 
-    def __init__(self, directory: Path, *, copy_of: PostgresServer | None = None) -> None:
-        """Create a database cluster in the empty ``directory``, or a standby of the stopped server ``copy_of``."""
+    def __init__(self, directory: Path, *, copy_of: PostgresServer | None = None, is_empty: bool = False) -> None:
+        """Create a database cluster in the empty ``directory``, or a standby of the stopped server ``copy_of``.
+
+        With ``is_empty``, the caller fills ``data`` before the start.
+        """
         self.directory = directory
         self.options = {"listen_addresses": ""}
         """Settings for the next start, in addition to those that all tests share."""
@@ -58,6 +61,8 @@ class PostgresServer:
         self.programs = programs_for(directory, self._user)
         if self._user is not None:
             os.chown(directory, pwd.getpwnam(self._user).pw_uid, -1)
+        if is_empty:
+            return
         if copy_of is not None:
             subprocess.run(["cp", "-R", copy_of.data, self.data], check=True, user=self._user, cwd=directory)
             subprocess.run(["touch", self.data / "standby.signal"], check=True, user=self._user, cwd=directory)

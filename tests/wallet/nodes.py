@@ -87,10 +87,15 @@ class Node:
 
 
 @asynccontextmanager
-async def node(url: str, name: str, *, dies_after: int = 0) -> AsyncIterator[Node]:
-    """A node that serves its share of the shards; killed when the block is left, or ``dies_after`` so many commits."""
+async def node(
+    url: str, name: str, *, dies_after: int = 0, entities: Sequence[Any] = (), routes: Sequence[web.RouteDef] = ()
+) -> AsyncIterator[Node]:
+    """A node that serves its share of the shards; killed when the block is left, or ``dies_after`` so many commits.
+
+    The ``entities`` and ``routes`` are added to those of the example.
+    """
     ours, theirs = _processes.Pipe()
-    process = _processes.Process(target=_run, args=(url, name, dies_after, theirs), daemon=True)
+    process = _processes.Process(target=_run, args=(url, name, dies_after, entities, routes, theirs), daemon=True)
     process.start()
     theirs.close()
     try:
@@ -102,14 +107,18 @@ async def node(url: str, name: str, *, dies_after: int = 0) -> AsyncIterator[Nod
         await asyncio.to_thread(process.join)
 
 
-def _run(url: str, name: str, dies_after: int, started: Connection) -> None:
-    asyncio.run(_serve(url, name, dies_after, started))
+def _run(*arguments: Any) -> None:
+    asyncio.run(_serve(*arguments))
 
 
-async def _serve(url: str, name: str, dies_after: int, started: Connection) -> None:
+async def _serve(
+    url: str, name: str, dies_after: int, entities: Sequence[Any], routes: Sequence[web.RouteDef], started: Connection
+) -> None:
     journal = mortal(journal_from_url(url), dies_after)
-    system = ActorSystem(journal, name=name, entities=[Wallet], settings=SETTINGS)
-    runner = web.AppRunner(application(system))
+    system = ActorSystem(journal, name=name, entities=[Wallet, *entities], settings=SETTINGS)
+    app = application(system)
+    app.add_routes(routes)
+    runner = web.AppRunner(app)
     await runner.setup()
     await system.served()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
