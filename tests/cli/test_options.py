@@ -87,7 +87,7 @@ def test_the_demo_reads_both_spellings_from_the_environment_and_from_a_file(spel
 
 def test_older_than_takes_a_duration_and_older_still_takes_hours(monkeypatch):
     seen = []
-    monkeypatch.setattr("actorkit.cli.runs.with_journal", lambda url, work: seen.append(work.args[0].started_before))
+    monkeypatch.setattr("actorkit.cli.runs.with_listing", lambda url, work: seen.append(work.args[0].started_before))
     earliest = datetime.now(UTC) - timedelta(hours=1.5)
     for given in (["--older-than", "90m"], ["--older", "1.5"]):
         assert CliRunner().invoke(main, ["runs", "--journal", "x", *given]).exit_code == 0

@@ -90,6 +90,18 @@ async def test_listings_show_the_rest_and_fail_and_bulk_actions_do_nothing(journ
     await asyncio.to_thread(other.start)
     assert json.loads((await run("messages list --json")).stdout) == letters[:1]
 
+    async with ActorSystem(journal) as system:
+        await system.get(ConAccount, ANN).deposit(1000)
+    await run("messages retry --all")
+    async with ActorSystem(journal) as system:
+
+        async def is_handled():
+            roots = json.loads((await run("trace req-2 --json")).stdout)["roots"]
+            return [(each["via"], each["status"]) for each in roots[0]["children"]] == [("message", "done")]
+
+        await until(is_handled)
+        assert await system.get(ConAccount, ANN).deposit(0) == 69
+
 
 @pytest.mark.long
 async def test_the_console_starts_beside_a_frozen_partition_and_notices_its_return(journal, other, tmp_path):
