@@ -49,6 +49,8 @@ def _entry(module: ModuleType, name: str, documented: dict[int, str]) -> str:
     # The store's protocols and Limit inherit methods from classes that have no page.
     if any(base.__module__ in ("actorkit.journal.parts", "actorkit.limits.control") for base in value.__bases__):
         entry += "   :inherited-members: Protocol\n"
+    elif name == "PostgresJournal":
+        entry += "   :inherited-members: ComposedStore\n"
     return entry
 
 

@@ -108,21 +108,14 @@ class PostgresJournal(SingleStore):
         return await PartitionedJournal.find(Connector(home, self._settings, self._password))
 
     def _delegate_to(self, journal: PartitionedJournal) -> None:
-        home, parts = journal.stores[0], journal.router.own_parts
-        assert parts.browser is not None
-        assert parts.inbox is not None
+        home = journal.stores[0]
         self.shards, self.secret, self.identity = home.shards, home.secret, home.identity
         self.revision, self.local_host = home.revision, home.local_host
         self.capabilities = journal.router.capabilities
-        self._appender, self._browser, self._inbox = journal.router, parts.browser, parts.inbox
-        self._rows, self._standby = journal.rows, journal.standby
         self.archive = ArchiveReader(self, journal.archive_index, self._settings.archive)
         self.archive.loader = journal.loader
-        self.own_parts = replace(
-            parts,
-            row_deletion=journal.rows,
-            gap_tables=journal.gap_tables,
-            standby=self,
-            maintenance=self,
-            archive=self.archive,
-        )
+        parts = self.own_parts = journal.router.parts_for(self, journal.rows)
+        assert parts.browser is not None
+        assert parts.inbox is not None
+        self._appender, self._browser, self._inbox = journal.router, parts.browser, parts.inbox
+        self._rows, self._standby = journal.rows, journal.standby

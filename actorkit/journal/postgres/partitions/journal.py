@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 from actorkit.journal.archive.loading import Loader
@@ -11,12 +12,27 @@ from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.rows import PartitionedRows
 from actorkit.journal.partitioned.standby import PartitionedStandby
 from actorkit.journal.partitioned.store import PartitionedStore
+from actorkit.journal.parts import OwnParts
 from actorkit.journal.postgres.partitions.admission import Admission
 from actorkit.journal.postgres.partitions.counters import Counters
 from actorkit.journal.postgres.partitions.layout import Connector, Layout, naming
 from actorkit.journal.postgres.partitions.store import PartitionStore
+from actorkit.journal.postgres.single import SingleStore
 
 __all__ = ["PartitionedJournal"]
+
+
+class _Router(PartitionedStore):
+    def parts_for(self, outer: SingleStore, rows: PartitionedRows) -> OwnParts:
+        """Return the parts of the store ``outer``: the router's, and those that only a durable journal has."""
+        return replace(
+            self.own_parts,
+            row_deletion=rows,
+            gap_tables=PartitionedGapTables(self),
+            standby=outer,
+            maintenance=outer,
+            archive=outer.archive,
+        )
 
 
 class PartitionedJournal:
@@ -30,13 +46,12 @@ class PartitionedJournal:
         for number, store in enumerate(self.stores):
             store.pool.servers.gate = Admission(number, connector, layout, self.stores, self._counters, self._follow)
             self._partitions.append(Partition(number, store, store.url, partial(self._open_store, store)))
-        self.router = PartitionedStore(self._partitions)
+        self.router = _Router(self._partitions)
         self.loader = Loader(connector.settings.archive, layout.shards)
         """All partitions share the archive's loader, so that its limits hold for the whole process."""
         self.rows = PartitionedRows(self.router)
         self.standby = PartitionedStandby(self._partitions)
         self.archive_index = PartitionedArchiveIndex(self.router)
-        self.gap_tables = PartitionedGapTables(self.router)
 
     @classmethod
     async def find(cls, connector: Connector) -> PartitionedJournal:
