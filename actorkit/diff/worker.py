@@ -176,6 +176,7 @@ class _Worker:
                 expiring_event=FIRST_RUN_EVENT,
                 owns=True,
                 read_only=True,
+                complete=True,
             )
         except EventMismatch as mismatch:
             found.problems.extend(what for what, _ in mismatch.problems)

@@ -20,6 +20,7 @@ from actorkit.errors import (
     JournalCorrupt,
     JournalError,
     JournalFailed,
+    JournalUnavailable,
     RecoveryFailed,
     Unavailable,
 )
@@ -174,8 +175,10 @@ class Activator:
         without_frames(error)
         # The message already has the error's text. If a user's method raised, its exception is the useful cause.
         broken.__cause__ = error.__cause__ if isinstance(error, EventError) else error
-        services.counters.recovery_failures += 1
-        _log.error("entity.recovery_failed", entity=entity.stream, why=str(error))
+        # An undecided transaction is reported once, and not for each call.
+        if not isinstance(services.blocked.get(entity.stream), JournalUnavailable):
+            services.counters.recovery_failures += 1
+            _log.error("entity.recovery_failed", entity=entity.stream, why=str(error))
         if entity.predecessor is not None:
             abandon(entity.predecessor.gate, broken)
         for call in entity.waiting or ():

@@ -162,6 +162,7 @@ async def check_schemas(
     expiring_event: str,
     owns: bool = True,
     read_only: bool = False,
+    complete: bool = False,
 ) -> tuple[KnownSchemas, list[str]]:
     """Check a starting program against the stored schemas, and record its release unless ``read_only`` is set.
 
@@ -174,7 +175,8 @@ async def check_schemas(
     declaring such a type once no stream is left.
 
     Return the known schemas, and descriptions of the data from newer releases that this program cannot read. Raise
-    ``EventMismatch`` with all incompatibilities, and ``JournalUnavailable`` if a new release cannot be checked.
+    ``EventMismatch`` with all incompatibilities, and ``JournalUnavailable`` if a new release cannot be checked. With
+    ``complete``, every release is checked against all partitions.
     """
     with partial_reads() as missing:
         found = await parts_of(store).schemas.read_schemas()
@@ -200,6 +202,8 @@ async def check_schemas(
     entry = f"{digest}:{commands_digest(types)}" if owns else digest
     is_new = entry not in found.releases and (owns or release is None)
     if why := " ".join((unlisted | missing).values()):
+        if complete:
+            raise JournalUnavailable(why)
         if is_new and not read_only and (owns or types):
             raise JournalUnavailable(_NEW_RELEASE + why)
         _log.warning("node.schemas_incomplete", why=why)

@@ -34,6 +34,7 @@ Executing the runs of a node:
   recovers through ``replay``, and caches waiting executions in ``parking``. ``defects`` keeps cleanup steps from
   running after a bug.
 - Replays that begin together share their ``history_reads``. Runs that are ready together advance in ``cohorts``.
+- ``stalled_runs`` keeps the runs that wait for a silent partition from crowding out the others.
 - The dispatcher has one of its ``jobs`` for each step. It runs ``attempts``, with their ``scope``, ``time_limit``,
   ``threads`` and ``django_connections``. ``failures`` classifies errors, and ``texts`` makes them storable. ``grace``
   delays a hand-off for running steps, and ``quarantine`` finds a step that kills its node.

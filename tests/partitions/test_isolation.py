@@ -6,13 +6,13 @@ https://github.com/vitessio/vitess/issues/15745, where a full pool kept a server
 
 import asyncio
 from contextlib import aclosing
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
-from actorkit import Run, Worker, Workers, atomically, publish, step, workflow
+from actorkit import Cron, Limit, Rule, Run, Schedule, Worker, Workers, atomically, publish, step, workflow
 from actorkit.errors import JournalUnavailable, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import shard_of
 from actorkit.testing.systems import ALONE
@@ -24,10 +24,19 @@ from tests.partitions.outages import Tally, begun, faults, ids_in, outage, promp
 from tests.support.waiting import until
 
 POOL, DEAD_POOL = (id_in(partition, "actorkit.pool", "outages-") for partition in (0, 1))
+LIMITS = [Limit(id_in(partition, "actorkit.limit", "outages-"), total=Rule(at_once=1)) for partition in (0, 1)]
 ATTEMPTS: list[str] = []
 
 
-@step(attempts=1)
+@step(attempts=2)
+async def outages_retried(id: str) -> None:
+    """Its second attempt takes a slot, and is stored before it begins."""
+    ATTEMPTS.append(id)
+    if ATTEMPTS.count(id) == 1:
+        raise OSError
+
+
+@step
 async def outages_once(id: str) -> None:
     ATTEMPTS.append(id)
     await asyncio.sleep(0.01)
@@ -59,9 +68,14 @@ async def impatient(run: Run, id: str) -> str:
 
 
 @workflow(name="outages.stepping", keep=timedelta(seconds=30))
-async def stepping(run: Run, after_s: float = 0) -> None:
-    await asyncio.sleep(after_s)
+async def stepping(run: Run, tick: datetime | None = None) -> None:
     await outages_once(run.id)
+
+
+@workflow(name="outages.limited")
+async def limited(run: Run, partition: int) -> None:
+    async with LIMITS[partition](run):
+        await asyncio.sleep(0.01)
 
 
 @workflow(name="outages.talking")
@@ -193,6 +207,7 @@ async def test_an_entity_with_an_undecided_transaction_is_only_unavailable(start
         await call
     assert type(raised.value) is expected
     assert cause.__traceback__ is None
+    assert not system.counters.recovery_failures
 
 
 @faults
@@ -248,15 +263,15 @@ async def test_an_unloaded_run_keeps_its_timer(start):
 @pytest.mark.parametrize("limit", ["runs_max", "functions_max"])
 async def test_runs_in_the_partition_leave_room_and_lose_no_attempt(start, fault, limit):
     system, database = await start(workflows={limit: 2})
-    dead = runs(system, stepping, 1, 4)
+    dead = runs(system, outages_retried, 1, 4)
     ATTEMPTS.clear()
-    await begun(run.start(1) for run in dead)
-    await asyncio.sleep(0.5)
+    await begun(run.start(run.name) for run in dead)
+    await until(lambda: ATTEMPTS)
     with outage(database, fault):
-        await asyncio.sleep(0.51)
+        await asyncio.sleep(0.05)
         await promptly(runs(system, stepping, 0, 1)[0]())
     assert await begun(run.result() for run in dead) == [None] * 4
-    assert len(ATTEMPTS) == len(set(ATTEMPTS)) == 5
+    assert [ATTEMPTS.count(run.name) for run in dead] == [2] * 4
 
 
 @faults
@@ -294,6 +309,30 @@ async def test_a_pool_in_the_partition_stops_no_other(start, fault, monkeypatch)
             await asyncio.sleep(1)
             assert await promptly(runs(system, outages_pooled, 0, 1)[0]()) == 1
         assert await begun(run.result() for run in dead) == [1] * 8
+
+
+@faults
+async def test_a_limit_in_the_partition_stops_no_other(start, fault):
+    system, database = await start(workflows={"runs_max": 2})
+    live, *dead = runs(system, limited, 0, 7)
+    with outage(database, fault):
+        await begun(run.start(1) for run in dead)
+        await asyncio.sleep(1)
+        await promptly(live(0))
+    assert await begun(run.result() for run in dead) == [None] * 6
+
+
+@faults
+async def test_a_schedule_goes_on_and_starts_the_delayed_runs_later(start, fault):
+    system, database = await start()
+    schedule = system.get(Schedule, id_in(0, "actorkit.schedule"))
+    ATTEMPTS.clear()
+    with outage(database, fault):
+        await schedule.set(Cron("@every 2s", overlap="allow").runs(stepping))
+        await asyncio.sleep(20)
+        await schedule.pause()
+        assert {shard_of(f"outages.stepping/{id}", SHARDS) % 2 for id in ATTEMPTS} == {0}
+    await until(lambda: asyncio.sleep(1, len(ATTEMPTS) == len(set(ATTEMPTS)) == 10))
 
 
 async def test_a_fail_over_concerns_only_the_streamed_output_of_its_partition(start):
