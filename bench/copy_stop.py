@@ -54,13 +54,9 @@ async def seed(db: Connection, events: int) -> None:
 
 
 async def copy_in_use(source: PostgresJournal, url: str) -> None:
-    async def beat() -> None:
-        await asyncio.sleep(1)
-        await source.announce("node", b"")
-
     target, begun_s = PostgresJournal(url), time.perf_counter()
     await source.announce("node", b"", joins=True)
-    await asyncio.gather(copy_journal(source, target, in_use=True, progress=lambda *_: None), beat())
+    await copy_journal(source, target, in_use=True, progress=lambda *_: None)
     await source.depart("node")
     await target.close()
     print(f"pass in use: {time.perf_counter() - begun_s:.1f} s", flush=True)
@@ -74,6 +70,9 @@ async def measure(server: PostgresServer, options: argparse.Namespace) -> None:
         await seed(db, options.events)
         if len(urls) > 1:
             create_journal(urls, shards=_SHARDS)
+    elif len(urls) > 1:
+        # The kept databases have a new socket.
+        await db.executemany("UPDATE p0.partition SET url = $2 WHERE number = $1", list(enumerate(urls)))
     await grow(db, 0, options.runs)
     await copy_in_use(source, urls[0])
     await source.close()

@@ -11,6 +11,7 @@ from typing import TypeVar
 import click
 
 from actorkit._postgres.dsn import postgres_body
+from actorkit._util.gc_tuning import tune_gc
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import (
     as_json,
@@ -131,16 +132,18 @@ def _check(url: str) -> None:
 @click.option(
     "--in-use",
     is_flag=True,
-    help="Copy while nodes run. Then stop them, and run the command again to copy the rest.",
+    help="Copy while nodes run. Then stop them, and run the command without this flag to copy the rest.",
 )
 def copy_to(source: str, target: str, in_use: bool) -> None:
     """Copy a journal, such as SQLite to PostgreSQL.
 
-    FROM and TO are journal URLs. If the copy is interrupted, run the same command again to resume. At the end the copy
-    is compared with the source, which is never changed. Snapshots are not copied; nodes create new ones.
+    FROM and TO are journal URLs. If the copy is interrupted, run the same command again to resume. Every row is
+    compared with the source, which stays usable. Snapshots are not copied; nodes create new ones.
+
+    To change the number of partitions, first make TO with `actorkit journal create`.
     """
 
-    with progress_shown() as progress:
+    with tune_gc(), progress_shown() as progress:
 
         async def work(store: KeptStore) -> None:
             into = store_of(target)
@@ -151,9 +154,16 @@ def copy_to(source: str, target: str, in_use: bool) -> None:
             click.echo(
                 "The copy is complete."
                 if finished
-                else "The copy is not complete yet. Stop the source's nodes, and run this command again to "
-                "copy the rest."
+                else "The copy is not complete yet. Stop the source's nodes, and run this command again without "
+                "--in-use to copy the rest."
             )
+            if finished and (members := await parts_of(store).members.list_members()):
+                click.echo(
+                    "Warning: these nodes have not left the source: "
+                    f"{printable(', '.join(each.member for each in members[:5]))}. Make sure that they have stopped, "
+                    "because the copy lacks whatever they still write.",
+                    err=True,
+                )
 
         with_journal(source, work)
 

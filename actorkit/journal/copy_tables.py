@@ -21,6 +21,8 @@ Read: TypeAlias = Callable[[Row, int], Awaitable[Sequence[Row]]]
 
 _ROWS_FIRST: Final = 64
 _ROWS_MAX: Final = 2_000
+_UPDATED_ROWS_MAX: Final = 16_000
+"""An update writes few of the rows that it reads, so larger pages save commits."""
 _PAGE_BYTES: Final = 4 << 20
 
 
@@ -39,12 +41,13 @@ class _Difference(NamedTuple):
 class _Cursor:
     """Reads a table in pages that have about the same size in bytes. A row's key is as long as ``after``."""
 
-    def __init__(self, read: Read, after: Row) -> None:
+    def __init__(self, read: Read, after: Row, rows_max: int = _ROWS_MAX) -> None:
         self.rows: list[Row] = []
         self.after = after
         """The key of the last row that was read."""
         self.has_ended = False
         self._read = read
+        self._rows_max = rows_max
         self._limit = _ROWS_FIRST
 
     async def fill(self) -> None:
@@ -56,7 +59,8 @@ class _Cursor:
         if page:
             self.rows += page
             self.after = page[-1][: len(self.after)]
-            self._limit = min(_PAGE_BYTES * len(page) // len(msgspec.msgpack.encode(page)) + 1, _ROWS_MAX)
+            fitting = _PAGE_BYTES * len(page) // len(msgspec.msgpack.encode(page)) + 1
+            self._limit = min(fitting, self._limit + _ROWS_MAX, self._rows_max)
 
     def take(self, until: Row) -> list[Row]:
         end = bisect_right(self.rows, until, key=itemgetter(slice(len(until))))
@@ -73,9 +77,9 @@ async def pages(read: Read, after: Row) -> AsyncIterator[list[Row]]:
         await cursor.fill()
 
 
-async def differences(read: Read, read_copy: Read, after: Row) -> AsyncIterator[_Difference]:
+async def differences(read: Read, read_copy: Read, after: Row, rows_max: int = _ROWS_MAX) -> AsyncIterator[_Difference]:
     """Read the source and the copy side by side. The caller may change the copy within each yielded range."""
-    source, copy = both = _Cursor(read, after), _Cursor(read_copy, after)
+    source, copy = both = _Cursor(read, after, rows_max), _Cursor(read_copy, after, rows_max)
     while not (source.has_ended and copy.has_ended):
         for outcome in await asyncio.gather(source.fill(), copy.fill(), return_exceptions=True):
             if outcome is not None:
@@ -99,7 +103,7 @@ async def update_table(
 ) -> None:
     """Write only the rows that differ. With ``verify``, read each changed range again and compare it."""
     read_copy, keys = rows_of(target, table), len(first)
-    async for found in differences(read, read_copy, first):
+    async for found in differences(read, read_copy, first, _UPDATED_ROWS_MAX):
         if found.stale:
             await deletion.delete_rows(table, [row[:keys] for row in found.stale])
         if found.missing:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from hashlib import blake2b
 from typing import Final
 
-from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
+from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable, NamespaceMismatch
 from actorkit.journal.copy_logs import LogCopy
 from actorkit.journal.copy_outbox import AdaptedOutbox, last_id_in_use
 from actorkit.journal.copy_tables import Read, compare_table, maintenance_of, pages, rows_of, update_table
@@ -59,7 +59,7 @@ async def copy_journal(
     Args:
         source: The journal to copy.
         target: An empty journal, or an unfinished copy of ``source``.
-        in_use: Allow nodes to be running on ``source``. The copy stays unfinished then.
+        in_use: Allow nodes to be running on ``source``. The copy stays unfinished if any is listed.
         progress: Called with the current stage, the amount done and the total.
 
     Returns:
@@ -70,16 +70,18 @@ async def copy_journal(
         JournalUnavailable: The source changed during the copy, or a database does not answer.
         JournalCorrupt: The copy differs from the source.
     """
-    users = await _live_members(source)
+    # A silent member may be frozen, or have a long lease. Only an operator who leaves out ``in_use`` rules that out.
+    listed = await parts_of(source).members.list_members() if in_use else []
+    users = [each.member for each in listed] or await _live_members(source)
     if users and not in_use:
         raise ConfigurationError(
             f"These nodes use the journal: {', '.join(users[:5])}. Stop them first. Or copy most of it now with "
             "--in-use, and the rest after they have stopped."
         )
+    shards = await source.status()
     if not users and (router := parts_of(source).router) is not None:
         # Receipts are not copied, so a handled message that still had its row would be delivered again.
         await router.sweep()
-    shards = await source.status()
     await _begin(source, target)
     logs = LogCopy(source, target, {shard.shard: shard.head for shard in shards}, progress)
     if users:
@@ -113,7 +115,13 @@ async def _live_members(store: Store) -> list[str]:
 async def _begin(source: Store, target: Store) -> None:
     """Open the target, and mark it as a copy of this source."""
     mark = -1 - int.from_bytes(blake2b(source.secret, digest_size=7).digest(), "big")
-    await maintenance_of(target).open(source.shards, copy_of=mark)
+    try:
+        await maintenance_of(target).open(source.shards, copy_of=mark)
+    except NamespaceMismatch as error:
+        raise ConfigurationError(
+            f"The target has {error.stored} shards, but a copy keeps the source's {source.shards}. Create an empty "
+            f"target with --shards {source.shards}."
+        ) from error
     if target.generation > 0:
         if any(shard.epoch for shard in await target.status()):
             raise ConfigurationError(

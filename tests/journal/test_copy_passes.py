@@ -17,6 +17,7 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
+from tests.replication.kit import cli
 from tests.retention.kit import Notebook  # noqa: F401 - the nodes must see it
 from tests.retention.test_gaps import Shop, chore, opened  # noqa: F401
 from tests.support.partitions import journal_in_schemas, schema_urls
@@ -192,3 +193,15 @@ async def test_every_table_follows_its_changes_across_pages_and_partitions(shop,
             assert len(rows) == 200
             assert copied == rows
     await source.close()
+
+
+async def test_a_silent_node_keeps_a_copy_in_use_unfinished_and_is_named_by_the_last_pass(shop, monkeypatch):
+    monkeypatch.setattr("actorkit.journal.copying._HEARTBEAT_WITHIN_S", 0)
+    await shop.work("1")
+    command = "journal", "copy", shop.url, f"sqlite:///{shop.directory}/copy.db"
+    async with opened(shop.url) as store:
+        await take_shards(store, [0], owner="frozen-node")
+        assert "not complete" in (await cli(*command, "--in-use")).stdout
+        last = await cli(*command)
+    assert "is complete" in last.stdout
+    assert "frozen-node" in last.stderr

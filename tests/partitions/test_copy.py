@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import ActorSystem
-from actorkit.errors import CallError, ConfigurationError
+from actorkit.errors import CallError, ConfigurationError, JournalUnavailable
 from actorkit.ids import shard_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import ANY, Appended, EventForm, Gone, Reminder, Sending, Settlement, Taken
@@ -21,7 +21,8 @@ from tests.projection.test_history import Hook, follow
 from tests.replication.kit import cli
 from tests.retention.kit import Notebook, faults_of
 from tests.retention.test_gaps import Shop, chore
-from tests.support.partitions import journal_in_schemas, schema_urls
+from tests.support.partitions import create_journal, journal_in_schemas, schema_urls
+from tests.support.postgres import running_server
 from tests.support.waiting import until
 from tests.transactions.test_storage import Purse, balances, check_whole, copy, node, opened, transfer
 
@@ -165,11 +166,7 @@ async def test_an_interrupted_transaction_is_whole_or_absent_in_the_copy(new, ro
 
 
 @pytest.mark.slow
-async def test_a_journal_grows_and_shrinks_in_use_and_its_projection_goes_on(new, tmp_path, monkeypatch):
-    async def listed(store):
-        return [each.member for each in await parts_of(store).members.list_members()]
-
-    monkeypatch.setattr("actorkit.journal.copying._live_members", listed)
+async def test_a_journal_grows_and_shrinks_in_use_and_its_projection_goes_on(new, tmp_path):
     shop, hook, url, notes = Shop(tmp_path), Hook(), new(0), []
     for partitions in (2, 3, 1):
         target = new(partitions)
@@ -193,3 +190,26 @@ async def test_a_journal_grows_and_shrinks_in_use_and_its_projection_goes_on(new
         async with opened(url) as store:
             assert await store.count_runs() == {(chore.name, "done"): 5}
             assert await faults_of(store) == []
+
+
+@pytest.mark.slow
+async def test_a_target_with_other_shards_is_rejected_with_the_remedy(new):
+    await cli("journal", "init", source := new(0), "--shards", "8")
+    with pytest.raises(ConfigurationError, match="--shards 8"):
+        await copy(source, new(2))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("side", ["source", "target"])
+async def test_a_copy_fails_by_name_while_a_partition_is_down_and_finishes_later(new, side):
+    with running_server() as server:
+        spread = create_journal([new(1), *schema_urls(server, 1)], shards=SHARDS)
+        source, target = (spread, new(0)) if side == "source" else (new(0), spread)
+        async with node(source) as system:
+            await transfer(system)
+        server.stop()
+        with pytest.raises(JournalUnavailable, match="Partition 1"):
+            await copy(source, target)
+        server.start()
+        await copy(source, target)
+        await check_whole(target)
