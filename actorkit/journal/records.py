@@ -480,7 +480,7 @@ class RefusedCall(msgspec.Struct, frozen=True, gc=False):
     """A message or reminder that its receiver rejected, kept for operators."""
 
     id: int
-    """A number that grows with each rejected call."""
+    """A number that grows with each rejected call of one partition."""
     sender: str
     target: str
     """The receiving stream; for a reminder the same as ``sender``."""

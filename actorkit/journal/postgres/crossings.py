@@ -179,7 +179,7 @@ class PostgresCrossings:
         connections = self._database.members if marks else self._database.general
         rows = await connections.read(_FIND, _keys(keys), list(marks))
         return FoundNotes(
-            {keys[n - 1]: Note(*keys[n - 1], peer, time_us, body) for n, peer, time_us, body in rows if n},
+            {keys[n - 1]: Note._make((*keys[n - 1], peer, time_us, body)) for n, peer, time_us, body in rows if n},
             {shard: number for n, shard, number, _ in rows if not n},
         )
 
