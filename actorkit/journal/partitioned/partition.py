@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import structlog
 
-from actorkit.errors import AppendUncertain, ConfigurationError, JournalError, JournalUnavailable
+from actorkit.errors import AppendUncertain, ConfigurationError, JournalError, JournalFailed, JournalUnavailable
 from actorkit.journal.notes import Note, first_key
 from actorkit.journal.parts import Crossings, StoreParts, parts_of
 from actorkit.journal.protocols import Store
@@ -57,6 +57,8 @@ class Partition:
         """Why the last probe could not read the partition, or "" if it could."""
         self.is_stalled = False
         """True if the partition cannot commit: it has a ``problem``, or lacks its required standby."""
+        self.failed: JournalFailed | None = None
+        """A failure after which the process must exit. Background work has no caller to pass it to."""
         self.on_stall: list[Callable[[Partition], None]] = []
         self._open = open
         self._shards: int | None = None
@@ -93,7 +95,7 @@ class Partition:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self.problem, self.is_stalled, self.on_stall = "", False, []
+        self.problem, self.is_stalled, self.on_stall, self.failed = "", False, [], None
         await self.store.close()
 
     async def _open_store(self) -> None:
@@ -127,6 +129,9 @@ class Partition:
             if not self.is_open:
                 await self._open_late()
             return await work(self.parts)
+        except JournalFailed as error:
+            self.failed = error
+            raise
         except (JournalUnavailable, AppendUncertain) as error:
             if type(error) not in (JournalUnavailable, AppendUncertain):
                 raise

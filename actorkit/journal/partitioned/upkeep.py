@@ -8,7 +8,7 @@ from typing import Final
 
 import structlog
 
-from actorkit.errors import JournalError
+from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.notes import Note
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
@@ -23,10 +23,11 @@ _YOUNG_US: Final = 1_000_000
 """Younger notes stay. Their mark would overtake messages on their way, which must then be looked up at the sender."""
 
 
-async def keep_probing(partition: Partition) -> None:
-    while True:
+async def keep_probing(partition: Partition, fatal: Callable[[JournalFailed], None]) -> None:
+    while partition.failed is None:
         await asyncio.sleep(_PROBE_S)
         await partition.probe()
+    fatal(partition.failed)
 
 
 async def keep_sweeping(
