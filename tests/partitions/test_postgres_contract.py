@@ -43,6 +43,13 @@ class ReusedJournal:
         return ";".join(["SET session_replication_role = replica", *script])
 
 
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Logs, runs and removals use no SQL that is special to partitions, so CI runs their tests only in memory."""
+    spec = metafunc.function.__qualname__.partition(".")[0]
+    marks = [pytest.mark.long] if spec in ("JournalSpec", "RunSpec", "RunAttributeSpec", "RemovalSpec") else []
+    metafunc.parametrize("make_router", [pytest.param(None, id=spec, marks=marks)], indirect=True)
+
+
 @pytest.fixture(scope="module")
 def journal(postgres: PostgresServer) -> ReusedJournal:
     return ReusedJournal(postgres)

@@ -60,7 +60,7 @@ class PoolWorld(World):
     ) -> None:
         store = StoreSettings(partitions=partitions)
         super().__init__(seed, _SETTINGS, nodes=3, store=store, plan=plan or FaultPlan(), time_max_s=900)
-        parts = _SETTINGS, seed, self.stores, self.network, self.trace
+        parts = _SETTINGS, seed, self.store, self.network, self.trace, self.stores[1:]
         self.owners = list(self.nodes)
         self.workers = [WorkerMachine(f"worker-{n + 1}", *parts) for n in range(workers)]
         self.operator = ClientMachine("operator", *parts)

@@ -127,3 +127,13 @@ async def test_a_promoted_standby_cannot_confirm_a_read_of_its_predecessor() -> 
 
     with pytest.raises(JournalUnavailable, match="Partition 1"):
         await router.partitions.all[1].replicated(read)
+
+
+@pytest.mark.parametrize("at_s", [2.0, 2.2, 2.4])
+async def test_a_failed_sync_in_a_probe_ends_the_node(simulated_cluster, at_s: float) -> None:
+    """One of the two nodes has no shard in the partition, so none of its other work meets the failure."""
+    cluster = await simulated_cluster(Account, nodes=2, shards=2, partitions=2)
+    await asyncio.sleep(at_s)
+    cluster.begin("sync_error", intensity=0, partition=1)
+    await asyncio.sleep(10)
+    assert sorted(node.lives for node in cluster.world.nodes) == [1, 2]

@@ -5,9 +5,9 @@ restore more. The state is then rebuilt by replaying the remaining writes. Each 
 write is dropped as a whole, as in every engine's recovery.
 """
 
-# ruff: noqa: SLF001 - joining reads other instances of the same class
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Coroutine, Sequence
 from copy import copy
 from typing import Any, NamedTuple, TypeVar
@@ -32,6 +32,15 @@ class Write(NamedTuple):
     options: dict[str, Any]
 
 
+class _Tables(NamedTuple):
+    """The data of one partition."""
+
+    shards: Sequence[Any]
+    gaps: Gaps
+    dead_letters: dict[int, Any]
+    others: Sequence[dict[Any, Any]]
+
+
 class _Engine(MemoryJournal):
     """A memory journal whose checks can be switched off, to test that the checkers notice."""
 
@@ -50,25 +59,27 @@ class _Engine(MemoryJournal):
     def _settle(self, append: Append, settles: Settlement) -> bool:
         return super()._settle(append, settles) or not self._settles
 
-    @classmethod
-    def joined(cls, engines: Sequence[_Engine]) -> _Engine:
-        """Return an engine with the present data of all partitions, and the promises that they have decided."""
-        whole, count = copy(engines[0]), len(engines)
-        whole._shards = [copy(engines[shard % count]._shards[shard]) for shard in range(whole.shards)]
-        for table in ("_streams", "_snapshots", "_due", "_runs", "_attributes", "_forms", "_origins", "_notes"):
-            setattr(whole, table, {key: row for each in engines for key, row in getattr(each, table).items()})
-        whole._gaps, whole._refused = Gaps(), {}
-        for number, shard in enumerate(whole._shards):
+    def tables(self) -> _Tables:
+        by_stream = self._streams, self._snapshots, self._due, self._runs, self._attributes, self._origins
+        return _Tables(self._shards, self._gaps, self._refused, (*by_stream, self._forms, self._notes))
+
+    def join(self, partitions: Sequence[_Tables]) -> None:
+        """Replace the tables by the union of all partitions' tables. A decided intent becomes a promise."""
+        count, tables = len(partitions), zip(*(each.others for each in partitions), strict=True)
+        *by_stream, self._forms, self._notes = (dict(ChainMap(*each)) for each in tables)
+        self._streams, self._snapshots, self._due, self._runs, self._attributes, self._origins = by_stream
+        self._shards = [copy(partitions[shard % count].shards[shard]) for shard in range(self.shards)]
+        self._gaps, self._refused = Gaps(), {}
+        for number, shard in enumerate(self._shards):
             shard.promises = dict(shard.promises)
-            for gap in engines[number % count]._gaps.within(number, 0, shard.head):
-                whole._gaps.add(gap)
-        letters = {id * count + n: row for n, each in enumerate(engines) for id, row in each._refused.items()}
+            for gap in partitions[number % count].gaps.within(number, 0, shard.head):
+                self._gaps.add(gap)
+        letters = {id * count + n: row for n, each in enumerate(partitions) for id, row in each.dead_letters.items()}
         for id, (call, source, number) in sorted(letters.items()):
-            whole._refused[id] = msgspec.structs.replace(call, id=id), source, number
-        for note in whole._notes.values():
-            if note.kind == DECISION and note.counterpart in whole._notes:
-                whole._shards[note.peer].promises[note.stream] = note.body or b""
-        return whole
+            self._refused[id] = msgspec.structs.replace(call, id=id), source, number
+        for note in self._notes.values():
+            if note.kind == DECISION and note.counterpart in self._notes:
+                self._shards[note.peer].promises[note.stream] = note.body or b""
 
     async def raise_epochs(self, floor: int) -> None:
         for shard in self._shards:
@@ -131,10 +142,16 @@ class Disk:
         """The stored data, for checkers to read. Its methods answer without waiting."""
         return self._engine
 
-    @classmethod
-    def joined(cls, disks: Sequence[Disk]) -> Store:
-        """Return the data of all partitions, like ``store``. It bypasses the router, which is under test."""
-        return disks[0].store if len(disks) == 1 else _Engine.joined([disk._engine for disk in disks])
+    def tables(self) -> _Tables:
+        return self._engine.tables()
+
+    def joined_with(self, others: Sequence[Disk]) -> Store:
+        """Return ``store`` with the data of the further partitions. It bypasses the router, which is under test."""
+        if not others:
+            return self._engine
+        whole = copy(self._engine)
+        whole.join([disk.tables() for disk in (self, *others)])
+        return whole
 
     @property
     def length(self) -> int:

@@ -12,6 +12,7 @@ that, because actorkit gives its actors contexts of their own.
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import signal
 import sys
@@ -91,6 +92,7 @@ class SimulatedLoop(BareLoop):
         self._stopping = False
         self._running = False
         self._closed = False
+        self._has_discarded = False
         self._handler: Callable[[asyncio.AbstractEventLoop, dict[str, Any]], object] | None = None
         self._factory: Any = None
         self._generators: list[AsyncGenerator[Any, Any]] = []
@@ -435,6 +437,9 @@ class SimulatedLoop(BareLoop):
                     _bury(task)
                 self._ready.clear()
                 self._timers.clear()
+                if self._has_discarded:
+                    # A ``gather`` has failed at its first coroutine, and a traceback's cycle holds the others.
+                    gc.collect()
         finally:
             events._set_running_loop(running)  # noqa: SLF001 - as above
 
@@ -450,9 +455,8 @@ class SimulatedLoop(BareLoop):
     def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None, **more: Any) -> Any:
         if self._closed:
             # Cleanup code may get here during ``close``. Its coroutine would warn that it was never awaited.
-            # An error here would leave the other coroutines of a ``gather`` to warn.
             coro.close()
-            return self.create_future()
+            self._has_discarded = True
         if self._factory is not None:
             return self._factory(self, coro, **({} if context is None else {"context": context}), **more)
         if name is None:

@@ -7,7 +7,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from actorkit.journal.protocols import Store
-from actorkit.testing.simulation.disk import Disk
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.network import Network, NetworkSettings
 from actorkit.testing.simulation.node import Node, NodeSettings
@@ -47,7 +46,7 @@ class Machines:
     @property
     def stored(self) -> Store:
         """The data of all partitions, for checkers. Its reads never wait or fail. Get it anew after time has passed."""
-        return Disk.joined([each.disk for each in self.stores])
+        return self.store.disk.joined_with([each.disk for each in self.stores[1:]])
 
     def split_store(self, partitions: int) -> None:
         """Adds servers until the journal has this many ``partitions``. Call it before ``add_nodes``."""
@@ -71,7 +70,7 @@ class Machines:
             raise ValueError(f"{len(self.stores)} partitions need a shard each, but shards is {settings.shards}.")
         for _ in range(count):
             name = f"node-{len(self.nodes) + 1}"
-            self.nodes.append(Node(name, settings, self.seed, self.stores, self.network, self.trace))
+            self.nodes.append(Node(name, settings, self.seed, self.store, self.network, self.trace, self.stores[1:]))
 
     def node(self, name: str) -> Node:
         return next(node for node in self.nodes if node.name == name)

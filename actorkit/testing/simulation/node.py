@@ -69,16 +69,17 @@ class Node:
         name: str,
         settings: NodeSettings,
         seed: int,
-        store: SimulatedStore | Sequence[SimulatedStore],
+        store: SimulatedStore,
         network: Network,
         trace: WorldTrace,
+        further_partitions: Sequence[SimulatedStore] = (),
     ) -> None:
         self.name = name
         self.lives = 0
         """The number of times that a process was started."""
         self._seed = seed
-        self._stores = [store] if isinstance(store, SimulatedStore) else store
-        self._loop = self._stores[0].loop
+        self._stores = [store, *further_partitions]
+        self._loop = store.loop
         self._network = network
         self._trace = trace
         self._settings = settings

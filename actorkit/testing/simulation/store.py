@@ -347,8 +347,8 @@ class SimulatedStore:
             self.note(f"{self.name}: {method} of {request.connection.node}: {result!r}")
         if self.faults.lacks_standby:
             self.did["standby_outage"] += 1
-            error = request.broken("the standby has not confirmed the commit")
-            self.loop.call_in(self._process, self._random.choice([0.0, _STANDBY_WAIT_S]), self._answer, request, error)
+            doubt = request.broken("the standby has not confirmed the commit")
+            self.loop.call_in(self._process, self._random.choice([0.0, _STANDBY_WAIT_S]), self._answer, request, doubt)
             self._next()
             return
         if self.settings.sync:
@@ -494,7 +494,7 @@ class SimulatedStore:
         expired. ``others`` are the journal's further partitions.
         """
         disks = [self.disk, *(each.disk for each in others)]
-        statuses = without_waiting(Disk.joined(disks).status())
+        statuses = without_waiting(self.disk.joined_with(disks[1:]).status())
         victims = {statuses[shard].owner for shard in shards} - {""}
         members = self.disk.write(Write("announce", (owner, b""), {"joins": True}))
         gone = [(each.member, each.beats) for each in members if each.member in victims]
