@@ -102,7 +102,13 @@ def lag(primary: str, replica: str, max_s: float | None, as_json: bool) -> None:
 @click.command()
 @click.argument("old")
 @click.argument("new")
-def diff(old: str, new: str) -> None:
+@click.option(
+    "--home",
+    metavar="URL",
+    help="The journal of which NEW is a partition. Without it, the export may include parts of transactions that "
+    "another partition has committed, and that are not lost.",
+)
+def diff(old: str, new: str, home: str | None) -> None:
     """Export the records that OLD has and NEW lacks.
 
     After a fail-over, OLD is the URL of the former primary and NEW that of the current one. Run this before pg_rewind,
@@ -113,8 +119,20 @@ def diff(old: str, new: str) -> None:
     """
 
     async def work(former: Store, current: Store) -> None:
+        if home is None:
+            await export(former, current, None)
+            return
+        whole = store_of(home)
+        try:
+            await whole.find()
+            await whole.open(None)
+            await export(former, current, whole)
+        finally:
+            await whole.close()
+
+    async def export(former: Store, current: Store, whole: Store | None) -> None:
         records, events, removed = 0, 0, list[int]()
-        async for record in losses(former, current, removed.append):
+        async for record in losses(former, current, removed.append, whole):
             click.echo(msgspec.json.encode(_exported(record)))
             records += 1
             events += bool(record.type)

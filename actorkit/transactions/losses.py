@@ -10,7 +10,9 @@ from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 from actorkit.errors import JournalCorrupt
+from actorkit.ids import shard_of
 from actorkit.journal.comparing import lost_records
+from actorkit.journal.partitioned.groups import by_partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import decode_metadata
@@ -24,11 +26,15 @@ __all__ = ["losses"]
 _PAGE_PROMISES: Final = 64
 
 
-async def losses(old: Store, new: Store, not_compared: Callable[[int], None]) -> AsyncIterator[Recorded]:
+async def losses(
+    old: Store, new: Store, not_compared: Callable[[int], None], whole: Store | None = None
+) -> AsyncIterator[Recorded]:
     """Yield what ``lost_records`` yields, except for the records of transactions that ``new`` has committed too.
 
     Then yield the events of lost transactions that ``old`` has only as promises. Their position is 0. Raises
     ``JournalCorrupt`` for a promise that cannot be decoded.
+
+    If the stores are one partition, ``whole`` is the journal of ``new``. Another partition may have the commit.
     """
     append: list[Recorded] = []
     async for record in lost_records(old, new, not_compared):
@@ -38,6 +44,11 @@ async def losses(old: Store, new: Store, not_compared: Callable[[int], None]) ->
             continue
         transaction = _transaction_of(record)
         is_kept = transaction is not None and await _is_in_both(old, new, transaction, record.key)
+        if transaction is not None and whole is not None and not is_kept:
+            is_decided_elsewhere = (
+                len(by_partition(whole, [record.shard, shard_of(transaction.shares[-1].stream, whole.shards)])) > 1
+            )
+            is_kept = is_decided_elsewhere and await _has_share(whole, record)
         for each in append:
             if not is_kept or _command_id(each) != _command_id(record):
                 yield each
@@ -69,6 +80,16 @@ async def _is_in_both(old: Store, new: Store, transaction: TransactionRecord, ke
     """Return True if both journals have the record that committed a transaction."""
     one, other = [await store.find_key(transaction.shares[-1].stream, key or "", since_us=0) for store in (old, new)]
     return one is not None and one == other and _command_id(one) == transaction.id
+
+
+async def _has_share(store: Store, record: Recorded) -> bool:
+    """Return True if the store has the append that ``record`` ends. A promise becomes a record, so it is read first."""
+    found = await promised_records(store, record.stream)
+    stored = await store.find_key(record.stream, record.key or "", since_us=0)
+    return any(
+        each is not None and (_command_id(each), each.time_us) == (_command_id(record), record.time_us)
+        for each in (*found, stored)
+    )
 
 
 def _command_id(record: Recorded) -> str:
