@@ -13,7 +13,10 @@ import pytest
 import sqlalchemy as sa
 
 from actorkit import ActorkitError, Rejected, Sealed, atomically
+from actorkit.errors import JournalUnavailable
+from actorkit.ids import shard_of
 from actorkit.journal.archive import Cleanup
+from actorkit.journal.parts import parts_of
 from actorkit.limits import read_limit
 from actorkit.projection import ProjectionStopped
 from actorkit.queries.entities import count_entities, find_entities, read_timeline, version_at
@@ -56,6 +59,13 @@ async def nodes_are_ready(model: Model, real: Deployment) -> None:
     assert real.outside.failures == []
     assert [node.system.ready for node in real.nodes] == [None] * len(real.nodes)
     assert sum(len(node.system.region.served_shards) for node in real.nodes) == real.node.system.store.shards
+
+
+@eventually
+async def nodes_reach_every_partition(model: Model, real: Deployment) -> None:
+    for node in real.nodes:
+        if (router := parts_of(node.system.store).router) is not None:
+            assert [each.is_stalled for each in router.partitions.all] == [False] * model.partitions
 
 
 @eventually
@@ -376,14 +386,16 @@ async def diff_finds_nothing(model: Model, real: Deployment, release: int) -> No
     assert report["runs_compared"] == sum(run.is_open for run in model.journal.runs.values())
 
 
-async def journal_diff_exports_the_lost_events(model: Model, real: Deployment, replaced: str) -> None:
+async def journal_diff_exports_the_lost_events(model: Model, real: Deployment, replaced: dict[str, str]) -> None:
     assert model.backup is not None
     lost = [
         (f"Shopper/{id}", version)
         for id, shopper in model.journal.shoppers.items()
         for version in range(len(model.backup.shoppers.get(id, Shopper()).events) + 1, len(shopper.events) + 1)
     ]
-    records = map(json.loads, (await cli("journal", "diff", replaced, real.journal.url)).stdout.splitlines())
+    home = ["--home", real.journal.url] * (model.partitions > 1)
+    outputs = [await cli("journal", "diff", old, new, *home) for new, old in replaced.items()]
+    records = [json.loads(line) for output in outputs for line in output.stdout.splitlines()]
     exported = [(each["entity"], each["version"]) for each in records if each["event"]]
     assert sorted(each for each in exported if each[0].startswith("Shopper/")) == sorted(lost)
 
@@ -409,6 +421,22 @@ async def nothing_is_wrong_without_the_archive(model: Model, real: Deployment) -
     for node in real.nodes:
         if node.system.ready is None:
             assert _view_of(node) == {id: shopper.cents for id, shopper in model.living().items()}
+
+
+async def only_one_partition_is_missing(model: Model, real: Deployment, partition: int) -> None:
+    """The shoppers of the others answer, and no tool passes a part of the journal off as the whole."""
+    for id, shopper in model.journal.shoppers.items():
+        if partition_of(model, id) != partition:
+            assert (await real.node.shopper(id).account())[0] == shopper.cents, id
+    with pytest.raises(JournalUnavailable, match=f"Partition {partition}"):
+        await count_entities(real.node.system.store)
+    for command in ("partitions", "verify"):
+        output = await cli("journal", command, real.journal.url, may_fail=True)
+        assert (output.status, f"Partition {partition}" in output.text) == (1, True), output.text
+
+
+def partition_of(model: Model, shopper: str) -> int:
+    return shard_of(f"Shopper/{shopper}", SHARDS) % model.partitions
 
 
 def removed_runs_leave_the_archive(model: Model, real: Deployment, cleanup: Cleanup) -> None:

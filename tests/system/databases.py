@@ -4,19 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import sqlite3
 import subprocess
-from collections.abc import Callable
-from contextlib import closing
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, closing
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import asyncpg
+import pytest
 from click.testing import CliRunner
 
 from actorkit import logs
 from actorkit.cli.main import main
+from tests.replication.pair import sql
+from tests.support.partitions import create_journal
 from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 _FIXED_SIZE = "member", "lease"
 """These tables have a row for each running node and each shard."""
@@ -63,18 +70,18 @@ class Sqlite:
     async def back_up(self, file: Path) -> None:
         await cli("journal", "backup", self.url, file)
 
-    async def restore(self, file: Path) -> str:
-        """Returns the URL of the replaced journal."""
+    async def restore(self, file: Path) -> dict[str, str]:
+        """Returns, for the URL of each restored database, that of its replaced content."""
         output = await cli("journal", "restore", self.url, file)
-        return "sqlite:///" + output.stdout.partition("is kept as ")[2].removesuffix(".\n")
+        return {self.url: "sqlite:///" + output.stdout.partition("is kept as ")[2].removesuffix(".\n")}
 
 
 class Postgres:
     """A journal in a schema of its own or, without a schema, a whole database for projections."""
 
-    def __init__(self, server: PostgresServer, *, whole_database: bool = False) -> None:
+    def __init__(self, server: PostgresServer, database: str = "postgres", *, whole_database: bool = False) -> None:
         self._server = server
-        self._database, self._schema = "postgres", server.new_schema()
+        self._database, self._schema = database, server.new_schema()
         if whole_database:
             self._database, self._schema = self._schema, "public"
             server.make_database(self._database)
@@ -102,13 +109,80 @@ class Postgres:
     async def back_up(self, file: Path) -> None:
         await self._tool("pg_dump", f"--schema={self._schema}", f"--file={file}")
 
-    async def restore(self, file: Path) -> str:
-        """Moves the journal to another schema first, and returns the URL of that one."""
+    async def restore(self, file: Path) -> dict[str, str]:
+        replaced = await self.move_aside()
+        await self._tool("psql", "-v", "ON_ERROR_STOP=1", "-f", str(file))
+        return {self.url: replaced}
+
+    async def post(self, commands: list[tuple[str, str, str, str]]) -> None:
+        db = await asyncpg.connect(self._plain_url)
+        try:
+            columns = f"{self._schema}.inbox(type, id, command, arguments)"
+            await db.executemany(f"INSERT INTO {columns} VALUES ($1, $2, $3, $4)", commands)
+        finally:
+            await db.close()
+
+    async def move_aside(self) -> str:
+        """Moves the journal to another schema, and returns the URL of that one."""
         rename = f"ALTER SCHEMA {self._schema} RENAME TO {(replaced := self._server.new_schema())}"
-        await self._tool("psql", "-v", "ON_ERROR_STOP=1", "-c", rename, "-f", str(file))
+        await self._tool("psql", "-c", rename)
         return f"{self._plain_url}&schema={replaced}"
 
     async def _tool(self, name: str, *arguments: str) -> None:
         command = [self._server.programs / name, f"--dbname={self._plain_url}", *arguments]
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
+
+
+@cache
+def _database_for(server: PostgresServer, partition: int) -> str:
+    """All journals on a server share these databases, because each takes megabytes."""
+    server.make_database(name := f"system_partition_{partition}")
+    return name
+
+
+class Partitioned:
+    """A journal with each partition in another database, so that one can be closed."""
+
+    def __init__(self, server: PostgresServer, partitions: int, shards: int) -> None:
+        self._server = server
+        self._partitions = [Postgres(server, _database_for(server, number)) for number in range(partitions)]
+        self.url = create_journal([each.url for each in self._partitions], shards=shards)
+        self.post = self._partitions[0].post
+
+    async def rows(self) -> dict[str, list[tuple[Any, ...]]]:
+        tables = defaultdict(list)
+        for partition in self._partitions:
+            for name, rows in (await partition.rows()).items():
+                tables[name] += rows
+        return tables
+
+    async def wasted_bytes(self) -> dict[str, int]:
+        return {name: size for each in self._partitions for name, size in (await each.wasted_bytes()).items()}
+
+    async def back_up(self, directory: Path) -> None:
+        await self._with_tools("backup", directory)
+
+    async def restore(self, directory: Path) -> dict[str, str]:
+        replaced = {each.url: await each.move_aside() for each in self._partitions}
+        await self._with_tools("restore", directory)
+        return replaced
+
+    @asynccontextmanager
+    async def outage(self, partition: int) -> AsyncIterator[None]:
+        database = _database_for(self._server, partition)
+        end = f"SELECT count(pg_terminate_backend(pid)) = 0 FROM pg_stat_activity WHERE datname = '{database}'"
+        await sql(self._server, f"ALTER DATABASE {database} ALLOW_CONNECTIONS false")
+        try:
+            await until(lambda: sql(self._server, end))
+            yield
+        finally:
+            await sql(self._server, f"ALTER DATABASE {database} ALLOW_CONNECTIONS true")
+
+    async def _with_tools(self, command: str, directory: Path) -> None:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("PATH", str(self._server.programs), prepend=os.pathsep)
+            await cli("journal", command, self.url, directory)
+
+
+Database = Sqlite | Postgres | Partitioned

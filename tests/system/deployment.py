@@ -21,6 +21,8 @@ from actorkit import ActorSystem, Schedule, SystemSettings, Vault, Worker
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import PersistenceId
 from actorkit.journal.archive.segments import blocks_in, decode_block
+from actorkit.journal.partitioned.partition import required
+from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
@@ -32,11 +34,12 @@ from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.stored_state import stored_state
 from tests.support.postgres import PostgresServer
 from tests.system import application as app
-from tests.system.databases import Postgres, Sqlite
+from tests.system.databases import Database, Partitioned, Postgres, Sqlite
 from tests.system.outside import Outside, SkippingClock
 
 _HERE = Path(__file__).parent
 SHARDS = 3
+"""Each shopper has a shard of its own."""
 POLL_S = 0.05
 _LEASE_S = 120.0
 _SETTINGS = SystemSettings(
@@ -87,9 +90,9 @@ class Node:
 
 
 class Deployment:
-    """With a server, the journal and the tables start on PostgreSQL, and each copy changes the journal's engine."""
+    """With a server, the journal and the tables start on PostgreSQL."""
 
-    def __init__(self, directory: Path, server: PostgresServer | None) -> None:
+    def __init__(self, directory: Path, server: PostgresServer | None, partitions: int) -> None:
         self.directory = directory
         self.clock = SkippingClock()
         self.outside = Outside()
@@ -101,7 +104,7 @@ class Deployment:
         self._server = server
         self._numbers = count()
         self._turn = 0
-        self.journal = self.new_journal(on_postgres=server is not None)
+        self.journal = self.new_journal(on_postgres=server is not None, partitions=partitions)
         self.reports = Postgres(server, whole_database=True) if server else Sqlite(directory / "reports.db")
         self.books = create_async_engine((self.reports if server else Sqlite(directory / "books.db")).engine_url)
         self.archive = self.new_path("archive")
@@ -110,7 +113,9 @@ class Deployment:
     def new_path(self, name: str) -> Path:
         return self.directory / f"{name}-{next(self._numbers)}"
 
-    def new_journal(self, *, on_postgres: bool) -> Sqlite | Postgres:
+    def new_journal(self, *, on_postgres: bool, partitions: int = 1) -> Database:
+        if self._server and partitions > 1:
+            return Partitioned(self._server, partitions, SHARDS)
         return Postgres(self._server) if on_postgres and self._server else Sqlite(self.new_path("journal"))
 
     def segments(self) -> list[str]:
@@ -244,6 +249,12 @@ class Deployment:
                 yield is_paused
             finally:
                 is_over.set()
+
+    async def probe_partitions(self) -> None:
+        """Ends the probes that began during an outage. One could otherwise report it after the checks have begun."""
+        for node in self.nodes:
+            for partition in required(parts_of(node.system.store).router).partitions.all:
+                await partition.probe()
 
     async def sweep(self) -> None:
         for node in self.nodes:

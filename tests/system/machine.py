@@ -127,14 +127,15 @@ class Trial:
     """One model and one deployment, from empty databases on."""
 
     server: PostgresServer | None
-    model: Model = field(default_factory=Model)
+    partitions: int
     steps: list[Step] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         logs.configure(level="WARNING")
         self._directory = tempfile.TemporaryDirectory(prefix="actorkit-system-")
         self._runner = asyncio.Runner()
-        self.real = Deployment(Path(self._directory.name), self.server)
+        self.model = Model(self.partitions, has_server=self.server is not None)
+        self.real = Deployment(Path(self._directory.name), self.server, self.partitions)
         self._run(self.real.open())
 
     def perform(self, step: Step) -> None:
@@ -153,8 +154,8 @@ class Trial:
             raise
 
 
-def run_sequence(steps: Iterable[Step], server: PostgresServer | None) -> None:
-    trial = Trial(server)
+def run_sequence(steps: Iterable[Step], server: PostgresServer | None, partitions: int = 1) -> None:
+    trial = Trial(server, partitions)
     try:
         for step in steps:
             trial.perform(step)
@@ -162,7 +163,7 @@ def run_sequence(steps: Iterable[Step], server: PostgresServer | None) -> None:
         trial.close()
 
 
-def state_machine(server: PostgresServer | None, seed: int) -> type[RuleBasedStateMachine]:
+def state_machine(server: PostgresServer | None, seed: int, partitions: int) -> type[RuleBasedStateMachine]:
     """Returns a machine whose one rule draws a possible operation and its arguments.
 
     A step takes a tenth of a second, so there are few examples. Hypothesis would spend them on repeating the first
@@ -173,7 +174,7 @@ def state_machine(server: PostgresServer | None, seed: int) -> type[RuleBasedSta
     class Shop(RuleBasedStateMachine):
         def __init__(self) -> None:
             super().__init__()
-            self.trial = Trial(server)
+            self.trial = Trial(server, partitions)
 
         @rule(data=st.data())
         def step(self, data: st.DataObject) -> None:

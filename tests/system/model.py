@@ -160,7 +160,9 @@ class Journal:
 class Model:
     """The journal, and everything beside it."""
 
-    def __init__(self) -> None:
+    def __init__(self, partitions: int = 1, *, has_server: bool = False) -> None:
+        self.partitions, self.has_server = partitions, has_server
+        self.is_on_postgres = has_server
         self.journal = Journal()
         self.backup: Journal | None = None
         self.backup_h = self.now_h = 0
@@ -218,6 +220,9 @@ class Model:
             self._emit(shopper, "Deposited", cents=cents, note=key, request=self.request)
             self.journal.replies[key] = self.shopper(shopper).cents
         return self.journal.replies[key]
+
+    def withdraw(self, shopper: str, cents: int) -> None:
+        self._emit(shopper, "Withdrawn", cents=-cents)
 
     def transfer(self, shopper: str, to: str, cents: int, note: str) -> bool:
         if cents > self.shopper(shopper).cents:

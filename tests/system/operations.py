@@ -11,9 +11,10 @@ import actorkit
 from actorkit import Rejected, Schedule, atomically
 from actorkit.errors import JournalError
 from actorkit.journal.archive import archive_journal
+from tests.support.waiting import until
 from tests.system import application as app
 from tests.system import checks
-from tests.system.databases import Sqlite, cli
+from tests.system.databases import Database, Partitioned, Sqlite, cli
 from tests.system.deployment import POLL_S, Deployment
 from tests.system.machine import PATIENCE_S, agree, operation, perform
 from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, Model, Payment, Question, Run
@@ -125,6 +126,16 @@ async def _paid(real: Deployment, payment: Payment) -> tuple[int, int] | int | N
     except Rejected as error:
         return error.call_index
     return received, left
+
+
+@operation(when=lambda model: model.is_on_postgres and any(each.cents > 0 for each in model.living().values()))
+async def post_fees(model: Model, real: Deployment) -> None:
+    """One SQL transaction posts a command to the inbox for each shopper who can pay."""
+    assert not isinstance(real.journal, Sqlite)
+    shoppers = [id for id, shopper in model.living().items() if shopper.cents > 0]
+    await real.journal.post([("Shopper", id, "withdraw", '{"cents": 1}') for id in shoppers])
+    for id in shoppers:
+        model.withdraw(id, 1)
 
 
 @operation(shopper=SHOPPERS)
@@ -495,11 +506,50 @@ async def restore(model: Model, real: Deployment) -> None:
 
 @operation()
 async def copy_journal(model: Model, real: Deployment) -> None:
+    """Changes the engine of one database. A partitioned journal stays partitioned."""
+    model.partitions = {1: 1, 2: 3, 3: 2}[model.partitions]
+    target = real.new_journal(on_postgres=isinstance(real.journal, Sqlite), partitions=model.partitions)
+    await _move_to(target, model, real)
+
+
+@operation(when=lambda model: model.has_server, partitions=[1, 2, 3, 3], hours=[0, 37])
+async def repartition(model: Model, real: Deployment, partitions: int, hours: int) -> None:
+    """The first pass runs beside the nodes. Work, retention and the archive change the source before the last one."""
+    target = real.new_journal(on_postgres=True, partitions=partitions)
+    assert "not complete" in (await cli("journal", "copy", "--in-use", real.journal.url, target.url)).stdout
+    meanwhile = [pass_time(hours), retention(), archive()] if hours else []
+    for step in [*meanwhile, pay("ann", "bob", 0, "message", "keyed")]:
+        await perform(step, model, real)
+    await _move_to(target, model, real)
+    model.partitions = partitions
+
+
+async def _move_to(target: Database, model: Model, real: Deployment) -> None:
     async with real.stopped():
-        target = real.new_journal(on_postgres=isinstance(real.journal, Sqlite))
         assert (await cli("journal", "copy", real.journal.url, target.url)).stdout == "The copy is complete.\n"
         real.journal, real.archive = target, real.new_path("archive")
     model.copy()
+    model.is_on_postgres = not isinstance(target, Sqlite)
+
+
+@operation(partition=lambda model: range(1, model.partitions), meanwhile=["calls", "time", "restart"], weight=3)
+async def partition_outage(model: Model, real: Deployment, partition: int, meanwhile: str) -> None:
+    """The other partitions take commands and transactions. Their messages and timers wait for the missing one."""
+    assert isinstance(real.journal, Partitioned)
+    served = [id for id in SHOPPERS if checks.partition_of(model, id) != partition]
+    async with real.journal.outage(partition):
+        if meanwhile == "restart":
+            await restart.function(model, real, 0)
+        await checks.only_one_partition_is_missing(model, real, partition)
+        await deposit.function(model, real, served[0], 10)
+        for step in (pay(served[0], served[-1], 1, "", "keyed"), *(transfer(served[0], to, 1) for to in SHOPPERS[1:])):
+            model.requests += 1
+            with actorkit.context(request=model.request):
+                await step.operation.function(model, real, *step.arguments)
+        if meanwhile == "time":
+            await pass_time.function(model, real, 37)
+            await asyncio.sleep(4 * POLL_S)  # any point of the work is a right one for the partition to return
+    await real.probe_partitions()
 
 
 @operation(name=["balances", "receipts"])
@@ -511,9 +561,13 @@ async def rebuild(model: Model, real: Deployment, name: str) -> None:
 async def short_lives(model: Model, real: Deployment, lives: int) -> None:
     """Many runs and entities with new ids come and go. They must leave no rows but the documented ones."""
 
+    async def notes_are_swept() -> bool:
+        return not (await real.journal.rows()).get("note")
+
     async def clean_up() -> dict[str, int]:
         for step in (pass_time(2400), retention(), pass_time(61), retention(), archive()):
             await perform(step, model, real)
+        await until(notes_are_swept, within_s=PATIENCE_S)
         return {table: len(rows) for table, rows in (await real.journal.rows()).items()}
 
     async def live(ids: list[str]) -> None:

@@ -17,7 +17,7 @@ from tests.system.machine import state_machine
 pytestmark = pytest.mark.generated
 
 
-def search(server: PostgresServer | None, *, examples: int, steps: int, from_seed: int) -> None:
+def search(server: PostgresServer | None, *, examples: int, steps: int, from_seed: int, partitions: int = 1) -> None:
     """A failure lists its sequence. It is not shrunk, because each attempt takes seconds."""
     chosen = settings(
         max_examples=examples,
@@ -27,7 +27,7 @@ def search(server: PostgresServer | None, *, examples: int, steps: int, from_see
         deadline=None,
         suppress_health_check=list(HealthCheck),
     )
-    run_state_machine_as_test(seed(from_seed)(state_machine(server, from_seed)), settings=chosen)
+    run_state_machine_as_test(seed(from_seed)(state_machine(server, from_seed, partitions)), settings=chosen)
 
 
 @pytest.mark.slow
@@ -44,11 +44,11 @@ def test_on_postgresql(sim_seed: int, postgres: PostgresServer) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(0)
-@pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
+@pytest.mark.parametrize("engine", ["sqlite", "postgresql", "partitions"])
 def test_for_a_long_time(engine: str, sim_seed: int) -> None:
     """Searches for SYSTEM_MINUTES, with one seed after the other. A new server for each keeps the disk from filling."""
     until_s = time.monotonic() + 60 * float(os.environ.get("SYSTEM_MINUTES", "1"))
     while time.monotonic() < until_s:
-        with running_server() if engine == "postgresql" else nullcontext() as server:
-            search(server, examples=3, steps=100, from_seed=sim_seed)
+        with nullcontext() if engine == "sqlite" else running_server() as server:
+            search(server, examples=3, steps=100, from_seed=sim_seed, partitions=3 if engine == "partitions" else 1)
         sim_seed += 1

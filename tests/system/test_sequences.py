@@ -128,12 +128,33 @@ ON_BOTH: dict[str, list[Step]] = {
         *MAINTENANCE, op.resume("order-1"), op.pass_time(11),
     ],
 }
+
+ON_PARTITIONS: dict[str, list[Step]] = {
+    "every feature outlasts an outage, a restore and a new number of partitions": [
+        op.register("ann"), op.toggle_schedule(), op.buy("order-1", "ann"), op.ask("repair-1", "bob", 0),
+        op.approve("order-1", "yes"), op.back_up_amid_payment("reminder"), op.partition_outage(1, "calls"),
+        op.post_fees(), op.restore(), op.repartition(2, 37), op.retry_payment(), op.erase("person-0"),
+    ],
+    "nodes start and work becomes due while a partition is down": [
+        op.toggle_second_node(), op.promise_bonus("bob"), op.toggle_schedule(), op.buy("order-1", "bob"),
+        op.buy("order-2", "cyd"), op.approve("order-1", "yes"), op.engrave("gift-1"), op.partition_outage(1, "time"),
+        op.partition_outage(2, "restart"), op.approve("order-2", "yes"), op.partition_outage(2, "time"),
+        op.partition_outage(1, "restart"), op.toggle_engraver(),
+    ],
+    "a journal goes to one database, to SQLite and back": [
+        op.deposit("ann", 10), op.buy("order-1", "bob"), op.check_out("basket-1", "cyd"), op.repartition(1, 37),
+        op.print_flyer("flyer-1", "bob"), op.repartition(2, 37), op.repartition(1, 0), op.copy_journal(),
+        op.approve("order-1", "yes"), op.repartition(3, 37), op.retry_payment(), op.transfer("ann", "bob", 1),
+        op.post_fees(), op.back_up(), op.post_fees(), op.restore(), op.post_fees(), op.copy_journal(), op.post_fees(),
+    ],
+}
 # fmt: on
+
+ALL = ON_PARTITIONS | ON_SQLITE | ON_POSTGRESQL | ON_BOTH
 
 
 def test_every_operation_is_in_a_sequence() -> None:
-    sequences = [*ON_SQLITE.values(), *ON_POSTGRESQL.values(), *ON_BOTH.values()]
-    assert set(OPERATIONS) == {step.operation for steps in sequences for step in steps}
+    assert set(OPERATIONS) == {step.operation for steps in ALL.values() for step in steps}
 
 
 @pytest.mark.parametrize("name", slow_after(4, ON_SQLITE))
@@ -158,3 +179,10 @@ def test_steering_from_postgresql(name: str, postgres: PostgresServer) -> None:
 @pytest.mark.parametrize("name", ON_BOTH)
 def test_steering_on_sqlite(name: str) -> None:
     run_sequence(ON_BOTH[name], None)
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.long if n else pytest.mark.slow) for n, name in enumerate(ALL)]
+)
+def test_on_partitions(name: str, postgres: PostgresServer) -> None:
+    run_sequence(ALL[name], postgres, partitions=3)
