@@ -27,7 +27,7 @@ from tests.support.waiting import until
 
 REQUIRED = {"log", "recent", "outbox", "runs", "snapshots", "leases", "members", "schemas"}
 MEMORY = REQUIRED | {"scan", "bulk", "removals", "removed_ids", "promises", "run_attributes"}
-DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser"}
+DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser", "row_deletion"}
 FLAT = [name for name in dir(Store) if not name.startswith("_")]
 METHODS = [name for name in FLAT if inspect.isfunction(getattr(Store, name))]
 
@@ -107,7 +107,7 @@ USERS_STORES = pytest.mark.parametrize("make", [subclass, monkeypatched, proxy, 
 async def test_the_parts_of_the_shipped_stores(tmp_path: Path, postgres: PostgresServer) -> None:
     sqlite = SqliteJournal(tmp_path / "journal.db")
     for store, expected in (
-        (MemoryJournal(), MEMORY),
+        (MemoryJournal(), MEMORY | {"crossings"}),
         (sqlite, DURABLE | {"local_file"}),
         (PostgresJournal(postgres.url, schema=postgres.new_schema()), DURABLE | {"inbox", "standby"}),
     ):
