@@ -25,6 +25,9 @@ from tests.support.partitions import create_journal
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
+in_both_ways = pytest.mark.parametrize(
+    "how", [pytest.param("cancelled wait", marks=pytest.mark.slow), pytest.param("restart", marks=pytest.mark.long)]
+)
 
 PAYER, PAYEE = ([f"{role}/{next(ids_in(n, 2, role, 'id'))}" for n in range(2)] for role in ("payer", "payee"))
 """The streams in each partition. Each payer pays the payee of the other one."""
@@ -98,15 +101,12 @@ async def money_made(servers, how):
     return credits[1] - debits[0], credits[0] - debits[1]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("how", ["cancelled wait", "restart"])
+@in_both_ways
 async def test_a_commit_that_a_promotion_takes_back_neither_makes_nor_loses_money(servers, how):
     assert await money_made(servers, how) == (0, 0)
 
 
-@pytest.mark.parametrize(
-    "how", [pytest.param("cancelled wait", marks=pytest.mark.slow), pytest.param("restart", marks=pytest.mark.long)]
-)
+@in_both_ways
 async def test_without_the_confirmation_one_transfer_loses_money_and_the_other_makes_some(servers, how, monkeypatch):
     async def do_nothing(*_, **__):
         pass

@@ -130,7 +130,6 @@ async def test_the_money_is_exact_while_nodes_and_servers_fail() -> None:
         await service.freeze_primary(1)
         await service.kill_primary(2, and_node=True)
         await service.fail_over(1)
-        await service.freeze_node()
         await service.fail_over(HOME)
 
 

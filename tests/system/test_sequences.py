@@ -133,7 +133,7 @@ ON_PARTITIONS: dict[str, list[Step]] = {
     "every feature outlasts an outage, a restore and a new number of partitions": [
         op.register("ann"), op.toggle_schedule(), op.buy("order-1", "ann"), op.ask("repair-1", "bob", 0),
         op.approve("order-1", "yes"), op.back_up_amid_payment("reminder"), op.partition_outage(1, "calls"),
-        op.post_fees(), op.restore(), op.repartition(2, 37), op.retry_payment(), op.erase("person-0"),
+        op.post_fees(), op.restore(), op.repartition(2, 0), op.retry_payment(), op.erase("person-0"),
     ],
     "nodes start and work becomes due while a partition is down": [
         op.toggle_second_node(), op.promise_bonus("bob"), op.toggle_schedule(), op.buy("order-1", "bob"),
