@@ -78,7 +78,8 @@ def first_key(kind: int) -> NoteKey:
 
 def lies_at_home(sender: str, number: int) -> bool:
     """Return whether a message lies at home, beside the inbox. Any other lies in the shard of its sender."""
-    return number & POSTED_BIT != 0 and sender.startswith(POSTED)
+    # A retried reminder has a small negative number, in which the next bit is set too.
+    return number & (POSTED_BIT | POSTED_BIT >> 1) == POSTED_BIT and sender.startswith(POSTED)
 
 
 def receipt_of(append: Append, settles: Settlement, source: int) -> Note:

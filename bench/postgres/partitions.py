@@ -144,6 +144,10 @@ async def _scaling(pairs: list[Pair]) -> None:
             for some in (pairs[:1], pairs)
         ]
         await asyncio.gather(*(stack.enter_async_context(_capped(pair)) for pair in pairs))
+        for system in (one, many):
+            standby = parts_of(system.store).standby
+            assert standby is not None
+            await standby.require_standby(True)
         for name in ("command", "transfer by message"):
             rates: tuple[list[float], list[float]] = [], []
             for _ in range(ROUNDS):

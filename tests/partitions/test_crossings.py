@@ -22,6 +22,7 @@ from actorkit.journal.records import (
     Outdated,
     Promise,
     Refused,
+    Reminder,
     Sending,
     Settlement,
 )
@@ -125,6 +126,17 @@ async def test_an_old_rejection_does_not_apply_to_the_retry(router):
     (number,) = await waiting(router)
     again = append(HERE, settles=Settlement(THERE, number))
     assert await results(router, first, again, again) == [Gone, Appended, Gone]
+
+
+async def test_a_retried_reminder_of_an_entity_named_inbox_is_handled_in_its_own_partition(router):
+    stream = stream_in(1, "inbox")
+    rejected = append(stream, settles=Settlement(stream, 5, "tidy", b"no"))
+    await router.append([append(stream, reminders=(Reminder("tidy", 5, b"call"),)), rejected])
+    (letter,) = await router.read_refused(after=0, limit=10)
+    await router.retry_refused(letter.id)
+    (number,) = await waiting(router)
+    assert await results(router, append(stream, settles=Settlement(stream, number))) == [Appended]
+    assert await waiting(router) == []
 
 
 async def hold(router):

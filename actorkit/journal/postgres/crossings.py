@@ -54,10 +54,10 @@ _CHECKS: Final = f"""
 
 _WRITES: Final = f"""{STORE_PROMISES}
     IF cardinality(fulfilled_shards) > 0 THEN
-        PERFORM drop_notes(ARRAY(
-            SELECT (kind, found.shard, found.stream, name, number)::note_key
+        DELETE FROM note WHERE ctid = ANY(ARRAY(
+            SELECT found.ctid
             FROM unnest(fulfilled_shards, fulfilled_streams) AS done(shard, stream) CROSS JOIN LATERAL (
-                SELECT * FROM note WHERE kind = {INTENT} AND shard = done.shard AND stream = done.stream OFFSET 0
+                SELECT ctid FROM note WHERE kind = {INTENT} AND shard = done.shard AND stream = done.stream OFFSET 0
             ) AS found));
     END IF;
     INSERT INTO note SELECT kind, shard, stream, name, number, peer, time_us, body FROM unnest(notes)
@@ -178,10 +178,14 @@ class PostgresCrossings:
         # A batch of appends waits for the marks, so that read must not queue behind recoveries.
         connections = self._database.members if marks else self._database.general
         rows = await connections.read(_FIND, _keys(keys), list(marks))
-        return FoundNotes(
-            {keys[n - 1]: Note._make((*keys[n - 1], peer, time_us, body)) for n, peer, time_us, body in rows if n},
-            {shard: number for n, shard, number, _ in rows if not n},
-        )
+        found = FoundNotes({}, {})
+        for n, peer, value, body in rows:
+            if n:
+                key = keys[int(n) - 1]
+                found.notes[key] = Note(*key, peer, value, body)
+            else:
+                found.marks[peer] = value
+        return found
 
     async def read_notes(self, shards: Sequence[int], *, after: NoteKey, limit: int) -> list[Note]:
         asked = sorted({shard for shard in shards if shard >= after[1]})
