@@ -335,7 +335,7 @@ def _start_partition_upkeep(region: Region, store: Store, clock: Clock) -> None:
     if (router := parts_of(store).router) is not None:
         for partition in router.partitions.all:
             region.begin_task(keep_probing(partition, region.services.fatal), "actorkit.probe")
-            region.begin_task(keep_sweeping(router, partition, served, clock.wall_us), "actorkit.sweep")
+        region.begin_task(keep_sweeping(router, served, clock.wall_us), "actorkit.sweep")
 
 
 def _start_retention(

@@ -121,6 +121,8 @@ def diff(old: str, new: str, home: str | None) -> None:
     async def work(former: Store, current: Store) -> None:
         if home is None:
             await export(former, current, None)
+            if parts_of(former).crossings is not None:
+                click.echo("Add --home, or the export may have parts of transactions that are not lost.", err=True)
             return
         whole = store_of(home)
         try:

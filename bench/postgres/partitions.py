@@ -168,7 +168,7 @@ def scaling() -> None:
 async def _freeze(healthy: PostgresServer, frozen: PostgresServer) -> None:
     async with _node(schema_urls(healthy, 3) + schema_urls(frozen, 1)) as system:
         ids = [f"e{number}" for number in range(ENTITIES)]
-        spared = {id for id in ids if shard_of(f"counter/{id}", system.store.shards) % 4 != 3}
+        spared = {id for id in ids if shard_of(f"Counter/{id}", system.store.shards) % 4 != 3}
 
         async def caller(id: str, until_s: float) -> float:
             """Send messages to all partitions, once a second. Return the longest time of a call."""

@@ -1,5 +1,7 @@
 """The steps of a message, a transaction and a lease between two partitions, one by one, on both kinds of store."""
 
+from itertools import permutations
+
 import pytest
 from msgspec.structs import replace
 
@@ -112,6 +114,25 @@ async def test_a_sweep_takes_all_pages_of_all_shards(router):
     assert len(set(await notes(router, RECEIPT))) == 2_200
     await router.sweep()
     assert await waiting(router) == await notes(router, RECEIPT) == []
+
+
+async def test_a_sweep_takes_one_commit_at_each_sender_however_many_partitions_have_received():
+    commits = []
+
+    class Counting(MemoryJournal):
+        async def acknowledge(self, receipts):
+            commits.append(len(receipts))
+            await super().acknowledge(receipts)
+
+    router = PartitionedStore([Partition(n, Counting()) for n in range(SHARDS)])
+    await router.open(SHARDS)
+    await router.announce("a", b"", joins=True)
+    await router.acquire(range(SHARDS), owner="a")
+    for sender, receiver in permutations(map(stream_in, range(SHARDS)), 2):
+        await router.append(await send(router, 1, sender, receiver))
+    await router.sweep()
+    await router.close()
+    assert commits == [SHARDS - 1] * SHARDS
 
 
 async def test_an_old_rejection_does_not_apply_to_the_retry(router):

@@ -32,7 +32,9 @@ async def test_a_standby_that_is_cut_off_lacks_the_records_of_its_own_partition(
                 lag = await cli("journal", "lag", *pair, "--json")
                 assert f"only partition {number}" in lag.stderr
                 assert json.loads(lag.stdout)["records"] == number
-                assert len((await cli("journal", "diff", *pair)).stdout.splitlines()) == number
+                diff = await cli("journal", "diff", *pair)
+                assert len(diff.stdout.splitlines()) == number
+                assert "--home" in diff.stderr
             mixed = await cli("journal", "lag", urls[0], replicas[1])
             assert mixed.exit_code == 1
             assert "partitions 0 and 1" in mixed.stderr

@@ -207,18 +207,29 @@ class Partition:
         finally:
             task.cancel()
 
-    async def notes(self, kind: int, shards: Sequence[int], *, replicated: bool = False) -> AsyncIterator[list[Note]]:
-        """Yield all notes of one kind in these shards, in pages."""
-        after = first_key(kind)
+    def note_reader(
+        self, kind: int, shards: Sequence[int], *, replicated: bool = False
+    ) -> Callable[[], Awaitable[list[Note]]]:
+        """Return a function that reads the next page of one kind of notes in these shards. An empty page is the end."""
+        after, has_more = first_key(kind), True
 
         def read(parts: StoreParts) -> Awaitable[list[Note]]:
             return crossings_of(parts).read_notes(shards, after=after, limit=_NOTES_AT_ONCE)
 
-        while page := await (self.replicated if replicated else self.call)(read):
+        async def next_page() -> list[Note]:
+            nonlocal after, has_more
+            page = await (self.replicated if replicated else self.call)(read) if has_more else []
+            if has_more := len(page) == _NOTES_AT_ONCE:
+                after = page[-1][:5]
+            return page
+
+        return next_page
+
+    async def notes(self, kind: int, shards: Sequence[int]) -> AsyncIterator[list[Note]]:
+        """Yield all notes of one kind in these shards, in pages."""
+        read = self.note_reader(kind, shards)
+        while page := await read():
             yield page
-            if len(page) < _NOTES_AT_ONCE:
-                return
-            after = page[-1][:5]
 
     # ----------------------------------------------------------------------------------------------------------- health
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -138,20 +139,22 @@ class PartitionedStore(ComposedStore):
 
     async def sweep(self, shards: Sequence[int] | None = None, *, only: Callable[[Note], bool] | None = None) -> None:
         """Delete the receipts and decisions of the ``shards`` that are no longer needed, and the handled messages."""
-
-        async def sweep(partition: Partition, some: list[int]) -> None:
-            for kind in (RECEIPT, DECISION):
-                async for page in partition.notes(kind, some, replicated=kind == RECEIPT):
-                    await self._sweep(partition, kind, list(filter(only, page)))
-
         groups = self.partitions.split(range(self.shards) if shards is None else shards, self.partitions.of_shard)
-        await together(sweep(*each) for each in groups.items())
+        for kind in (RECEIPT, DECISION):
+            readers = [each.note_reader(kind, some, replicated=kind == RECEIPT) for each, some in groups.items()]
+            # All partitions advance together, so that a round takes a commit for each, and not for each pair.
+            while any(pages := await together(read() for read in readers)):
+                await self._sweep(kind, [note for page in pages for note in filter(only, page)])
 
-    async def _sweep(self, partition: Partition, kind: int, notes: list[Note]) -> None:
+    async def _sweep(self, kind: int, notes: list[Note]) -> None:
+        def delete(partition: Partition, some: list[Note]) -> Awaitable[None]:
+            return partition.call(lambda parts: crossings_of(parts).delete_notes([note[:5] for note in some]))
+
+        partitions = self.partitions
         needless = self.messages.needless if kind == RECEIPT else self.decisions.needless
-        pages = await together(needless(*each) for each in self.partitions.split(notes, self.peer_of).items())
-        if keys := [note[:5] for page in pages for note in page]:
-            await partition.call(lambda parts: crossings_of(parts).delete_notes(keys))
+        pages = await together(needless(*each) for each in partitions.split(notes, self.peer_of).items())
+        groups = partitions.split(chain(*pages), lambda note: partitions.of_shard(note.shard))
+        await together(delete(*each) for each in groups.items())
 
     def peer_of(self, note: Note) -> Partition:
         """Return the other partition that a note concerns."""

@@ -31,9 +31,9 @@ async def keep_probing(partition: Partition, fatal: Callable[[JournalFailed], No
 
 
 async def keep_sweeping(
-    router: PartitionedStore, partition: Partition, served: Callable[[], Iterable[int]], wall_us: Callable[[], int]
+    router: PartitionedStore, served: Callable[[], Iterable[int]], wall_us: Callable[[], int]
 ) -> None:
-    """Sweep the shards of ``partition`` that this node has ``served``, every few seconds."""
+    """Sweep the shards that this node has ``served`` every few seconds, except in stalled partitions."""
     now_us = 0
 
     def may_go(note: Note) -> bool:
@@ -41,8 +41,8 @@ async def keep_sweeping(
 
     while True:
         await asyncio.sleep(_SWEEP_S)
-        now_us, own = wall_us(), router.partitions.shards_of(partition)
+        now_us, of_shard = wall_us(), router.partitions.of_shard
         try:
-            await router.sweep([shard for shard in served() if shard in own and not partition.is_stalled], only=may_go)
+            await router.sweep([shard for shard in served() if not of_shard(shard).is_stalled], only=may_go)
         except JournalError as error:
-            _log.warning("partition.not_swept", partition=partition.number, why=str(error))
+            _log.warning("partition.not_swept", why=str(error))
