@@ -148,7 +148,7 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 	@touch $@
 
 COMPILED_TESTS ?= tests/compiled tests/persistence tests/workflow tests/compatibility tests/serialization \
-	tests/transactions tests/cpython tests/journal/test_postgres_contract.py
+	tests/transactions tests/cpython tests/journal/test_postgres_contract.py tests/partitions/test_isolation.py
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \

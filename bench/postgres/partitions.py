@@ -75,7 +75,9 @@ async def _costs(server: PostgresServer, operation: Operation, partitions: int, 
 
     await admin.execute("CHECKPOINT")
     async with _node(schema_urls(server, partitions)) as system:
-        await _load(system, operation, 1, in_flight)
+        # Under full load, opening and preparing the connections to many partitions can exceed a call's deadline.
+        for callers in (in_flight // 20 + 1, in_flight):
+            await _load(system, operation, 1, callers)
         before, done, after = await counters(), await _load(system, operation, ROUND_S, in_flight), await counters()
     await admin.close()
     return [(new - old) / done for old, new in zip(before, after, strict=True)]
