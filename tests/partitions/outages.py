@@ -31,6 +31,10 @@ class Tally(PersistentActor[TallyState, Added], name="outages.tally"):
         self.emit(Added(amount))
         return self.state.total
 
+    @command
+    def tell(self, id: str) -> None:
+        self.send(self.get(Tally, id).add(1))
+
     @query
     def text(self, length: int) -> list[str]:
         return ["x" * length]

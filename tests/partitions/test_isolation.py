@@ -147,6 +147,19 @@ async def test_key_reads(start, fault):
     assert await dead[0].add.options(idempotency_key="k")(1) == 1
 
 
+async def test_deliveries_to_a_frozen_partition_make_room_once_it_is_noticed(start):
+    system, database = await start(sharding={"deliveries_max": 4})
+    own, live = ids_in(0, 2)
+    sender = system.get(Tally, own)
+    with outage(database, "frozen"):
+        await begun(sender.tell(id) for id in ids_in(1, 10))
+        await until(lambda: system.relay.under_way == 4)
+        await sender.tell(live)
+        await until(lambda: system.relay.delivered == 1, within_s=2.6)
+    await until(lambda: system.relay.delivered == 11)
+    assert await begun(each.add(0) for each in (system.get(Tally, live), *tallies(system, 1, 10))) == [1] * 11
+
+
 async def test_snapshots(start):
     system, database = await start(persistence={"snapshot_every_events": 1})
     await tallies(system, 1, 1)[0].add(1)
