@@ -93,8 +93,7 @@ def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[
     return handler, handler.signature.from_json(arguments) if args is None else args
 
 
-def settlements_of(delivery: Call[Any]) -> list[Settlement]:
+def settlements_of(delivery: Call[Any], receiver: str = "") -> list[Settlement]:
     """Return the identity of each outbox entry (message or reminder) that a ``DELIVERY`` call carries."""
     sender, reminder, calls = delivery.args
-    receiver = str(delivery.pid)
     return [Settlement(sender, number, reminder, None, receiver) for number, _ in calls]

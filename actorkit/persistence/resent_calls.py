@@ -85,8 +85,11 @@ class ResentCalls:
                 # A later delivery of the same channel may repeat this one, so it gets a look-up of its own.
                 firsts.setdefault(call.args[:2], call)
         deliveries = [call for call in firsts.values() if call.attempt > 1]
-        settlements = [each for call in deliveries for each in settlements_of(call)]
-        is_pending = iter(await parts_of(self._services.store).outbox.unacknowledged(settlements))
+        parts = parts_of(self._services.store)
+        # A custom store may compare these with the settlements of appends, which name no receiver.
+        receiver = "" if parts.router is None else self._stream
+        settlements = [each for call in deliveries for each in settlements_of(call, receiver)]
+        is_pending = iter(await parts.outbox.unacknowledged(settlements))
         self._deliveries.clear()
         for delivery in () if self._closed else deliveries:
             sender, reminder, messages = delivery.args

@@ -79,7 +79,7 @@ class Connections:
         self, pool: Pool, settings: PostgresSettings, *, most: int, urgent: bool = False, reserve: bool = False
     ) -> None:
         self.has_written = False
-        """Set whenever a write ends, with any outcome. Whoever watches it resets it."""
+        """Set whenever a write ends, with any outcome. ``PartitionStore.take_written`` resets it."""
         self._pool = pool
         self._servers = pool.servers
         self._settings = settings
