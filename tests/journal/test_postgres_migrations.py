@@ -14,6 +14,9 @@ REVISION_DIGESTS = [
     "85dd2fdad2fa",
     "9a632ff26e1d",
     "150ae0c9ba39",
+    "c61114079315",
+    "45e1f8ec6b2f",
+    "f18dc2719956",
 ]
 
 
