@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from datetime import datetime
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
 
 __all__ = [
+    "UNKNOWN_AGE_MS",
     "AsOf",
     "AvailabilityAnswer",
     "PoolAnswer",
@@ -20,7 +22,11 @@ __all__ = [
     "ReservationAnswer",
     "ReserveAllAnswer",
     "ReserveAnswer",
+    "age_ms",
 ]
+
+UNKNOWN_AGE_MS: Final = 2**31 - 1
+"""Almost 25 days. Null, 0 or -1 would pass a client's test for freshness, and a larger number may overflow."""
 
 PoolId = Annotated[str, Meta(pattern=ID_PATTERN)]
 ReservationId = Annotated[str, Meta(pattern=RESERVATION_PATTERN)]
@@ -113,7 +119,16 @@ class AsOf(Struct, frozen=True, gc=False):
     """The time of an availability query, and how stale its data may have been at that time."""
 
     time: datetime
-    oldest_source_ms: Count
+    oldest_source_ms: Annotated[
+        Count, Meta(description=f"An upper bound on the age of the data, or {UNKNOWN_AGE_MS} if no bound is known.")
+    ]
+
+
+def age_ms(age_s: float) -> int:
+    """Return ``oldest_source_ms`` for a read model's age, which is infinite while it is unknown."""
+    if math.isinf(age_s):
+        return UNKNOWN_AGE_MS
+    return math.ceil(age_s * 1000)
 
 
 class AvailabilityAnswer(Struct, frozen=True):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -29,6 +28,7 @@ from examples.capacity_service.answers import (
     ReleaseAnswer,
     ReserveAllAnswer,
     ReserveAnswer,
+    age_ms,
 )
 from examples.capacity_service.deprecated import TRAFFIC, Traffic
 from examples.capacity_service.domain import PoolNotFound
@@ -281,7 +281,7 @@ class Calls:
         self._check_read_model()
         view = self._system.view(Pool.availability)
         # What this node owns it publishes before it answers; what others have written may be older than it seems.
-        as_of = AsOf(from_us(time.time_ns() // 1000), math.ceil(self._system.read_model_age_s * 1000))
+        as_of = AsOf(from_us(time.time_ns() // 1000), age_ms(self._system.read_model_age_s))
         wanted = body.filter()
         pools = self._recent.get(view.revision, wanted, body.limit)
         if pools is None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import Any
 
 import pytest
 
+from actorkit import ActorSystem
 from tests.capacity_service.service import Client
 
 START, END = "2026-03-01T08:00:00Z", "2026-03-01T10:00:00.5Z"
@@ -308,6 +310,17 @@ async def test_availability_shows_pools_with_their_attributes(service: Client) -
     assert reply.body["truncated"] is False
     assert reply.body["as_of"]["time"].endswith("Z")
     assert reply.body["as_of"]["oldest_source_ms"] >= 0
+
+
+@pytest.mark.parametrize(("age_s", "age_ms"), [(0.0, 0), (0.0101, 11), (3e6, 3_000_000_000), (math.inf, 2**31 - 1)])
+async def test_availability_reports_any_age_as_a_whole_number(
+    service: Client, monkeypatch: pytest.MonkeyPatch, age_s: float, age_ms: int
+) -> None:
+    await service.pool("p", 1)
+    monkeypatch.setattr(ActorSystem, "read_model_age_s", age_s)
+    reply = await service.post("availability", {})
+    assert reply.status == 200
+    assert reply.body["as_of"]["oldest_source_ms"] == age_ms
 
 
 @pytest.mark.parametrize(
