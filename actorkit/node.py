@@ -695,7 +695,7 @@ class ActorSystem:
         entity_type = self._registered(cls)
         return self._following.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
 
-    def view(self, published: Published[Any, R]) -> View[R]:
+    def view(self, published: Published[Any, R | None]) -> View[R]:
         """Return the read model of a published method: `system.view(Pool.availability)`.
 
         The view can be used at once. It is complete when the system is `ready`.
@@ -704,7 +704,7 @@ class ActorSystem:
             published: A method marked with `@published`, accessed through its class.
 
         Returns:
-            The published values of all entities of the class, by entity id.
+            The published values of all entities of that class, by entity id. Each subclass has a view of its own.
 
         Raises:
             DeclarationError: The argument is not a published method of an entity class.

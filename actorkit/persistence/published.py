@@ -9,8 +9,9 @@ from __future__ import annotations
 import inspect
 import types
 from collections.abc import Callable, Mapping, Sequence
+from copy import copy
 from functools import partial
-from typing import Any, Final, Generic, TypeVar, Union, get_args, get_origin, overload
+from typing import Any, Final, Generic, Self, TypeVar, Union, get_args, get_origin, overload
 
 import msgspec
 
@@ -31,6 +32,7 @@ that are replicated with it.
 
 A = TypeVar("A")
 R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
 
 _VERSION_MAX: Final = 0xFFFF
 """The highest ``version`` that ``@published`` accepts, because replication encodes it in two bytes."""
@@ -44,8 +46,12 @@ class Shown(msgspec.Struct, frozen=True):
     """The value as MessagePack, for replication."""
 
 
-class Published(Generic[A, R]):
-    """The class attribute that ``@published`` creates: the method, with its view version, value type and indexes."""
+class Published(Generic[A, R_co]):
+    """The class attribute that ``@published`` creates: the method, with its view version, value type and indexes.
+
+    Each class that inherits the method has its own copy, with that class as ``owner``. On an instance, the attribute is
+    the plain method, and ``R_co`` is its return type.
+    """
 
     def __init__(self, function: Callable[[Any], Any], *, version: int = 1, indexes: Sequence[Index] = ()) -> None:
         if not inspect.isfunction(function) or inspect.iscoroutinefunction(function):
@@ -76,8 +82,33 @@ class Published(Generic[A, R]):
         self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
-        self.owner = owner
-        self.name = name
+        if self.owner is None:
+            self.owner = owner
+            self.name = name
+        else:
+            # An alias such as ``stock = Pool.availability`` is another view, and must leave the first one as it is.
+            setattr(owner, name, self._copy(owner, name))
+
+    @overload
+    def __get__(self, instance: None, owner: type[Any]) -> Self: ...
+    @overload
+    def __get__(self, instance: object, owner: type[Any] | None = None) -> Callable[[], R_co]: ...
+    def __get__(self, instance: object, owner: type[Any] | None = None) -> Self | Callable[[], R_co]:
+        if instance is not None:
+            return types.MethodType(self.function, instance)
+        if owner is None or self.owner is None or owner is self.owner:
+            return self
+        entity_type = vars(owner).get("entity_type")
+        declared: Self | None = None if entity_type is None else entity_type.published.get(self.name)
+        if declared is not None and declared.function is self.function:
+            return declared
+        return self._copy(owner, self.name)
+
+    def _copy(self, owner: type[Any], name: str) -> Self:
+        bound = copy(self)
+        bound.owner = owner
+        bound.name = name
+        return bound
 
     def declare(self, cls: type[Any], namespace: Mapping[str, Any]) -> None:
         """Read the value's type from the return annotation. Raises ``DeclarationError`` for a bad type or index."""
@@ -116,10 +147,10 @@ class Published(Generic[A, R]):
         shown = self.shown(actor)
         return None if shown is None else shown.value
 
-    def decode(self, data: bytes) -> R:
+    def decode(self, data: bytes) -> R_co:
         """Decode a published value from another node. Raises ``ValueError`` if it is not of the declared type."""
         try:
-            value: R = self._encoding.decode(data)
+            value: R_co = self._encoding.decode(data)
             return value
         except UNDECODABLE as error:
             raise ValueError(f"The data is not a valid published value of {self.name}: {error}") from error
@@ -135,11 +166,9 @@ class Published(Generic[A, R]):
 
 
 @overload
-def published(function: Callable[[A], R | None], /) -> Published[A, R]: ...
+def published(function: Callable[[A], R], /) -> Published[A, R]: ...
 @overload
-def published(
-    *, version: int = 1, indexes: Sequence[Index] = ()
-) -> Callable[[Callable[[A], R | None]], Published[A, R]]: ...
+def published(*, version: int = 1, indexes: Sequence[Index] = ()) -> Callable[[Callable[[A], R]], Published[A, R]]: ...
 def published(
     function: Callable[[Any], Any] | None = None, /, *, version: int = 1, indexes: Sequence[Index] = ()
 ) -> Any:
@@ -149,12 +178,14 @@ def published(
     method takes no arguments, has a return annotation, and depends only on `self.state`, `self.version` and
     `self.entity_id`. A value may have up to 64 KiB. A command that would make it larger fails and has no effect.
 
+    Commands and queries can call the method as `self.availability()`. A subclass has a view of its own.
+
     Args:
         function: The method, when the decorator is used without parentheses.
         version: From 1 to 65,535. Raise it whenever you change the method. For the same state, the value of the higher
             version wins.
-        indexes: Indexes for `View.find`, such as `by("region")`, `by_range("price")` or `by_window("starts_at",
-            "ends_at")`.
+        indexes: Indexes for `View.find`, such as `by("region")`, `by_each("tags")`, `by_range("price")` or
+            `by_window("starts_at", "ends_at")`.
 
     Raises:
         DeclarationError: The method, the version or an index is invalid.

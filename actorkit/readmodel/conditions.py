@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import Any, NamedTuple
 
-__all__ = ["Range", "after", "at_least", "at_most", "before", "between"]
+from actorkit.persistence.indexes import Declared
+
+__all__ = ["Range", "after", "at_least", "at_most", "before", "between", "is_condition"]
 
 
 class Range(NamedTuple):
@@ -46,3 +49,21 @@ def at_least(low: Any) -> Range:
 def between(low: Any, high: Any) -> Range:
     """Return a condition that matches values from `low`, inclusive, to `high`, exclusive."""
     return Range(low, high, low_included=True)
+
+
+def is_condition(name: str, value: object, indexed: Declared) -> bool:
+    """Return whether the argument ``name`` of ``View.changes`` is a condition on an indexed field of the same name.
+
+    A value that suits the parameter stays its argument, because released programs rely on that. It causes a warning.
+    """
+    if value is None or all(field.name != name for field in indexed.fields):
+        return False
+    if not isinstance(value, int):
+        return True
+    warnings.warn(
+        f"changes({name}={value!r}) does not filter by the indexed field {name!r}, because changes has a parameter of "
+        f"that name. To filter, pass where=lambda value: value.{name} == {value!r}. Rename the field to end the "
+        "ambiguity.",
+        stacklevel=3,
+    )
+    return False

@@ -56,6 +56,7 @@ class LwwMap(Generic[V]):
         """A live, read-only mapping of the entries. Do not let the map change while you iterate over it."""
         self.revision = 0
         """A counter that increases with each change of the entries."""
+        self.indexed = indexed
         self._indexes: Indexes[V] = Indexes(self._entries, indexed)
         self._watchers: tuple[Callable[[str], None], ...] = ()
         self._log: ChangeLog | None = None

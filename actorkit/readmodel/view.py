@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Generic, TypeVar
 
 from actorkit.readmodel.changes import Changes
+from actorkit.readmodel.conditions import is_condition
 from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.lww_map import LwwMap
 
@@ -79,15 +80,16 @@ class View(Generic[V]):
     ) -> Found[V]:
         """Search by indexed fields: `view.find(region="eu", starts_at=before(noon))`.
 
-        The cost depends on the most selective condition: below a microsecond for each entry that meets it, and somewhat
-        more if the entries must be sorted.
+        The search goes through the entries that meet the most selective condition, and stops at `limit`. So a query
+        with one condition costs what it returns. An entry that another condition or `where` rejects costs time too.
 
         Args:
             where: A further filter, applied to the values that meet the conditions.
             ids: Consider only these entities.
             limit: The maximum number of entries, or `None` for all.
-            **conditions: For fields named in `@published(indexes=...)`, a value or a range from `actorkit.readmodel`. A
-                condition of `None` is ignored. An entry whose field is `None` meets no condition.
+            **conditions: For fields named in `@published(indexes=...)`, a value or a range from `actorkit.readmodel`.
+                For `by_each`, one item, or a mapping of pairs that must all match. A condition of `None` or `{}` is
+                ignored. An entry whose field is `None` meets no condition.
 
         Returns:
             The first entries that meet all conditions, sorted by id.
@@ -105,13 +107,16 @@ class View(Generic[V]):
         *,
         where: Callable[[V], object] | None = None,
         ids: Iterable[str] | None = None,
-        present: bool = False,
+        present: bool | None = None,
         after: int | None = None,
         **conditions: Any,
     ) -> Changes[V]:
         """Subscribe to changes: `async for change in view.changes()`.
 
         With a filter, an entry that stops matching is yielded once, with `entry=None`.
+
+        `present` and `after` keep their meaning if an indexed field has the same name. Passing one then emits a
+        warning, unless its value can only be a condition.
 
         Args:
             where: A filter on values, as for `find`.
@@ -128,7 +133,15 @@ class View(Generic[V]):
             Overloaded: The view has `ReadModelSettings.subscribers_max` subscribers.
         """
         self._check(self._name)
-        return Changes(self._values, conditions, where, ids=ids, present=present, after=after)
+        if is_condition("present", present, self._values.indexed):
+            conditions["present"] = present
+            present = None
+        if is_condition("after", after, self._values.indexed):
+            conditions["after"] = after
+            after = None
+        # The caller may reuse a mapping, which must not change this subscription.
+        conditions |= {name: {**wanted} for name, wanted in conditions.items() if isinstance(wanted, Mapping)}
+        return Changes(self._values, conditions, where, ids=ids, present=bool(present), after=after)
 
     def derive(self, function: Callable[[V], T]) -> Derived[V, T]:
         """Create a cache of values computed from the entries, such as their JSON encoding.

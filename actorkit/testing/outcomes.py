@@ -7,8 +7,9 @@ from datetime import datetime, timedelta
 from typing import Any, Generic, Self, TypeVar, cast
 
 from actorkit._util.unix_time import from_unix_us
-from actorkit.errors import Rejected
+from actorkit.errors import DeclarationError, Rejected
 from actorkit.persistence.calls import Call
+from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
@@ -175,7 +176,7 @@ class Expectations(Generic[A, S, E, R]):
             )
         return self
 
-    def publishes(self, published: Published[Any, V], expected: V | Callable[[V | None], object] | None) -> Self:
+    def publishes(self, published: Published[Any, V | None], expected: V | Callable[[V | None], object] | None) -> Self:
         """Expects a published value after the call: `.publishes(Pool.availability, 7)`.
 
         Args:
@@ -184,8 +185,17 @@ class Expectations(Generic[A, S, E, R]):
         """
         __tracebackhide__ = True
         self._must_have_succeeded()
+        cls = self._did.actor.__class__
+        # A subclass may override the method, and its view then shows the result of the override.
+        own = entity_type_of(cls).published.get(published.name)
+        if own is None or (own.function is not published.function and published.owner not in cls.__mro__):
+            owner = getattr(published.owner, "__qualname__", "")
+            raise DeclarationError(
+                f"{cls.__qualname__} does not publish {owner}.{published.name}. Pass a published method of "
+                f"{cls.__qualname__}."
+            )
         is_deleted = [event[1] for event in self._did.after.history[-1:]] == [Deleted.event_name]
-        value = None if is_deleted else published.value(self._did.actor)
+        value = None if is_deleted else own.value(self._did.actor)
         if callable(expected):
             if not expected(value):
                 raise self._unlike(f"{published.name} is not as expected:\n{indented(shown(value))}")

@@ -9,7 +9,7 @@ from collections.abc import Coroutine
 from datetime import datetime
 from typing import Any, assert_type
 
-from actorkit import ActorSystem, Past, PersistentActor, View, command
+from actorkit import ActorSystem, Past, PersistentActor, View, command, published, query
 from tests.typing.snippets.pool import Noted, Pool, PoolState, Released, Reserved
 
 
@@ -66,3 +66,19 @@ async def the_rest_of_the_system(system: ActorSystem) -> None:
     entry = view.get("p")
     if entry is not None:
         assert_type(entry.value, int)
+
+
+class Reusing(Pool, name="reusing"):
+    @published
+    def doubled(self) -> int:
+        return 2
+
+    @query
+    def both(self) -> int:
+        assert_type(self.availability(), int | None)
+        return self.doubled() + 1
+
+
+def views_of_a_subclass(system: ActorSystem) -> None:
+    assert_type(system.view(Reusing.availability), View[int])
+    assert_type(system.view(Reusing.doubled), View[int])
