@@ -12,7 +12,7 @@ reservations forgotten.
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
+from typing import Any, Final
 
 from msgspec import UNSET, Struct, UnsetType, field
 
@@ -39,6 +39,9 @@ __all__ = [
     "release",
     "reserve",
 ]
+
+_FORGOTTEN_PER_EVENT: Final = 100
+"""Spreads the work of forgetting over several events when many releases have expired."""
 
 
 # ---------------------------------------------------------------------------------------------------------- refusals
@@ -256,9 +259,9 @@ def reserve(
             requested=quantity,
             version=state.version,
         )
-    if len(state.reservations) >= reservations_max:
+    if _is_full(state, reservations_max, forget_before_us):
         raise PoolTooLarge(f"the pool remembers {reservations_max} reservations already")
-    return Reserved(part, quantity, forget_before_us)
+    return Reserved(part, quantity, _next_to_forget(state, forget_before_us))
 
 
 def release(
@@ -269,7 +272,7 @@ def release(
     if not known.held:
         return None
     freed = known.held if quantity is None else min(quantity, known.held)
-    return Released(part, freed, now_us, forget_before_us)
+    return Released(part, freed, now_us, _next_to_forget(state, forget_before_us))
 
 
 def find(state: PoolState, pool_id: str, part: str) -> Reservation:
@@ -278,3 +281,21 @@ def find(state: PoolState, pool_id: str, part: str) -> Reservation:
     if known is None:
         raise ReservationNotFound(f"there is no reservation {full_id(pool_id, part)}")
     return known
+
+
+def _is_full(state: PoolState, reservations_max: int, forget_before_us: int) -> bool:
+    """Whether the pool is at its limit, not counting the releases that have expired."""
+    excess = len(state.reservations) - reservations_max
+    if excess < 0:
+        return False
+    # Releases are in the order of time. There is room if this one has expired, and with it all earlier ones.
+    decisive = state.forgotten + excess
+    return decisive >= len(state.released) or state.released[decisive][0] >= forget_before_us
+
+
+def _next_to_forget(state: PoolState, forget_before_us: int) -> int:
+    """The time before which the next event forgets releases: ``forget_before_us``, unless that covers too many."""
+    last = state.forgotten + _FORGOTTEN_PER_EVENT - 1
+    if last >= len(state.released):
+        return forget_before_us
+    return min(forget_before_us, state.released[last][0] + 1)

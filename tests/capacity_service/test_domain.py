@@ -210,6 +210,34 @@ def test_the_memory_of_a_pool_is_bounded() -> None:
     assert reserve(state, "a", reservations_max=1) is None
 
 
+def full_of_releases(count: int) -> PoolState:
+    state = pool(count)
+    for number in range(count):
+        reserve(state, f"old-{number}")
+        release(state, f"old-{number}", now_us=number)
+    return state
+
+
+@pytest.mark.parametrize("limit", [1, 7, 500])
+def test_expired_releases_do_not_count_towards_the_limit(limit: int) -> None:
+    state = full_of_releases(500)
+    with pytest.raises(PoolTooLarge):
+        reserve(state, "new", forget_before_us=500 - limit, reservations_max=limit)
+    assert reserve(state, "new", forget_before_us=501 - limit, reservations_max=limit) is not None
+    with pytest.raises(PoolTooLarge):
+        reserve(state, "another", forget_before_us=501 - limit, reservations_max=limit)
+
+
+def test_many_expired_releases_are_forgotten_over_several_events() -> None:
+    state = full_of_releases(300)
+    reserve(state, "a", forget_before_us=DAY_US, reservations_max=300)
+    assert len(state.reservations) == 201
+    release(state, "a", now_us=DAY_US, forget_before_us=DAY_US)
+    assert len(state.reservations) == 101
+    reserve(state, "b", forget_before_us=DAY_US, reservations_max=300)
+    assert set(state.reservations) == {"a", "b"}
+
+
 # -------------------------------------------------------------------------------------------------------- properties
 
 
