@@ -44,7 +44,7 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.events import Event, added, downcasts, field, upcasts
 from actorkit.persistence.history import Past
-from actorkit.persistence.indexes import by, by_range, by_window
+from actorkit.persistence.indexes import by, by_each, by_range, by_window
 from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.persistence.stream_starts import Deleted
@@ -165,6 +165,7 @@ __all__ = [
     "applies",
     "atomically",
     "by",
+    "by_each",
     "by_range",
     "by_window",
     "command",

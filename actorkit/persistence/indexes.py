@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
@@ -23,18 +23,29 @@ from actorkit.errors import DeclarationError
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import info_of
 
-__all__ = ["NOTHING_INDEXED", "Declared", "Index", "IndexedField", "by", "by_range", "by_window", "declared_indexes"]
+__all__ = [
+    "NOTHING_INDEXED",
+    "Declared",
+    "Index",
+    "IndexedField",
+    "by",
+    "by_each",
+    "by_range",
+    "by_window",
+    "declared_indexes",
+]
 
 _RESERVED: Final = frozenset({"where", "ids", "limit"})
 """The parameters of ``View.find``. A field with one of these names cannot be indexed."""
 
 
 class Index(msgspec.Struct, frozen=True):
-    """An index declaration, as ``by``, ``by_range`` or ``by_window`` returns it."""
+    """An index declaration, as ``by``, ``by_each``, ``by_range`` or ``by_window`` returns it."""
 
     fields: tuple[str, ...]
     ordered: bool = False
     window: bool = False
+    each: bool = False
 
 
 def by(*fields: str) -> Index:
@@ -47,6 +58,22 @@ def by(*fields: str) -> Index:
         An index for `published(indexes=...)`.
     """
     return Index(fields)
+
+
+def by_each(*fields: str) -> Index:
+    """Declare an equality index on a field with several values.
+
+    For a list, tuple, set or frozenset, `view.find(tags="python")` finds the entries that have the item. For a mapping,
+    `view.find(labels={"floor": "2"})` finds the entries that have all the given pairs, and an empty mapping is no
+    condition. Items, keys and values can have the types that `by` supports.
+
+    Args:
+        *fields: The fields to index, each separately.
+
+    Returns:
+        An index for `published(indexes=...)`.
+    """
+    return Index(fields, each=True)
 
 
 def by_range(*fields: str) -> Index:
@@ -87,6 +114,10 @@ class IndexedField(NamedTuple):
     kinds: tuple[type[Any], ...]
     zoned: bool = True
     """False if the field is declared as a naive datetime, with ``Meta(tz=False)``."""
+    each: bool = False
+    """Whether the field has several values. ``kinds`` and ``zoned`` then describe its items, or a mapping's values."""
+    keys: IndexedField | None = None
+    """Describes the keys, if the field is a mapping."""
 
 
 class Declared(NamedTuple):
@@ -118,6 +149,7 @@ _KINDS_WITHOUT_ORDER: Final[dict[type[Any], tuple[type[Any], ...]]] = {
     _Info.LiteralType: (int, str),
 }
 _OF_WINDOWS: Final = (_Info.IntType, _Info.DateTimeType, _Info.DateType)
+_WITH_SEVERAL_VALUES: Final = (_Info.CollectionType, _Info.TupleType, _Info.DictType)
 
 
 def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declared:
@@ -141,7 +173,8 @@ def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declare
                     else ("View.find has a parameter of that name. Rename the field")
                 )
                 raise DeclarationError(f"{where} cannot have an index on {name!r}, because {why}.")
-            fields[name] = _indexed(where, name, known[name], index)
+            describe = _indexed_by_each if index.each else _indexed
+            fields[name] = describe(where, name, _members([known[name]]), index)
         if index.window:
             start, end = index.fields
             windows.append((start, end))
@@ -155,21 +188,49 @@ def _fields_of(type: Any) -> dict[str, Any]:
     return {}
 
 
-def _indexed(where: str, name: str, info: Any, index: Index) -> IndexedField:
+def _members(infos: Iterable[Any]) -> list[Any]:
+    """Return the types that a value of one of ``infos`` can have, without unions, annotations and ``None``."""
+    members: list[Any] = []
+    for info in infos:
+        if isinstance(info, _Info.UnionType):
+            members += _members(info.types)
+        elif isinstance(info, _Info.Metadata):
+            members += _members([info.type])
+        elif not isinstance(info, _Info.NoneType):
+            members.append(info)
+    return members
+
+
+def _indexed_by_each(where: str, name: str, members: list[Any], index: Index) -> IndexedField:
+    if len(members) != 1 or not isinstance(members[0], _WITH_SEVERAL_VALUES):
+        raise DeclarationError(
+            f"{where} cannot have by_each({name!r}), because the field is not a list, tuple, set, frozenset or "
+            f"mapping. Declare it as one of these, or use by({name!r}) for a single value."
+        )
+    of: Any = members[0]
+    if isinstance(of, _Info.DictType):
+        keys = _indexed(where, name, _members([of.key_type]), index)
+        return _indexed(where, name, _members([of.value_type]), index)._replace(keys=keys)
+    return _indexed(where, name, _members(of.item_types if isinstance(of, _Info.TupleType) else [of.item_type]), index)
+
+
+def _indexed(where: str, name: str, members: list[Any], index: Index) -> IndexedField:
     kinds: set[type[Any]] = set()
     zoned = True
-    members = info.types if isinstance(info, _Info.UnionType) else (info,)
-    for member in members:
-        of: Any = member.type if isinstance(member, _Info.Metadata) else member
-        if isinstance(of, _Info.NoneType):
-            continue
+    for of in members:
         kind: Any = of.__class__
         found = _KINDS.get(kind, () if index.ordered else _KINDS_WITHOUT_ORDER.get(kind, ()))
+        if not found and index.each:
+            raise DeclarationError(
+                f"{where} cannot have by_each({name!r}), because the type of the field's items does not support it. "
+                "Declare them as text, numbers or another type that by() supports, as in list[str] or dict[str, int]."
+            )
         if not found or (index.window and not isinstance(of, _OF_WINDOWS)):
             what = "window" if index.window else "range" if index.ordered else "value"
+            remedy = f"Use by_each({name!r})" if isinstance(of, _WITH_SEVERAL_VALUES) else "Change the type"
             raise DeclarationError(
                 f"{where} cannot have an index by {what} on {name!r}, because the field's type does not support it. "
-                "Change the type or remove the index."
+                f"{remedy} or remove the index."
             )
         kinds.update(found)
         zoned = zoned and getattr(of, "tz", None) is not False
@@ -178,4 +239,4 @@ def _indexed(where: str, name: str, info: Any, index: Index) -> IndexedField:
             f"{where} cannot have an index by range on {name!r}, because the types in its union cannot be compared "
             "with each other. Use one type."
         )
-    return IndexedField(name, index.ordered, tuple(sorted(kinds, key=lambda kind: kind.__name__)), zoned)
+    return IndexedField(name, index.ordered, tuple(sorted(kinds, key=lambda kind: kind.__name__)), zoned, index.each)

@@ -1,8 +1,8 @@
 """The indexes of a view, which find entries by the value of a field or by a range of values.
 
-An index by value keeps a set of keys for each value. An index by range keeps sorted pairs of value and key. A query
-picks its most selective condition, goes through the matching keys in order, and checks the other conditions for each
-key. Changing an entry costs one comparison unless an indexed field has changed.
+An index by value keeps the sorted keys of each value. An index by range keeps sorted pairs of value and key. A query
+picks its most selective condition, goes through the matching keys in order, checks the other conditions for each key,
+and stops at its limit. Changing an entry costs one comparison unless an indexed field has changed.
 
 A field whose value is ``None``, or not of the declared type, meets no condition. A naive datetime in a published value
 counts as UTC. A query with a naive datetime for an aware field is rejected, because the caller may mean local time.
@@ -10,25 +10,30 @@ counts as UTC. A query with a naive datetime for an aware field is rejected, bec
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from operator import attrgetter, itemgetter
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from itertools import dropwhile, islice
+from operator import attrgetter
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar, cast
 
 from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
 from actorkit.readmodel.conditions import Range
-from actorkit.readmodel.ordered import Keys, Order, Selection
+from actorkit.readmodel.ordered import Pairs, SortedKeys, Span, keys_in_order
 
 __all__ = ["Entry", "Found", "Indexes"]
 
 V = TypeVar("V")
 
+_COLLECTIONS: Final = (list, tuple, set, frozenset)
 _SORTING: Final = 3
 """The approximate cost of sorting one key, relative to checking one key."""
+_SORTED_PER_RESULT_MAX: Final = 8
+"""Up to this many keys for each wanted result, sorting all keys of a range is faster than finding the first ones."""
+_SCANNED_PER_RESULT: Final = 4
+"""If a range holds one of this many keys, the first keys of the whole view are tried first."""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -55,28 +60,77 @@ class Found(NamedTuple, Generic[V]):
     truncated: bool
 
 
-_NO_KEYS: Final = Keys()
+class _Selection(Protocol):
+    """The keys of the entries that meet one condition of a query."""
+
+    def has(self, key: str, /) -> bool: ...
+
+    def steps(self) -> int:
+        """Estimate the cost of going through all keys in order. Checking one key costs 1."""
+        ...
+
+    def in_order(self, wanted: int) -> Iterable[str]:
+        """Return all keys in ascending order, for a caller that needs only ``wanted`` of them."""
+        ...
 
 
-class _KeysInRange:
-    """The keys of the entries whose indexed field lies in a range. Implements ``Selection``."""
+class _Keys:
+    """A mutable set of keys. Implements ``_Selection``."""
 
-    __slots__ = ("_first", "_last", "_pairs", "_range", "_values")
+    __slots__ = ("_members", "_order")
 
-    def __init__(
-        self, pairs: Sequence[tuple[Any, str]], first: int, last: int, values: Mapping[str, Any], range: Range
-    ) -> None:
-        self._pairs = pairs
-        self._first = first
-        self._last = max(first, last)
+    def __init__(self, keys: Iterable[str] = ()) -> None:
+        self._members = set(keys)
+        self._order = SortedKeys(self._members)
+
+    def add(self, key: str) -> None:
+        if key not in self._members:
+            self._members.add(key)
+            self._order.add(key)
+
+    def discard(self, key: str) -> None:
+        if key in self._members:
+            self._members.remove(key)
+            self._order.remove(key)
+
+    def has(self, key: str, /) -> bool:
+        return key in self._members
+
+    def steps(self) -> int:
+        return len(self._members)
+
+    def in_order(self, wanted: int) -> Iterable[str]:
+        return self._order
+
+
+class _KeysInSpans:
+    """The keys in some spans of pairs."""
+
+    __slots__ = ("_spans", "size")
+
+    def __init__(self, spans: list[Span]) -> None:
+        self._spans = spans
+        self.size = sum(map(len, spans))
+
+    def steps(self) -> int:
+        return _SORTING * self.size
+
+    def in_order(self, wanted: int) -> Iterable[str]:
+        return keys_in_order(self._spans, lazily=self.size > _SORTED_PER_RESULT_MAX * wanted)
+
+
+class _KeysInRange(_KeysInSpans):
+    """The keys of the entries whose indexed field lies in a range. Implements ``_Selection``."""
+
+    __slots__ = ("_range", "_values")
+
+    def __init__(self, pairs: Pairs, values: Mapping[str, Any], range: Range) -> None:
+        super().__init__([pairs.span(*range)])
         self._values = values
         self._range = range
 
-    def __len__(self) -> int:
-        return self._last - self._first
-
-    def __contains__(self, key: object, /) -> bool:
-        value = self._values.get(key)  # type: ignore[call-overload]
+    def has(self, key: str, /) -> bool:
+        value = self._values.get(key)
         if value is None:
             return False
         low, high, low_included, high_included = self._range
@@ -84,57 +138,104 @@ class _KeysInRange:
             return False
         return high is None or value < high or (high_included and value == high)
 
-    def steps(self, total: int, limit: int) -> int:
-        return _SORTING * len(self)
-
-    def in_order(self) -> Sequence[str]:
-        return sorted([key for _, key in self._pairs[self._first : self._last]])
-
 
 class _FieldIndex(Protocol):
     def put(self, key: str, before: Any, after: Any) -> None:
         """Update the index for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
         ...
 
-    def select(self, wanted: Any) -> Selection:
-        """Return the keys that meet the condition ``wanted``. Raises ``TypeError`` if it does not suit the field."""
+    def select(self, wanted: Any) -> list[_Selection]:
+        """Return the selections that a key must all be in. Raises ``TypeError`` if ``wanted`` does not suit."""
         ...
 
 
 class _ByValue:
-    """An equality index: the set of keys for each value of one field."""
+    """An equality index: the keys of the entries that have each term. Here a field's only term is its value."""
 
     def __init__(self, field: IndexedField) -> None:
         self._field = field
         self._name = field.name
-        self._keys: dict[Any, Keys] = {}
+        self._keys: dict[Any, _Keys | str] = {}
+        """A term of only one entry has the bare key, which saves 500 bytes for each entry if all values differ."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
-        old, new = self._value(before), self._value(after)
-        if old is new or old == new:
+        old, new = getattr(before, self._name, None), getattr(after, self._name, None)
+        if old is new or (type(old) is type(new) and old == new):
             return
-        if old is not None and (keys := self._keys.get(old)) is not None:
-            keys.discard(key)
-            if not keys:
-                del self._keys[old]
-        if new is not None:
-            self._keys.setdefault(new, Keys()).add(key)
+        had = set[Any]() if old is None else self._terms(old)
+        has = self._terms(new)
+        for term in had - has:
+            keys = self._keys.get(term)
+            if isinstance(keys, _Keys):
+                keys.discard(key)
+                if keys.steps() == 1:
+                    [self._keys[term]] = keys.in_order(1)
+            elif keys == key:
+                del self._keys[term]
+        for term in has - had:
+            keys = self._keys.setdefault(term, key)
+            if isinstance(keys, _Keys):
+                keys.add(key)
+            elif keys != key:
+                self._keys[term] = _Keys((keys, key))
 
-    def _value(self, shown: Any) -> Any:
-        value = getattr(shown, self._name, None)
-        if not _has_field_type(self._field, value):
-            return None
-        return _in_utc(value) if isinstance(value, datetime) else value
+    def select(self, wanted: Any) -> list[_Selection]:
+        found = [self._keys.get(term) for term in self._wanted_terms(wanted)]
+        return [keys if isinstance(keys, _Keys) else _Keys(() if keys is None else (keys,)) for keys in found]
 
-    def select(self, wanted: Any) -> Selection:
+    def _terms(self, value: Any) -> set[Any]:
+        return {_term(self._field, value)} - {None}
+
+    def _wanted_terms(self, wanted: Any) -> list[Any]:
         if isinstance(wanted, Range):
+            raise TypeError(f"The index on {self._name} does not support ranges. Declare by_range({self._name!r}).")
+        return [_wanted_term(self._field, wanted)]
+
+
+class _ByItem(_ByValue):
+    """An equality index on a list, tuple or set. Each item is a term."""
+
+    def __init__(self, field: IndexedField) -> None:
+        super().__init__(field)
+        self._item = field._replace(name=f"An item of {field.name}")
+
+    def _terms(self, value: Any) -> set[Any]:
+        if not isinstance(value, _COLLECTIONS):
+            return set()
+        return {_term(self._item, item) for item in cast("Iterable[Any]", value)} - {None}
+
+    def _wanted_terms(self, wanted: Any) -> list[Any]:
+        if isinstance(wanted, (*_COLLECTIONS, Mapping)):
             raise TypeError(
-                f"The index on {self._field.name} does not support ranges. Declare by_range({self._field.name!r})."
+                f"The index on {self._name} finds the entries that have one item, and cannot search for {wanted!r}. "
+                "Pass a single item, and check anything else with where=...."
             )
-        if not _has_field_type(self._field, wanted):
-            raise TypeError(_describe_wrong_type(self._field, wanted))
-        _check_zone(self._field, wanted)
-        return self._keys.get(_in_utc(wanted) if isinstance(wanted, datetime) else wanted, _NO_KEYS)
+        return [_wanted_term(self._item, wanted)]
+
+
+class _ByPair(_ByValue):
+    """An equality index on a mapping. Each pair of a key and its value is a term."""
+
+    def __init__(self, field: IndexedField, keys: IndexedField) -> None:
+        super().__init__(field)
+        self._key = keys._replace(name=f"A key of {field.name}")
+        self._value = field._replace(name=f"A value of {field.name}")
+
+    def _terms(self, value: Any) -> set[Any]:
+        if not isinstance(value, Mapping):
+            return set()
+        items = cast("Mapping[Any, Any]", value).items()
+        pairs = [(_term(self._key, name), _term(self._value, item)) for name, item in items]
+        return {pair for pair in pairs if None not in pair}
+
+    def _wanted_terms(self, wanted: Any) -> list[Any]:
+        if not isinstance(wanted, Mapping):
+            raise TypeError(
+                f"{self._name} is a mapping, and its index cannot search for {wanted!r}. Pass the pairs that an entry "
+                f"must have, as in {self._name}={{key: value}}."
+            )
+        items = cast("Mapping[Any, Any]", wanted).items()
+        return [(_wanted_term(self._key, name), _wanted_term(self._value, item)) for name, item in items]
 
 
 class _ByRange:
@@ -144,7 +245,7 @@ class _ByRange:
         self.field = field
         self._name = field.name
         self.values: dict[str, Any] = {}
-        self._order = Order()
+        self._pairs = Pairs()
 
     def put(self, key: str, before: Any, after: Any) -> None:
         old, new = getattr(before, self._name, None), getattr(after, self._name, None)
@@ -153,26 +254,18 @@ class _ByRange:
         value = _comparable(self.field, new)
         known = self.values.pop(key, None)
         if known is not None:
-            self._order.discard((known, key))
+            self._pairs.remove(known, key)
         if value is not None:
             self.values[key] = value
-            self._order.add((value, key))
+            self._pairs.add(value, key)
 
     def range_of(self, wanted: Any) -> Range:
         """Convert a condition to a range of comparable values. Raises ``TypeError`` if it does not suit the field."""
         range = wanted if isinstance(wanted, Range) else Range(wanted, wanted, low_included=True, high_included=True)
-        return range._replace(low=self._bound(range.low), high=self._bound(range.high))
+        return Range(self._bound(range.low), self._bound(range.high), range.low_included, range.high_included)
 
-    def select(self, wanted: Any) -> Selection:
-        range = self.range_of(wanted)
-        low, high = range.low, range.high
-        pairs = self._order.of((value, key) for key, value in self.values.items())
-        first, last = 0, len(pairs)
-        if low is not None:
-            first = (bisect_left if range.low_included else bisect_right)(pairs, low, key=itemgetter(0))
-        if high is not None:
-            last = (bisect_right if range.high_included else bisect_left)(pairs, high, key=itemgetter(0))
-        return _KeysInRange(pairs, first, last, self.values, range)
+    def select(self, wanted: Any) -> list[_Selection]:
+        return [_KeysInRange(self._pairs, self.values, self.range_of(wanted))]
 
     def _bound(self, value: Any) -> Any:
         if value is None:
@@ -187,8 +280,8 @@ class _ByRange:
 class _ByWindow:
     """An index of intervals (windows), each given by a start field and an end field, for overlap queries.
 
-    Windows are grouped by length, rounded up to a power of two, and each group is sorted by start. A window shorter
-    than 2**n that ends after ``low`` starts after ``low - 2**n``. So a query needs two binary searches per group.
+    Windows are grouped by length, rounded up to a power of two, and each group is sorted by start. A window that ends
+    after ``low`` starts after ``low`` less the greatest length in its group. So a query needs one span of each group.
     """
 
     def __init__(self, start: _ByRange, end: _ByRange) -> None:
@@ -196,31 +289,37 @@ class _ByWindow:
         self.end = end.field.name
         self._starts = start.values
         self._ends = end.values
-        self._class_of: dict[str, tuple[int, int]] = {}
-        self._starts_by_class: dict[int, tuple[set[tuple[int, str]], Order]] = {}
+        self._windows: dict[str, tuple[int, int]] = {}
+        """The length and the start of each key's window."""
+        self._starts_by_class: dict[int, Pairs] = {}
+        self._longest: dict[int, int] = {}
+        """The greatest length that each group has held since it was last empty."""
 
     def refresh(self, key: str) -> None:
         """Index the interval of a changed entry. Call it after the indexes of its start and end fields are updated."""
         start, end = self._starts.get(key), self._ends.get(key)
-        new = None if start is None or end is None else (max(0, end - start).bit_length(), start)
-        old = self._class_of.get(key)
+        new = None if start is None or end is None else (max(0, end - start), start)
+        old = self._windows.get(key)
         if old == new:
             return
         if old is not None:
-            length_class, start = old
-            members, order = self._starts_by_class[length_class]
-            members.discard((start, key))
-            order.discard((start, key))
-            if not members:
+            length, start = self._windows.pop(key)
+            length_class = length.bit_length()
+            pairs = self._starts_by_class[length_class]
+            pairs.remove(start, key)
+            if not pairs:
                 del self._starts_by_class[length_class]
-            del self._class_of[key]
+                del self._longest[length_class]
         if new is not None:
-            length_class, start = self._class_of[key] = new
-            members, order = self._starts_by_class.setdefault(length_class, (set(), Order()))
-            members.add((start, key))
-            order.add((start, key))
+            self._windows[key] = new
+            length, start = new
+            length_class = length.bit_length()
+            if length_class not in self._starts_by_class:
+                self._starts_by_class[length_class] = Pairs()
+            self._starts_by_class[length_class].add(start, key)
+            self._longest[length_class] = max(length, self._longest.get(length_class, 0))
 
-    def select(self, starts: Range, ends: Range) -> Candidates | None:
+    def select(self, starts: Range, ends: Range) -> _KeysInSpans | None:
         """Return the candidates for a query that restricts both the start and the end of an interval.
 
         The candidates include every entry that starts in the range ``starts`` and ends in the range ``ends``. Return
@@ -228,33 +327,33 @@ class _ByWindow:
         """
         if starts.high is None or ends.low is None:
             return None
-        found: list[tuple[Sequence[tuple[int, str]], int, int]] = []
-        for length_class, (members, order) in self._starts_by_class.items():
-            pairs = order.of(members)
-            first = bisect_left(pairs, ends.low - (1 << length_class), key=itemgetter(0))
-            last = bisect_right(pairs, starts.high, key=itemgetter(0))
-            if first < last:
-                found.append((pairs, first, last))
-        return Candidates(found)
+        return _KeysInSpans(
+            [
+                pairs.span(ends.low - self._longest[length_class], starts.high, ends.low_included, starts.high_included)
+                for length_class, pairs in self._starts_by_class.items()
+            ]
+        )
 
 
-class Candidates:
-    """A superset of the keys that a query matches. Each key must still be checked against all conditions."""
+def _equality_index(field: IndexedField) -> _ByValue:
+    if field.keys is not None:
+        return _ByPair(field, field.keys)
+    return _ByItem(field) if field.each else _ByValue(field)
 
-    __slots__ = ("_found",)
 
-    def __init__(self, found: Sequence[tuple[Sequence[tuple[int, str]], int, int]]) -> None:
-        self._found = found
+def _term(field: IndexedField, value: Any) -> Any:
+    """Convert a value for an equality index. Return ``None`` for NaN and for a value not of the field's type."""
+    if not _has_field_type(field, value) or value != value:
+        return None
+    return _in_utc(value) if isinstance(value, datetime) else value
 
-    def __len__(self) -> int:
-        return sum(last - first for _, first, last in self._found)
 
-    def steps(self) -> int:
-        """Estimate the cost of going through the candidates in key order. Checking one key costs 1."""
-        return _SORTING * len(self)
-
-    def in_order(self) -> Sequence[str]:
-        return sorted([key for pairs, first, last in self._found for _, key in pairs[first:last]])
+def _wanted_term(field: IndexedField, wanted: Any) -> Any:
+    """Convert a query's value for an equality index. Raises ``TypeError`` if it does not suit the field."""
+    if not _has_field_type(field, wanted):
+        raise TypeError(_describe_wrong_type(field, wanted))
+    _check_zone(field, wanted)
+    return _term(field, wanted)
 
 
 def _comparable(field: IndexedField, value: Any) -> Any:
@@ -303,8 +402,8 @@ class Indexes(Generic[V]):
 
     def __init__(self, entries: Mapping[str, Entry[V]], declared: Declared = NOTHING_INDEXED) -> None:
         self._entries = entries
-        self._order = Order()
-        values = {field.name: _ByValue(field) for field in declared.fields if not field.ordered}
+        self._order = SortedKeys(entries)
+        values = {field.name: _equality_index(field) for field in declared.fields if not field.ordered}
         ranges = {field.name: _ByRange(field) for field in declared.fields if field.ordered}
         self._ranges = ranges
         self._by_field: Mapping[str, _FieldIndex] = {**values, **ranges}
@@ -314,10 +413,10 @@ class Indexes(Generic[V]):
 
     def put(self, key: str, before: V | None, after: V | None) -> None:
         """Update all indexes for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
-        if before is None:
+        if before is None and after is not None:
             self._order.add(key)
-        elif after is None:
-            self._order.discard(key)
+        elif after is None and before is not None:
+            self._order.remove(key)
         if self._indexes and not self._indexed_alike(before, after):
             for index in self._indexes:
                 index.put(key, before, after)
@@ -345,26 +444,30 @@ class Indexes(Generic[V]):
         if isinstance(ids, str):
             raise TypeError(f"ids must be a collection of ids, not one id. Write ids=[{ids!r}].")
         conditions = {name: wanted for name, wanted in conditions.items() if wanted is not None}
-        selections = [self._index(name).select(wanted) for name, wanted in conditions.items()]
+        selections = [each for name, wanted in conditions.items() for each in self._index(name).select(wanted)]
         if ids is not None:
-            selections.append(Keys(key for key in ids if key in self._entries))
-        total = len(self._entries)
-        most = total if limit is None else limit
-        keys: Sequence[str] | None = None
-        if selections:
-            best = min(selections, key=lambda selection: selection.steps(total, most))
-            steps = best.steps(total, most)
-            candidates = self._overlapping(conditions)
-            if candidates is not None and candidates.steps() < steps:
-                keys = candidates.in_order()
-            elif steps < min(total, (most + 1) * total // (len(best) + 1)):
-                keys = best.in_order()
-                selections.remove(best)
-        if keys is None:
-            keys = self._order.of(self._entries)
-        return self._check(keys, selections, where, most)
+            selections.append(_Keys(key for key in ids if key in self._entries))
+        most = len(self._entries) if limit is None else min(limit, len(self._entries))
+        if not selections:
+            return self._check(self._order, selections, where, most)
+        selections.sort(key=lambda selection: selection.steps())
+        candidates = self._overlapping(conditions)
+        best = selections[0] if candidates is None or selections[0].steps() <= candidates.steps() else candidates
+        if isinstance(best, _KeysInSpans) and best.size * _SCANNED_PER_RESULT > len(self._entries):
+            return self._check(self._scanning_first(best, most), selections, where, most)
+        return self._check(best.in_order(most), [each for each in selections if each is not best], where, most)
 
-    def _overlapping(self, conditions: Mapping[str, Any]) -> Candidates | None:
+    def _scanning_first(self, spans: _KeysInSpans, most: int) -> Iterator[str]:
+        """Yield a superset of the keys of ``spans`` in order: the view's first keys, and then only those of ``spans``.
+
+        For a wide range, the first part usually holds enough matches, and is five times as fast.
+        """
+        first = list(islice(self._order, _SCANNED_PER_RESULT * (most + 1)))
+        yield from first
+        if len(first) < len(self._entries):
+            yield from dropwhile(lambda key: key <= first[-1], spans.in_order(most))
+
+    def _overlapping(self, conditions: Mapping[str, Any]) -> _KeysInSpans | None:
         for window in self._windows:
             if window.start in conditions and window.end in conditions:
                 starts = self._ranges[window.start].range_of(conditions[window.start])
@@ -373,24 +476,16 @@ class Indexes(Generic[V]):
         return None
 
     def _check(
-        self, keys: Sequence[str], selections: list[Selection], where: Callable[[V], object] | None, most: int
+        self, keys: Iterable[str], selections: list[_Selection], where: Callable[[V], object] | None, most: int
     ) -> Found[V]:
         entries = self._entries
-        if not selections and where is None:
-            return Found({key: entries[key] for key in keys[:most]}, len(keys) > most)
-        found: dict[str, Entry[V]] = {}
-        for key in keys:
-            for selection in selections:
-                if key not in selection:
-                    break
-            else:
-                entry = entries[key]
-                if where is not None and not where(entry.value):
-                    continue
-                if len(found) == most:
-                    return Found(found, True)
-                found[key] = entry
-        return Found(found, False)
+        matching = iter(keys)
+        for selection in selections:
+            matching = filter(selection.has, matching)
+        if where is not None:
+            matching = (key for key in matching if where(entries[key].value))
+        found = {key: entries[key] for key in islice(matching, most)}
+        return Found(found, next(matching, None) is not None)
 
     def _index(self, field: str) -> _FieldIndex:
         index = self._by_field.get(field)

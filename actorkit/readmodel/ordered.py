@@ -1,95 +1,279 @@
-"""The building blocks of indexes: lazily sorted sets, and selections of keys."""
+"""The sorted collections behind indexes. They are always in order, so no query has to wait for a large sort.
+
+Both split their members into short lists. A list is halved when it grows too long, and is dropped when it is empty.
+"""
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Iterable, Sequence
-from typing import Any, Final, Protocol
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable, Iterator
+from heapq import heapify, heappop, heappush, heapreplace
+from itertools import chain, repeat
+from operator import itemgetter
+from typing import Any, Final, TypeAlias
 
-__all__ = ["Keys", "Order", "Selection"]
+__all__ = ["Pairs", "SortedKeys", "Span", "keys_in_order"]
 
-_CHANGES_MIN: Final = 8
-_MEMBERS_PER_CHANGE: Final = 64
+_CHUNK_MAX: Final = 512
+_NODE_MAX: Final = 64
 
+_first: Final = itemgetter(0)
 
-class Order:
-    """A cached sorted list of the members of a set. It is built on demand, and then updated with each change.
-
-    After many changes without a read the list is dropped, so that an index that is not queried stays cheap to update.
-    """
-
-    __slots__ = ("_changes_left", "_members")
-
-    def __init__(self) -> None:
-        self._members: list[Any] | None = None
-        self._changes_left = 0
-
-    def of(self, members: Iterable[Any]) -> list[Any]:
-        """Return the sorted list, building it from ``members`` if none is cached. Do not keep or change the list."""
-        if self._members is None:
-            self._members = sorted(members)
-        self._changes_left = _CHANGES_MIN + len(self._members) // _MEMBERS_PER_CHANGE
-        return self._members
-
-    def add(self, member: Any) -> None:
-        if self._members is not None and self._changes():
-            insort(self._members, member)
-
-    def discard(self, member: Any) -> None:
-        if self._members is not None and self._changes():
-            del self._members[bisect_left(self._members, member)]
-
-    def _changes(self) -> bool:
-        self._changes_left -= 1
-        if self._changes_left >= 0:
-            return True
-        self._members = None
-        return False
+_Pair: TypeAlias = tuple[Any, str]
+_Node: TypeAlias = "_Leaf | _Branch"
+_Heads: TypeAlias = Iterator[tuple[str, "_Node | None"]]
+"""Ascending keys. A key that comes with a node stands for all keys of that node, and is the least of them."""
 
 
-class Selection(Protocol):
-    """The keys of the entries that meet one condition of a query."""
+class SortedKeys:
+    """Distinct keys in ascending order."""
 
-    def __len__(self) -> int: ...
-
-    def __contains__(self, key: object, /) -> bool: ...
-
-    def steps(self, total: int, limit: int) -> int:
-        """Estimate the cost of going through the keys in order until ``limit`` are found. Checking one key costs 1."""
-        ...
-
-    def in_order(self) -> Sequence[str]:
-        """Return the selected keys in ascending order."""
-        ...
-
-
-class Keys:
-    """A mutable set of keys that implements ``Selection``."""
-
-    __slots__ = ("_keys", "_order")
+    __slots__ = ("_bounds", "_chunks")
 
     def __init__(self, keys: Iterable[str] = ()) -> None:
-        self._keys = set(keys)
-        self._order = Order()
+        self._chunks = [sorted(keys)]
+        self._bounds: list[str] = []
+        """For each chunk but the first, the least key that belongs in it."""
 
-    def __len__(self) -> int:
-        return len(self._keys)
-
-    def __contains__(self, key: object, /) -> bool:
-        return key in self._keys
+    def __iter__(self) -> Iterator[str]:
+        return chain.from_iterable(self._chunks)
 
     def add(self, key: str) -> None:
-        if key not in self._keys:
-            self._keys.add(key)
-            self._order.add(key)
+        """Add a key that is not yet a member."""
+        at = bisect_right(self._bounds, key)
+        chunk = self._chunks[at]
+        insort(chunk, key)
+        if len(chunk) > _CHUNK_MAX:
+            upper = _cut(chunk)
+            self._chunks.insert(at + 1, upper)
+            self._bounds.insert(at, upper[0])
 
-    def discard(self, key: str) -> None:
-        if key in self._keys:
-            self._keys.discard(key)
-            self._order.discard(key)
+    def remove(self, key: str) -> None:
+        """Remove a member."""
+        at = bisect_right(self._bounds, key)
+        chunk = self._chunks[at]
+        del chunk[bisect_left(chunk, key)]
+        if not chunk and self._bounds:
+            del self._chunks[at]
+            del self._bounds[max(0, at - 1)]
 
-    def steps(self, total: int, limit: int) -> int:
-        return min(len(self._keys), limit)
 
-    def in_order(self) -> Sequence[str]:
-        return self._order.of(self._keys)
+class Pairs:
+    """Pairs of a value and a key, sorted by value and then by key. A key is in at most one pair.
+
+    It is a B-tree whose nodes also know their size and their least key. So the pairs in a range of values can be
+    counted, and their first keys found, without visiting the others.
+    """
+
+    __slots__ = ("_root",)
+
+    def __init__(self) -> None:
+        self._root: _Node = _Leaf([])
+
+    def __len__(self) -> int:
+        return self._root.size
+
+    def add(self, value: Any, key: str) -> None:
+        """Add a pair whose key is in no other pair."""
+        root = self._root
+        if root.add((value, key)):
+            bound, upper = root.split()
+            self._root = _Branch([root, upper], [bound])
+
+    def remove(self, value: Any, key: str) -> None:
+        """Remove a member."""
+        self._root.remove((value, key))
+        while isinstance(self._root, _Branch) and len(self._root.children) == 1:
+            self._root = self._root.children[0]
+
+    def span(self, low: Any, high: Any, low_included: bool, high_included: bool) -> Span:
+        """Return the pairs from ``low`` to ``high``. ``None`` is no bound. A change invalidates the span."""
+        root = self._root
+        first = 0 if low is None else root.rank(low, after_equal=not low_included)
+        last = root.size if high is None else root.rank(high, after_equal=high_included)
+        return Span(root, first, max(first, last))
+
+
+class Span:
+    """Adjacent members of ``Pairs``, from the position ``first`` up to but not including ``last``."""
+
+    __slots__ = ("first", "last", "root")
+
+    def __init__(self, root: _Node, first: int, last: int) -> None:
+        self.root = root
+        self.first = first
+        self.last = last
+
+    def __len__(self) -> int:
+        return self.last - self.first
+
+
+def keys_in_order(spans: Iterable[Span], *, lazily: bool) -> Iterable[str]:
+    """Return the keys of ``spans`` in ascending order.
+
+    With ``lazily``, only the keys that are read cost time, but each costs several times as much.
+    """
+    loose: list[str] = []
+    nodes: list[_Node] = []
+    for span in spans:
+        span.root.cover(span.first, span.last, loose, nodes if lazily else None)
+    loose.sort()
+    if not nodes:
+        return loose
+    heads = sorted([(node.least, node) for node in nodes], key=_first)
+    return _merged([zip(loose, repeat(None)), iter(heads)])
+
+
+def _merged(sources: list[_Heads]) -> Iterator[str]:
+    """Merge the sources, and open a node only when its least key is the next one."""
+    heap = [(*head, source) for source in sources if (head := next(source, None))]
+    heapify(heap)
+    while heap:
+        key, node, source = heap[0]
+        head = next(source, None)
+        if head is None:
+            heappop(heap)
+        else:
+            heapreplace(heap, (*head, source))
+        while node is not None:
+            opened = node.heads()
+            _, node = next(opened)
+            head = next(opened, None)
+            if head is not None:
+                heappush(heap, (*head, opened))
+        yield key
+
+
+class _Leaf:
+    __slots__ = ("_keys", "_pairs", "least", "size")
+
+    def __init__(self, pairs: list[_Pair]) -> None:
+        self._pairs = pairs
+        self._summarize()
+
+    def _summarize(self) -> None:
+        self._keys = sorted([key for _, key in self._pairs])
+        self.size = len(self._keys)
+        self.least = self._keys[0] if self._keys else ""
+
+    def add(self, pair: _Pair) -> bool:
+        """Add a pair, and return whether this node must be split."""
+        insort(self._pairs, pair)
+        insort(self._keys, pair[1])
+        self.least = self._keys[0]
+        self.size += 1
+        return self.size > _NODE_MAX
+
+    def remove(self, pair: _Pair) -> None:
+        del self._pairs[bisect_left(self._pairs, pair)]
+        del self._keys[bisect_left(self._keys, pair[1])]
+        self.least = self._keys[0] if self._keys else ""
+        self.size -= 1
+
+    def split(self) -> tuple[_Pair, _Node]:
+        """Move the upper half to a new node. Return the least pair that belongs in that node, and the node."""
+        upper = _cut(self._pairs)
+        self._summarize()
+        return upper[0], _Leaf(upper)
+
+    def rank(self, value: Any, *, after_equal: bool) -> int:
+        """Count the pairs with a lower value, and with ``after_equal`` also those with an equal one."""
+        return (bisect_right if after_equal else bisect_left)(self._pairs, value, key=_first)
+
+    def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
+        """Collect the keys at these positions: as whole ``nodes`` where possible, and otherwise in ``loose``."""
+        if first <= 0 and last >= self.size:
+            loose += self._keys
+        else:
+            loose += [key for _, key in self._pairs[max(0, first) : last]]
+
+    def heads(self) -> _Heads:
+        return zip(self._keys, repeat(None))
+
+
+class _Branch:
+    """An inner node, with the methods of ``_Leaf``. None of its children is empty."""
+
+    __slots__ = ("_bounds", "_heads", "_sizes", "children", "least", "size")
+
+    def __init__(self, children: list[_Node], bounds: list[_Pair]) -> None:
+        self.children = children
+        self._bounds = bounds
+        """For each child but the first, the least pair that belongs in it."""
+        self._summarize()
+
+    def _summarize(self) -> None:
+        self._heads = sorted([(child.least, child) for child in self.children], key=_first)
+        self._sizes = [child.size for child in self.children]
+        self.size: int = sum(self._sizes)
+        self.least: str = self._heads[0][0] if self._heads else ""
+
+    def add(self, pair: _Pair) -> bool:
+        at = bisect_right(self._bounds, pair)
+        child = self.children[at]
+        least = child.least
+        self._sizes[at] += 1
+        self.size += 1
+        if child.add(pair):
+            bound, upper = child.split()
+            self.children.insert(at + 1, upper)
+            self._bounds.insert(at, bound)
+            self._summarize()
+            return len(self.children) > _NODE_MAX
+        if child.least is not least:
+            self._move_head(least, child)
+        return False
+
+    def remove(self, pair: _Pair) -> None:
+        at = bisect_right(self._bounds, pair)
+        child = self.children[at]
+        least = child.least
+        self._sizes[at] -= 1
+        self.size -= 1
+        child.remove(pair)
+        if not child.size:
+            del self.children[at]
+            if self._bounds:
+                del self._bounds[max(0, at - 1)]
+            self._summarize()
+        elif child.least is not least:
+            self._move_head(least, child)
+
+    def _move_head(self, former: str, child: _Node) -> None:
+        del self._heads[bisect_left(self._heads, former, key=_first)]
+        insort(self._heads, (child.least, child))
+        self.least = self._heads[0][0]
+
+    def split(self) -> tuple[_Pair, _Node]:
+        children = _cut(self.children)
+        kept = len(self.children) - 1
+        bound, *bounds = self._bounds[kept:]
+        del self._bounds[kept:]
+        self._summarize()
+        return bound, _Branch(children, bounds)
+
+    def rank(self, value: Any, *, after_equal: bool) -> int:
+        at = (bisect_right if after_equal else bisect_left)(self._bounds, value, key=_first)
+        return sum(self._sizes[:at]) + self.children[at].rank(value, after_equal=after_equal)
+
+    def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
+        start = 0
+        for child, size in zip(self.children, self._sizes, strict=True):
+            if start >= last:
+                break
+            if nodes is not None and first <= start and start + size <= last:
+                nodes.append(child)
+            elif first < start + size:
+                child.cover(first - start, last - start, loose, nodes)
+            start += size
+
+    def heads(self) -> _Heads:
+        return iter(self._heads)
+
+
+def _cut(members: list[Any]) -> list[Any]:
+    """Remove the upper half of a list, and return it."""
+    half = len(members) // 2
+    upper = members[half:]
+    del members[half:]
+    return upper

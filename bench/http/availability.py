@@ -26,6 +26,8 @@ POOLS = 300
 MANY_POOLS = 10_000
 REGIONS = 200
 """So a region of 10,000 pools has 50."""
+SALE_POOLS = 100_000
+LABEL_TARGET = 2.0
 BOUND_S = 100e-6
 QUESTIONS = 200
 SECONDS = 3.0
@@ -43,28 +45,42 @@ def pool(number: int) -> dict[str, Any]:
         "region": f"region-{number % REGIONS}",
         "starts_at": f"{start:%Y-%m-%dT%H:%M:%SZ}",
         "ends_at": f"{start + timedelta(hours=2):%Y-%m-%dT%H:%M:%SZ}",
-        "labels": {"kind": "window"},
+        "labels": {"kind": f"kind-{number % REGIONS}"},
     }
 
 
-async def _in_process(pools: int, request: AvailabilityRequest, found: int) -> list[float]:
-    """Medians of rounds, in seconds."""
+async def _in_process(pools: int, requests: list[AvailabilityRequest], found: int) -> list[list[float]]:
+    """The medians of each request's rounds, in seconds. The requests are interleaved."""
     async with ActorSystem("memory://", entities=[Pool]) as system:
         calls = Calls(system, deadline_s=5.0)
         for first in range(0, pools, 500):
             numbers = range(first, min(first + 500, pools))
             await asyncio.gather(*(system.get(Pool, pool(n)["pool_id"]).change(_change(pool(n))) for n in numbers))
-        assert len(json.loads(calls.available(request))["pools"]) == found
-        medians: list[float] = []
+        for request in requests:
+            assert len(json.loads(calls.available(request))["pools"]) == found
+        medians: list[list[float]] = [[] for _ in requests]
         for turn in range(ROUNDS):
-            taken: list[float] = []
-            for number in range(QUESTIONS):
-                await system.get(Pool, pool((turn * 37 + number) % pools)["pool_id"]).reserve(1, None)
-                begin = time.perf_counter()
-                calls.available(request)
-                taken.append(time.perf_counter() - begin)
-            medians.append(statistics.median(taken))
+            for request, rounds in zip(requests, medians, strict=True):
+                taken: list[float] = []
+                for number in range(QUESTIONS):
+                    await system.get(Pool, pool((turn * 37 + number) % pools)["pool_id"]).reserve(1, None)
+                    begin = time.perf_counter()
+                    calls.available(request)
+                    taken.append(time.perf_counter() - begin)
+                rounds.append(statistics.median(taken))
         return medians
+
+
+def label_against_region() -> dict[str, Any]:
+    """The same pools, found by a label and by their region."""
+    found = SALE_POOLS // REGIONS
+    requests = [
+        AvailabilityRequest(labels={"kind": "kind-7"}, limit=found),
+        AvailabilityRequest(region="region-7", limit=found),
+    ]
+    by_label, by_region = asyncio.run(_in_process(SALE_POOLS, requests, found))
+    question = f"availability of {found} of {SALE_POOLS} pools by label, against by region"
+    return result(question, "s", by_label, by_region, target=LABEL_TARGET, at_most=True)
 
 
 def _change(pool: dict[str, Any]) -> PoolChange:
@@ -110,17 +126,13 @@ def _over_http() -> dict[str, Any]:
 
 def run() -> list[dict[str, Any]]:
     """In process against the bound, over HTTP against the floor."""
-    everything = asyncio.run(_in_process(POOLS, AvailabilityRequest(), POOLS))
-    one_region = asyncio.run(_in_process(MANY_POOLS, AvailabilityRequest(region="region-7"), MANY_POOLS // REGIONS))
-    one_window = asyncio.run(
-        _in_process(
-            MANY_POOLS,
-            AvailabilityRequest(
-                region="region-7", starts_before="2026-05-02T00:00:00Z", ends_after="2026-05-01T12:00:00Z"
-            ),
-            13,
-        )
+    [everything] = asyncio.run(_in_process(POOLS, [AvailabilityRequest()], POOLS))
+    region = AvailabilityRequest(region="region-7")
+    [one_region] = asyncio.run(_in_process(MANY_POOLS, [region], MANY_POOLS // REGIONS))
+    window = AvailabilityRequest(
+        region="region-7", starts_before="2026-05-02T00:00:00Z", ends_after="2026-05-01T12:00:00Z"
     )
+    [one_window] = asyncio.run(_in_process(MANY_POOLS, [window], 13))
     bounds = [BOUND_S] * ROUNDS
     return [
         result(question, "s", values, bounds, target=1.0, at_most=True)
@@ -129,7 +141,7 @@ def run() -> list[dict[str, Any]]:
             (f"the same of {MANY_POOLS} pools, a region of {MANY_POOLS // REGIONS}", one_region),
             (f"the same of {MANY_POOLS} pools, a region and a window of 12 hours", one_window),
         )
-    ] + [_over_http()]
+    ] + [label_against_region(), _over_http()]
 
 
 if __name__ == "__main__":

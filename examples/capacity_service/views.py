@@ -1,6 +1,6 @@
 """Availability: which pools of the read model match.
 
-Region and time are found by the view's indexes; what else may be asked for is looked up in the pools that these leave.
+The view's indexes find pools by region, time and labels. The remaining capacity is then checked for each pool.
 """
 
 from __future__ import annotations
@@ -44,6 +44,8 @@ class Filter(Struct, frozen=True, kw_only=True):
         question: dict[str, Any] = {"where": self._predicate(self.pool_ids if ids_too else None)}
         if self.region is not None:
             question["region"] = self.region
+        if self.labels:
+            question["labels"] = dict(self.labels)
         if self.starts_before is not None:
             question["starts_at"] = before(self.starts_before)
         if self.ends_after is not None:
@@ -51,13 +53,9 @@ class Filter(Struct, frozen=True, kw_only=True):
         return question
 
     def _predicate(self, ids: frozenset[str] | None) -> Callable[[PoolView], bool] | None:
-        labels, least = self.labels, self.min_remaining
-        if labels or ids is not None:
-            return lambda pool: (
-                pool.remaining >= least
-                and (ids is None or pool.pool_id in ids)
-                and all(pool.labels.get(name) == text for name, text in labels)
-            )
+        least = self.min_remaining
+        if ids is not None:
+            return lambda pool: pool.remaining >= least and pool.pool_id in ids
         return (lambda pool: pool.remaining >= least) if least else None
 
 

@@ -17,7 +17,6 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import Index, by, by_range, by_window, declared_indexes
 from actorkit.readmodel.conditions import Range, after, at_least, at_most, before, between
 from actorkit.readmodel.lww_map import LwwMap
-from actorkit.readmodel.ordered import Keys, Order
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
 
@@ -110,30 +109,9 @@ def test_nothing_is_left_of_what_has_gone(changes: list[tuple[str, Slot | None]]
     indexes: Any = values._indexes
     assert indexes._by_field["region"]._keys == {}
     assert indexes._by_field["price"].values == {}
-    assert indexes._windows[0]._class_of == indexes._windows[0]._starts_by_class == {}
+    assert indexes._windows[0]._windows == indexes._windows[0]._starts_by_class == indexes._windows[0]._longest == {}
     for question in ({}, {"region": "eu"}, {"price": at_least(-9)}, {"starts_at": after(NOON), "ends_at": after(NOON)}):
         assert values.find(question) == ({}, False)
-
-
-@given(st.lists(st.tuples(st.booleans(), st.integers(0, 50), st.booleans()), max_size=200))
-def test_an_order_is_that_of_its_members_whenever_somebody_looks(steps: list[tuple[bool, int, bool]]) -> None:
-    keys, members = Keys(), set[str]()
-    for adds, number, looks in steps:
-        key = f"{number:02}"
-        (keys.add if adds else keys.discard)(key)
-        (members.add if adds else members.discard)(key)
-        if looks:
-            assert list(keys.in_order()) == sorted(members)
-        assert len(keys) == len(members)
-
-
-def test_an_order_at_which_nobody_looks_is_not_kept() -> None:
-    order = Order()
-    assert order.of(range(100)) == list(range(100))
-    for number in range(100, 120):
-        order.add(number)
-    assert order._members is None
-    assert order.of(range(120)) == list(range(120))
 
 
 def filled(count: int) -> View[Slot]:
@@ -177,7 +155,7 @@ def test_only_what_an_index_names_is_looked_at(conditions: dict[str, Any], found
     indexes._entries = Looking(view.items())
     assert len(view.find(where=counted, **conditions).entries) == found
     assert counted.asked == found
-    assert len(looked_at) == found
+    assert len(set(looked_at)) == found
 
 
 def test_a_window_finds_what_overlaps_without_going_through_the_past_and_the_future() -> None:
@@ -186,7 +164,7 @@ def test_a_window_finds_what_overlaps_without_going_through_the_past_and_the_fut
     starts, ends = before(NOON + timedelta(hours=5_050)), after(NOON + timedelta(hours=5_002))
     window = index._windows[0]
     candidates = window.select(index._ranges["starts_at"].range_of(starts), index._ranges["ends_at"].range_of(ends))
-    assert 49 <= len(candidates) <= 60
+    assert candidates.size == 49
 
 
 def test_times_of_any_zone_compare_and_those_without_one_are_taken_for_utc() -> None:
@@ -303,7 +281,7 @@ class Mixed(NamedTuple):
         (Slot, by("colour"), "'colour'.*region, price"),
         (int, by("real"), "'real'.*dataclass"),
         (Slot, by("region", "region"), "'region'.*already"),
-        (Mixed, by("tags"), "value.*'tags'.*type"),
+        (Mixed, by("tags"), "value.*'tags'.*type.*by_each"),
         (Mixed, by_range("kind"), "range.*'kind'.*field's type"),
         (Mixed, by_range("name"), "'name'.*union"),
         (Mixed, by_window("lasts", "lasts"), "window.*'lasts'"),

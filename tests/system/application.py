@@ -23,6 +23,8 @@ from actorkit import (
     Vault,
     Workers,
     applies,
+    by_each,
+    by_range,
     command,
     dependency,
     inject,
@@ -79,6 +81,12 @@ class Account(State):
         self.address = event.address
 
 
+@dataclass(frozen=True)
+class Listing:
+    cents: int
+    digits: list[str]
+
+
 class Shopper(PersistentActor[Account, Deposited | Withdrawn | Registered]):
     @command
     def deposit(self, cents: int, note: str) -> int:
@@ -119,6 +127,10 @@ class Shopper(PersistentActor[Account, Deposited | Withdrawn | Registered]):
     @published
     def balance(self) -> int:
         return self.state.cents
+
+    @published(indexes=[by_each("digits"), by_range("cents")])
+    def listing(self) -> Listing:
+        return Listing(self.balance(), list(str(self.balance())))
 
 
 class Picked(Event):

@@ -24,6 +24,7 @@ from actorkit.queries.messages import pending_calls, rejected_messages
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import RunFilter, count_runs, matching_runs
+from actorkit.readmodel import at_least
 from actorkit.schedules import list_schedules
 from actorkit.workers import read_pool
 from actorkit.workflow.entity import RunEntity
@@ -153,6 +154,16 @@ async def views_show_the_living(model: Model, real: Deployment) -> None:
     """This comes before any entity is read, because an activation would repair its entry."""
     for node in real.nodes:
         assert _view_of(node) == {id: shopper.cents for id, shopper in model.living().items()}
+
+
+@eventually
+async def indexes_find_the_living(model: Model, real: Deployment) -> None:
+    balances = sorted((id, shopper.cents) for id, shopper in model.living().items())
+    for node in real.nodes:
+        view = node.system.view(app.Shopper.listing)
+        for digit in "0123456789":
+            assert list(view.find(digits=digit).entries) == [id for id, cents in balances if digit in str(cents)]
+        assert list(view.find(cents=at_least(1)).entries) == [id for id, cents in balances if cents >= 1]
 
 
 def _view_of(node: Any) -> dict[str, int]:

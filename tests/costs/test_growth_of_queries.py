@@ -1,0 +1,143 @@
+"""A view's query costs what it returns, and a change costs the same, in views of N and of 10 N entries.
+
+The cost is the number of Python calls. Ids count their comparisons and hashes as calls, so sorting in C shows too.
+"""
+
+import random
+from dataclasses import dataclass
+from functools import cache
+
+import pytest
+
+from actorkit import View, by, by_each, by_range, by_window
+from actorkit.persistence.indexes import declared_indexes
+from actorkit.readmodel import after, at_least, before, between
+from actorkit.readmodel.lww_map import LwwMap
+from tests.costs.counting import counted_calls
+
+N = 1_000
+LIMIT = 20
+GROWTH_MAX = 1.5
+"""A tree grows deeper. A cost that is linear grows 10 times."""
+SCATTERED = "a fifth of a range"
+SCATTERED_GROWTH_MAX = 4
+"""This result lies in 5 leaves of the small view. The cost levels off when each entry comes from a leaf of its own."""
+
+
+class Id(str):
+    __slots__ = ()
+
+    def __lt__(self, other):
+        return str.__lt__(self, other)
+
+    def __eq__(self, other):
+        return str.__eq__(self, other)
+
+    def __hash__(self):
+        return str.__hash__(self)
+
+
+@dataclass(frozen=True)
+class Offer:
+    serial: int
+    group: int
+    half: bool
+    tags: tuple[str, ...]
+    labels: dict[str, str]
+    price: float
+    starts: int
+    ends: int
+
+
+INDEXED = declared_indexes(
+    "it",
+    Offer,
+    [by("serial", "group", "half"), by_each("tags", "labels"), by_range("price"), by_window("starts", "ends")],
+)
+
+QUERIES = {
+    "no condition": lambda size: {},
+    "a unique value": lambda size: {"serial": size // 2},
+    "a rare value": lambda size: {"group": 7},
+    "a common value": lambda size: {"half": True},
+    "a rare item": lambda size: {"tags": "group-7"},
+    "a common item": lambda size: {"tags": "all"},
+    "a common pair": lambda size: {"labels": {"kind": "room"}},
+    "a common and a rare pair": lambda size: {"labels": {"kind": "room", "group": "7"}},
+    "half of a range": lambda size: {"price": at_least(0.5)},
+    "a fifth of a range": lambda size: {"price": between(0.3, 0.5)},
+    "a narrow range": lambda size: {"starts": between(size // 2, size // 2 + 10)},
+    "an empty range": lambda size: {"price": at_least(2)},
+    "a wide range of the last ids": lambda size: {"starts": after(size // 2)},
+    "a short window": lambda size: {"starts": before(size // 2 + 10), "ends": after(size // 2)},
+    "a long window of the last ids": lambda size: {"starts": before(size), "ends": after(size // 2)},
+    "a rare value in a wide range": lambda size: {"group": 7, "price": at_least(0)},
+    "some ids in a wide range": lambda size: {"ids": [Id(f"{n:06}") for n in range(10)], "price": at_least(0)},
+}
+
+
+class Offers:
+    """A view whose times rise with its ids, and whose prices are random."""
+
+    def __init__(self, size):
+        self.size = size
+        self.rng = random.Random(1)
+        self.values = LwwMap(indexed=INDEXED)
+        self.version = 0
+        for number in self.rng.sample(range(size), size):
+            self.put(number)
+
+    def put(self, number, *, shift=0):
+        place = number + shift
+        group = place // 10
+        tags = ("all", f"group-{group}")
+        labels = {"kind": "room", "group": str(group)}
+        offer = Offer(place, group, place >= self.size // 2, tags, labels, self.rng.random(), place, place + 3)
+        self.publish(number, offer)
+
+    def publish(self, number, offer):
+        self.version += 1
+        self.values.publish(Id(f"{number:06}"), self.version, offer)
+
+    def change(self, count):
+        """Change every indexed field of some entries, delete the entries, and create them again."""
+        for number in self.rng.sample(range(self.size), count):
+            self.put(number, shift=self.size // 2)
+            self.publish(number, None)
+            self.put(number)
+
+    def query_costs(self):
+        costs = {}
+        view = View(self.values)
+        with counted_calls() as calls:
+            for name, conditions in QUERIES.items():
+                calls.clear()
+                found = view.find(limit=LIMIT, **conditions(self.size))
+                costs[name] = calls.total(), len(found.entries)
+        return costs
+
+
+@cache
+def costs_at(size):
+    offers = Offers(size)
+    costs = {"first after the fill": offers.query_costs()}
+    offers.change(size // 20)
+    costs["after many changes"] = offers.query_costs()
+    with counted_calls() as calls:
+        offers.change(100)
+    costs["changes"] = calls.total()
+    return costs
+
+
+@pytest.mark.parametrize("when", ["first after the fill", "after many changes"])
+@pytest.mark.parametrize("query", QUERIES)
+def test_a_query_costs_what_it_returns(query, when):
+    small, found_in_small = costs_at(N)[when][query]
+    large, found_in_large = costs_at(10 * N)[when][query]
+    assert found_in_large == found_in_small
+    assert bool(found_in_large) == (query != "an empty range")
+    assert large <= (SCATTERED_GROWTH_MAX if query == SCATTERED else GROWTH_MAX) * small
+
+
+def test_a_change_costs_the_same_in_a_larger_view():
+    assert costs_at(10 * N)["changes"] <= GROWTH_MAX * costs_at(N)["changes"]
