@@ -13,10 +13,12 @@ pytestmark = [
     pytest.mark.skipif(os.name != "posix", reason="platform: ends nodes by SIGTERM"),
     pytest.mark.timeout(300),
 ]
+VERSIONS = [*(pytest.param(each, marks=pytest.mark.long) for each in CLUSTER_RELEASES[:-2]), *CLUSTER_RELEASES[-2:]]
+"""CI runs the two newest releases."""
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-@pytest.mark.parametrize("version", CLUSTER_RELEASES)
+@pytest.mark.parametrize("version", VERSIONS)
 async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluster(tmp_path, version, engine, request):
     released = unpack_release(version, tmp_path / version)
     async with processes(tmp_path, ["n1", "n2"], program=["tests.processes.purses"]) as nodes:

@@ -1,4 +1,4 @@
-"""No node of an earlier release takes over a shard of a journal that uses transactions. It would ignore promises."""
+"""No node of 0.1.1 or 0.2.0 takes over a shard of a journal that uses transactions. It would ignore promises."""
 
 import asyncio
 import os
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: suspends n
 
 COMPLAINT = b"upgrade this node"
 VERSIONS = [pytest.param("0.1.1", marks=pytest.mark.long), pytest.param("0.2.0", marks=pytest.mark.slow)]
-FIELDS = {"0.1.1": 8, "0.2.0": 10}
+FIELDS = {"0.1.1": 8, "0.2.0": 10, "0.3.0": 12}
 """The number of fields of ``Member`` in each release."""
 
 OLD_BANK = """
@@ -148,7 +148,8 @@ class Wrapper:
 
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory):
-    return {version: unpack_release(version, tmp_path_factory.mktemp(version)) for version in CLUSTER_RELEASES}
+    """The releases that transactions lock out."""
+    return {version: unpack_release(version, tmp_path_factory.mktemp(version)) for version in ("0.1.1", "0.2.0")}
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """The programs in the docs of earlier releases run unchanged.
 
-``programs/`` holds those of 0.1.0, and a golden file of that release. Those of 0.2.0 are read from its manual.
+``programs/`` holds those of 0.1.0, and a golden file of that release. Those of later ones are read from their manuals.
 """
 
 import asyncio
@@ -86,8 +86,9 @@ def code_of(page):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_reader_can_follow_the_manual_of_0_2_0(tmp_path):
-    manual = unpack_release("0.2.0", tmp_path / "0.2.0") / "docs"
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_a_reader_can_follow_the_manual_of_a_release(tmp_path, release):
+    manual = unpack_release(release, tmp_path / release) / "docs"
     pages = [page for page in sorted(manual.rglob("*.md")) if f"\n{RUN}\n" in page.read_text(encoding="utf-8")]
     assert len(pages) > 20
     for page in pages:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.history import CLUSTER_RELEASES, JOURNALS, PROJECT, unpack_data
+from tests.compatibility.history import JOURNALS, PROJECT, unpack_data
 
 
 def run(release, *arguments, **environment):
@@ -41,9 +41,26 @@ def test_pending_work_of_0_2_0_on_sqlite_is_finished(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", CLUSTER_RELEASES)
+@pytest.mark.parametrize("release", ["0.1.1", "0.2.0"])
 def test_pending_work_on_postgres_is_finished(tmp_path, postgres, release):
     dump = unpack_data(release, tmp_path) / "postgresql.sql"
     psql = [postgres.programs / "psql", "-q", "-v", "ON_ERROR_STOP=1", "-f", dump, postgres.url]
     subprocess.run(psql, check=True, stdout=subprocess.DEVNULL)
     assert "OK: " in run(release, "read.py", tmp_path, ONLY="postgresql", PG_URL=postgres.url)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_pending_work_of_0_3_0_on_sqlite_is_finished(tmp_path):
+    assert "OK: " in run("0.3.0", "read.py", unpack_data("0.3.0", tmp_path), "sqlite")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("source", ["postgresql", "partitions", pytest.param("backup", marks=pytest.mark.long)])
+def test_pending_work_of_0_3_0_on_postgres_is_finished(tmp_path, postgres, source):
+    database = postgres.new_schema()
+    postgres.make_database(database)
+    environment = {"PGHOST": str(postgres.directory), "PGUSER": "postgres", "PGDATABASE": database}
+    environment["PATH"] = f"{postgres.programs}{os.pathsep}{os.environ['PATH']}"
+    assert "OK: " in run("0.3.0", "read.py", unpack_data("0.3.0", tmp_path), source, **environment)
