@@ -1,0 +1,82 @@
+"""Transactions and views between a real node of release 0.3.0 and the working tree, and after a rollback."""
+
+import inspect
+import json
+from functools import partial
+from itertools import count
+
+import pytest
+
+from actorkit import ActorSystem
+from tests.compatibility import shared_tills
+from tests.compatibility.history import unpack_release
+from tests.compatibility.old_programs import old
+from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, audit, transfer, viewed
+from tests.support.waiting import until
+
+COINS = 1_500
+"""Enough for a snapshot, and for a state so large that a transaction of 0.3.0 does not copy it."""
+
+
+async def call_old(node, function, *arguments):
+    node.stdin.write(json.dumps([function.__name__, *arguments]).encode() + b"\n")
+    while not (line := await node.stdout.readline()).startswith(b"reply "):
+        assert line, node.said
+        node.said += line
+    return json.loads(line.removeprefix(b"reply "))
+
+
+def id_on(system, prefix, *, new):
+    ids = (f"{prefix}{number}" for number in count())
+    return next(id for id in ids if bool(system.region.shard_of(f"shared-till/{id}").epoch) == new)
+
+
+async def shows(read, expected):
+    async def matches():
+        return await read() == expected
+
+    await until(matches, f"the view shows {expected}")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)
+async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(tmp_path, url):
+    async with old(unpack_release("0.3.0", tmp_path / "0.3.0"), inspect.getsource(shared_tills), url) as node:
+        assert node.ready, node.said
+        on_old = partial(call_old, node)
+        async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:
+            await until(lambda: system.region.served_shards)
+            # Equally busy entities are taken by id, so each node is first in one and last in another.
+            first = id_on(system, "a", new=False)
+            middle = id_on(system, "b", new=True)
+            last = id_on(system, "c", new=False)
+            closed = [id_on(system, "d", new=False), id_on(system, "d", new=True)]
+            for id in (first, middle, last, *closed):
+                await system.get(SharedTill, id).fill(COINS)
+            await shows(partial(on_old, viewed), dict.fromkeys((first, middle, last, *closed), COINS))
+            for id in closed:
+                await system.get(SharedTill, id).close()
+
+            transfers = [
+                (("t1", first, middle, 10), [1510, 1490]),
+                (("t2", middle, last, 20), [1520, 1490]),
+                (("t3", middle, first, 9_999), "call 1 was rejected"),
+                (("t4", last, middle, 9_999), "call 1 was rejected"),
+            ]
+            for arguments, expected in transfers:
+                assert await transfer(system, *arguments) == expected
+            transfers += [(("t5", last, middle, 5), [1495, 1515]), (("t6", middle, first, 1), [1491, 1494])]
+            for arguments, expected in transfers:
+                assert await on_old(transfer, *arguments) == expected
+
+            balances = {first: 1491, middle: 1494, last: 1515}
+            await shows(partial(viewed, system), balances)
+            await shows(partial(on_old, viewed), balances)
+            assert await audit(system, middle) == [COINS + 4, 1494]
+
+        for arguments, expected in transfers:
+            assert await on_old(transfer, *arguments) == expected
+        assert await on_old(audit, middle) == [COINS + 4, 1494]
+        assert await on_old(transfer, "t7", middle, last, 4) == [1519, 1490]
+        await shows(partial(on_old, viewed), {first: 1491, middle: 1490, last: 1519})
