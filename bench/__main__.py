@@ -35,7 +35,7 @@ SUBJECTS = {
     ),
     "postgres": ("durable_on_postgres", "required_standby"),
     "http": ("http_reserve", "http_remote_reserve", "availability"),
-    "recovery": ("fail_over", "start", "many_entities", "recovery"),
+    "recovery": ("fail_over", "start", "many_entities", "recovery", "large_pool"),
     "workflows": ("workflows", "sleeping_runs", "waiting_runs", "limits", "limited_loop", "steering", "schedules"),
     "tables": ("tables", "rebuild", "ordered_rebuild"),
     "storage": ("retention", "archive"),

@@ -29,8 +29,9 @@ Handling a call:
 Activation and failure:
 
 - ``activation``: starts entities. ``recovery``: rebuilds a state from the journal.
+- ``undo``: reverses the events of a failed or aborted call.
 - ``reconciliation``: sorts out the held answers after a failed commit or handler.
-- ``snapshots``, ``snapshot_writer``: snapshots and their storing.
+- ``snapshots``, ``snapshot_writer``: snapshots and their storing. ``slices``: the encoding of large ones.
 
 Extension points and retention:
 

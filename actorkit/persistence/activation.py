@@ -31,7 +31,7 @@ from actorkit.persistence.entity import Entity
 from actorkit.persistence.reconciliation import Reconciled, abandon, make_final, reconcile, take_over
 from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.services import EntityServices
-from actorkit.persistence.snapshots import event_digest
+from actorkit.persistence.snapshots import event_digest, is_large, next_snapshot
 
 __all__ = ["Activator"]
 
@@ -226,6 +226,12 @@ class Activator:
 
     async def _save_snapshot(self, entity: Entity, recovery: Recovery) -> None:
         """Save a snapshot after a slow recovery, so that the next one is faster. A failure is only logged."""
+        if is_large(recovery.state):
+            # Decoding a large snapshot is slow too, and a new one would not help with that.
+            if recovery.sequence >= next_snapshot(recovery.from_snapshot, recovery.snapshot_bytes, 1):
+                recovery.from_snapshot = recovery.sequence
+                entity.rebuild_snapshot(recovery.sequence)
+            return
         try:
             last = await self._services.store.read_stream(entity.stream, after=recovery.sequence - 1, limit=1)
         except JournalError as error:

@@ -289,6 +289,8 @@ class PersistentActor(Generic[S, E]):
         decision.count(len(DELETED.payload))
         decision.events.append(DELETED)
         decision.reminders.clear()
+        if decision.undo is not None:
+            decision.undo.keep_fields(entity.state)
         entity.entity_type.appliers[Deleted](entity.state, None)
         entity.sequence += 1
         decision.attach(StartsStream.at(entity.sequence, deletes=True))

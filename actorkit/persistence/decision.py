@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from traceback import format_tb
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from actorkit.errors import CallError, DeclarationError, HandlerFailed, Overloaded, Rejected, ValueTooLarge
 from actorkit.ids import Origin, PersistenceId, Trace, event_link
@@ -21,6 +21,9 @@ from actorkit.persistence.events import Event, unstorable
 from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.serialization.encoding import check_size
+
+if TYPE_CHECKING:
+    from actorkit.persistence.undo.log import UndoLog
 
 __all__ = ["Decider", "Decision", "current_decision", "decision_of", "without_frames"]
 
@@ -91,6 +94,8 @@ class Decision:
         self.error: CallError | None = None
         """The error that the caller gets instead of the reply, if any."""
         self.has_returned = False
+        self.undo: UndoLog | None = None
+        """Records the changes that the events make to the state, if they may have to be undone."""
         self.context: Any = None
         """The cached ``self.context`` of the handler. It is cleared afterwards, to break a reference cycle."""
 
@@ -120,7 +125,9 @@ class Decision:
                 self._too_large()
             self.events.append(NewEvent(name, version, payload))
             try:
-                if apply(entity.state, stored) is not None:
+                undo = self.undo
+                returned = apply(entity.state, stored) if undo is None else undo.apply(apply, entity.state, stored)
+                if returned is not None:
                     raise DeclarationError(
                         f"{apply.__qualname__} returned a value. An @applies method must change the state in place and "
                         "return None."

@@ -77,6 +77,8 @@ class EntityType:
         """The commands and queries by the names of their methods."""
         self.by_stored_name: dict[str, Handler] = {}
         """The commands and queries by the names under which their calls are stored and sent."""
+        self.functions: dict[str, Any] = {}
+        """The user's function of each command and query, by its stored name."""
         self.published: dict[str, Published[Any, Any]] = {}
         for method in dir(cls):
             member = getattr(cls, method, None)
@@ -99,6 +101,7 @@ class EntityType:
                     is_gathered=member.kind.writes and cls.__in_transactions__,
                 )
                 self.handlers[method] = handler
+                self.functions[handler.name] = member.function
                 if (other := self.by_stored_name.setdefault(handler.name, handler)) is not handler:
                     raise DeclarationError(
                         f"{other.signature.where} and {signature.where} are both stored as {handler.name!r}. Give one "

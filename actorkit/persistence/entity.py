@@ -4,9 +4,9 @@
 handler (``decision.py``), and gives the reply and the append to the output gate (``output_gate.py``). The next call is
 handled at once, without waiting for the commit.
 
-An activation is never repaired. If an append fails, or a handler fails after it may have changed the state, the
-activation ends. A new activation, its *successor*, recovers the state from the journal and takes over the calls
-(``reconciliation.py``).
+If a handler fails after it has emitted, an undo log may reverse its events (``undo/``). Otherwise, or if an append
+fails, the activation ends. A new activation, its *successor*, recovers the state from the journal and takes over the
+calls (``reconciliation.py``).
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, cast
 
 import structlog
@@ -38,12 +39,18 @@ from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.records import encode_rejection
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.services import EntityServices
-from actorkit.persistence.snapshots import append_digest, next_snapshot
+from actorkit.persistence.snapshot_writer import Rebuild
+from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
+from actorkit.persistence.undo.log import UndoLog
 
 __all__ = ["Entity", "entity_of"]
 
 _CALLS_AT_ONCE: Final = 100
 """The number of waiting calls that one entity handles before other work gets a turn of the loop."""
+_ALWAYS_LOGGED_BYTES: Final = 1_000_000
+"""From this size on, every command keeps an undo log. Below it, one recovery is cheap, so only those commands keep one
+that have failed after emitting before.
+"""
 _KEPT: Final = "The rejected message is kept. Run `actorkit messages list` to see it."
 _log = structlog.get_logger("actorkit.persistence")
 
@@ -87,6 +94,8 @@ class Entity:
     """The entity's version when this activation started."""
     snapshot_at: int = 0
     """The entity's version at which the next snapshot is due."""
+    deleted_at: int = 0
+    """The version of the command that last deleted the entity in this activation. Earlier snapshots are unwanted."""
     size_bytes: int = 0
     """The serialized size of the last snapshot and the events after it, as an estimate of the state's size."""
     used: int = 0
@@ -199,17 +208,22 @@ class Entity:
                 # Another node's clock may have found the reminder due. Its command must not see an earlier time.
                 decision.time_us = max(decision.time_us, message.settles.number)
         gate = self.gate
-        span, in_flight = None, gate.in_flight
+        span, in_flight, version = None, gate.in_flight, self.sequence
         try:
+            if self.size_bytes >= _ALWAYS_LOGGED_BYTES or self.services.undo.failing:
+                self._begin_undo_log(decision)
             if tracing.tracer is not None:
                 span = tracing.tracer.command(decision)
             decision.run(self.actor)
             if decision.error is None:
                 self._accept(decision, caller, is_last)
             elif isinstance(decision.error, Rejected):
-                self._reject(decision, caller, is_last, decision.error)
+                is_intact = not decision.events or self._undo_command(decision, version)
+                self._reject(decision, caller, is_last, decision.error, is_intact)
             else:
-                self._discard(decision, caller, decision.error)
+                # After a message has failed, only the end of the activation keeps the next one from overtaking it.
+                is_undone = message is None and not decision.is_too_large and self._undo_command(decision, version)
+                self._discard(decision, caller, decision.error, is_undone)
         except Exception as error:  # noqa: BLE001 - a defect in actorkit must end only this call
             _log.critical("entity.crashed", handler=decision.call.handler.name, exc_info=error)
             caller.expire(f"the entity crashed with {error!r}")
@@ -274,7 +288,7 @@ class Entity:
             self.size_bytes += size_bytes
             services.memory.states_bytes += size_bytes
         if self.sequence >= self.snapshot_at and events:
-            answer.snapshot = self._take_snapshot(append)
+            self._take_snapshot(answer, append)
         self.gate.commit(answer)
 
     def _attach(self, answer: Answer, attachments: Sequence[Attachment]) -> bool:
@@ -301,10 +315,12 @@ class Entity:
                 self._discard_snapshots()
             self._resize(self.size_bytes + sum([len(event.payload) for event in append.events]))
             if self.sequence >= self.snapshot_at:
-                answer.snapshot = self._take_snapshot(append)
+                self._take_snapshot(answer, append)
         self.gate.commit(answer)
 
-    def _reject(self, decision: Decision, caller: Call[Any], is_last: bool, rejection: Rejected) -> None:
+    def _reject(
+        self, decision: Decision, caller: Call[Any], is_last: bool, rejection: Rejected, is_intact: bool
+    ) -> None:
         """Give a rejection to the output gate.
 
         The rejection is stored only if the command came as a message or has an idempotency key.
@@ -323,7 +339,7 @@ class Entity:
         # A rejected message counts as handled, so its delivery succeeds.
         error = rejection if settles is None else None
         answer = Answer(caller, None, error, self.sequence, append, append is None, is_last)
-        if decision.events:
+        if not is_intact:
             # The discarded events have changed the state. The successor stores the rejection.
             self.gate.hold(answer)
             self.fail()
@@ -333,7 +349,7 @@ class Entity:
             caller.progress = "queued"
             self.gate.answer_from_memory(caller, None, rejection, self.sequence)
 
-    def _discard(self, decision: Decision, caller: Call[Any], error: CallError) -> None:
+    def _discard(self, decision: Decision, caller: Call[Any], error: CallError, is_undone: bool = False) -> None:
         """Discard a failed handler's results, and end the activation if the handler may have changed the state."""
         if isinstance(error, HandlerFailed):
             self.services.counters.handler_failures += 1
@@ -348,19 +364,70 @@ class Entity:
             caller.fail(error)
             return
         caller.progress = "queued"
-        self.gate.hold(Answer(caller, None, error, self.sequence))
-        self.fail()
+        if is_undone:
+            self.gate.answer_from_memory(caller, None, error, self.sequence)
+        else:
+            self.gate.hold(Answer(caller, None, error, self.sequence))
+            self.fail()
+
+    # --------------------------------------------------------------------------------------------------------- undoing
+
+    def _begin_undo_log(self, decision: Decision) -> None:
+        handler, policy = decision.call.handler, self.services.undo
+        has_failed = (self.pid.type, handler.name) in policy.failing
+        if handler.in_transactions and (has_failed or self.size_bytes >= _ALWAYS_LOGGED_BYTES):
+            decision.undo = policy.begin(self.entity_type, (handler.name,), may_copy=has_failed)
+
+    def _undo_command(self, decision: Decision, version: int) -> bool:
+        """Undo a failed command, and have its later calls keep a log. Return False if this call has no usable one."""
+        if decision.events and decision.call.handler.in_transactions:
+            self.services.undo.failing.add((self.pid.type, decision.call.handler.name))
+        return decision.undo is not None and self.undo(decision.undo, version)
+
+    def undo(self, log: UndoLog, version: int) -> bool:
+        """Reverse the logged changes since ``version``. Return False if the state must be restored in another way."""
+        return self.services.undo.undo(self.entity_type, log) and self.go_back(self.state, version)
+
+    def go_back(self, state: Any, version: int) -> bool:
+        """Continue with the state of an earlier version. Return False if the user's constructor raises an exception."""
+        try:
+            # The old instance may have cached something from the discarded state.
+            actor = self.entity_type.cls()
+        except Exception:  # noqa: BLE001 - the next activation reports it
+            return False
+        actor.attach(self)
+        self.actor, self.state, self.sequence = actor, state, version
+        return True
 
     # ------------------------------------------------------------------------------------------------------- snapshots
 
-    def _take_snapshot(self, append: Append) -> StoredSnapshot | None:
-        """Serialize the state as of this append, and schedule the next snapshot."""
-        snapshot = self.services.snapshots.make(
-            self.entity_type, self.stream, self.sequence, self.time_us, append_digest(append), self.state
-        )
-        if snapshot is not None:
-            self._resize(len(snapshot.payload))
+    def _take_snapshot(self, answer: Answer, append: Append) -> None:
+        """Have the state as of this append stored when the answer is sent, and schedule the next snapshot."""
+        if is_large(self.state):
+            answer.effects = (*answer.effects, partial(self.rebuild_snapshot, self.sequence))
+        else:
+            answer.snapshot = self.services.snapshots.make(
+                self.entity_type, self.stream, self.sequence, self.time_us, append_digest(append), self.state
+            )
+            if answer.snapshot is not None:
+                self._resize(len(answer.snapshot.payload))
         self.snapshot_at = next_snapshot(self.sequence, self.size_bytes, self.services.settings.snapshot_every_events)
+
+    def rebuild_snapshot(self, sequence: int) -> None:
+        """Have a snapshot of a durable version made in the background."""
+        if sequence >= self.deleted_at:
+            self.services.snapshots.save(Rebuild(self.stream, sequence, partial(self._rebuilt_snapshot, sequence)))
+
+    async def _rebuilt_snapshot(self, sequence: int) -> StoredSnapshot | None:
+        services, copy_bytes = self.services, self.size_bytes
+        services.memory.states_bytes += copy_bytes
+        try:
+            page_events = services.settings.recovery_page_events
+            snapshot = await services.snapshots.rebuild(self.entity_type, self.stream, sequence, page_events)
+        finally:
+            services.memory.states_bytes -= copy_bytes
+        if snapshot is not None and not self.ended and sequence >= self.deleted_at:
+            self._resize(len(snapshot.payload) + max(self.size_bytes - copy_bytes, 0))
         return snapshot
 
     def _discard_snapshots(self) -> None:
@@ -368,6 +435,7 @@ class Entity:
         for answer in self.gate.answers or ():
             answer.snapshot = None
         self.services.snapshots.discard(self.stream)
+        self.deleted_at = self.sequence
         self._resize(0)
         self.snapshot_at = next_snapshot(self.sequence, 0, self.services.settings.snapshot_every_events)
 
@@ -382,7 +450,9 @@ class Entity:
         self.state, self.sequence, self.time_us = recovery.state, recovery.sequence, recovery.time_us
         self.recovered_sequence = recovery.sequence
         self._resize(recovery.size_bytes)
-        self.snapshot_at = next_snapshot(recovery.from_snapshot, 0, self.services.settings.snapshot_every_events)
+        self.snapshot_at = next_snapshot(
+            recovery.from_snapshot, recovery.snapshot_bytes, self.services.settings.snapshot_every_events
+        )
 
     def fail(self) -> None:
         """End this activation because its state may differ from the journal, and start a new activation."""

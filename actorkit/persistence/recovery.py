@@ -18,7 +18,7 @@ from actorkit.journal.parts import EventReader, parts_of
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.snapshots import restore_state
+from actorkit.persistence.snapshots import restore_in_slices
 from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
 
 __all__ = ["Recovery", "recover"]
@@ -39,6 +39,8 @@ class Recovery(msgspec.Struct):
     """The stored size of the snapshot and the events after it."""
     is_deleted: bool = False
     """True if the last event is a deletion."""
+    snapshot_bytes: int = 0
+    """The stored size of the snapshot that was used."""
 
     def fold(self, entity_type: EntityType, stream: str, page: EventPage) -> None:
         """Apply the next page of events to the state."""
@@ -186,8 +188,11 @@ async def _start(
             if await newest_origin(store, stream, max_sequence, max_time_us) > stored.sequence:
                 break
             event = await events.read_stream(stream, after=stored.sequence - 1, limit=1)
-        state = restore_state(entity_type, stored, event[0] if event else None)
+        state = await restore_in_slices(entity_type, stored, event[0] if event else None)
         if not isinstance(state, str):
-            return Recovery(state, stored.sequence, stored.time_us, 1, stored.sequence, ignored, len(stored.payload))
+            size_bytes = len(stored.payload)
+            return Recovery(
+                state, stored.sequence, stored.time_us, 1, stored.sequence, ignored, size_bytes, False, size_bytes
+            )
         ignored.append((stored.sequence, state))
     return Recovery(entity_type.new_state(), ignored=ignored)

@@ -20,6 +20,7 @@ from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.stamps import Stamps
+from actorkit.persistence.undo.policy import UndoPolicy
 
 __all__ = ["Counters", "EntityServices", "MemoryUse", "Publisher", "id_source"]
 
@@ -110,6 +111,7 @@ class EntityServices:
     system: Any = None
     """The ``ActorSystem``, only for the deprecated ``self.context.system``."""
     stamps: Stamps = field(default_factory=Stamps)
+    undo: UndoPolicy = field(default_factory=UndoPolicy)
     memory: MemoryUse = field(default_factory=MemoryUse)
     on_commit: list[OnCommit] = field(default_factory=list[OnCommit])
     """The functions to call when an append with messages, reminders or attachments is stored."""

@@ -3,24 +3,29 @@
 Snapshots are expendable. A failure is counted and logged, and no caller waits for the result. Only ``JournalFailed``,
 after which the journal cannot be trusted, is passed to ``fatal``. A fault in one snapshot usually affects all entities
 of the type, so each kind of fault is logged once.
+
+A small state is encoded at once, by the command that makes a snapshot due. A large one takes many turns of the event
+loop, during which its entity goes on changing it. So it is *rebuilt*: a private copy is recovered from the journal.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
 
 import structlog
 
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.partitioned.bulkheads import PerPartition
-from actorkit.journal.protocols import SnapshotStore, StoredSnapshot
+from actorkit.journal.protocols import Store, StoredSnapshot
+from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.snapshots import OTHER_CODE, encode_snapshot
+from actorkit.persistence.recovery import recover
+from actorkit.persistence.snapshots import OTHER_CODE, encode_large_snapshot, encode_snapshot
 
-__all__ = ["SnapshotWriter"]
+__all__ = ["Rebuild", "SnapshotWriter"]
 
 _LOGGED_MAX: Final = 1_000
 """The maximum number of distinct snapshot faults that one process logs."""
@@ -35,11 +40,19 @@ Without the pause a busy entity would write snapshots constantly, which in SQLit
 _log = structlog.get_logger("actorkit.persistence")
 
 
+class Rebuild(NamedTuple):
+    """A snapshot of a large state, which is made only when its turn has come."""
+
+    stream: str
+    sequence: int
+    make: Callable[[], Awaitable[StoredSnapshot | None]]
+
+
 class _Queue:
     """The snapshots that wait for one partition, and the task that stores them."""
 
     def __init__(self) -> None:
-        self.waiting: OrderedDict[str, StoredSnapshot] = OrderedDict()
+        self.waiting: OrderedDict[str, StoredSnapshot | Rebuild] = OrderedDict()
         self.task: asyncio.Task[None] | None = None
         self.saving = ""
         """The stream whose snapshot is being stored."""
@@ -49,21 +62,21 @@ class _Queue:
 class SnapshotWriter:
     """Queues snapshots and stores them. A newer snapshot of a stream replaces one that is waiting."""
 
-    def __init__(
-        self, store: SnapshotStore, *, keep: int, waiting_max: int, fatal: Callable[[JournalFailed], None]
-    ) -> None:
+    def __init__(self, store: Store, *, keep: int, waiting_max: int, fatal: Callable[[JournalFailed], None]) -> None:
         self._store = store
         self._fatal = fatal
         self._keep = keep
         self._waiting_max = waiting_max
         self._queues = PerPartition(store, lambda _: _Queue())
+        self._rebuilds = PerPartition(store, lambda _: _Queue())
+        """Separate queues, so that small snapshots do not wait for large ones."""
         self._logged: set[tuple[str, str]] = set()
         self.saved = 0
         self.failed = 0
 
     @property
     def is_idle(self) -> bool:
-        return all(queue.task is None for queue in self._queues.all)
+        return all(queue.task is None for queue in (*self._queues.all, *self._rebuilds.all))
 
     def make(
         self, entity_type: EntityType, stream: str, sequence: int, time_us: int, event: bytes, state: Any
@@ -72,11 +85,32 @@ class SnapshotWriter:
         try:
             return encode_snapshot(entity_type, stream, sequence, time_us, event, state)
         except Exception as error:  # noqa: BLE001 - a state's own code may raise anything
-            why = str(error) or repr(error)
-            # Identify the fault by the field's name, because the value in the message differs between entities.
-            if self._is_new(entity_type, why.partition(" is ")[0]):
-                _log.warning("entity.no_snapshot", entity=stream, why=f"{entity_type.state.__qualname__}: {why}")
+            self._not_made(entity_type, stream, error)
             return None
+
+    async def rebuild(
+        self, entity_type: EntityType, stream: str, sequence: int, page_events: int
+    ) -> StoredSnapshot | None:
+        """Like ``make``, but from the journal and in slices. Raises ``JournalError`` if a read fails."""
+        try:
+            # Read this first: if the database is then restored from a backup, the snapshot matches no stored event.
+            last = await self._store.read_stream(stream, after=sequence - 1, limit=1)
+            recovery = await recover(self._store, entity_type, stream, page_events=page_events, max_sequence=sequence)
+            if last and last[0].sequence == recovery.sequence == sequence:
+                snapshot = await encode_large_snapshot(entity_type, last[0], recovery.state)
+                # Meanwhile, the shard's next owner may have deleted the entity.
+                return None if await newest_origin(self._store, stream, None, None) > sequence else snapshot
+        except JournalError:
+            raise
+        except Exception as error:  # noqa: BLE001 - a state's own code may raise anything
+            self._not_made(entity_type, stream, error)
+        return None
+
+    def _not_made(self, entity_type: EntityType, stream: str, error: Exception) -> None:
+        why = str(error) or repr(error)
+        # Identify the fault by the field's name, because the value in the message differs between entities.
+        if self._is_new(entity_type, why.partition(" is ")[0]):
+            _log.warning("entity.no_snapshot", entity=stream, why=f"{entity_type.state.__qualname__}: {why}")
 
     def ignored(self, entity_type: EntityType, stream: str, sequence: int, why: str) -> None:
         """Log that a stored snapshot was not used."""
@@ -89,9 +123,9 @@ class SnapshotWriter:
             self._logged.add((entity_type.name, fault))
         return len(self._logged) > known
 
-    def save(self, snapshot: StoredSnapshot) -> None:
+    def save(self, snapshot: StoredSnapshot | Rebuild) -> None:
         """Queue a snapshot for storing. Its last event must already be durable."""
-        queue = self._queues.of_stream(snapshot.stream)
+        queue = (self._rebuilds if isinstance(snapshot, Rebuild) else self._queues).of_stream(snapshot.stream)
         queue.waiting[snapshot.stream] = snapshot
         if len(queue.waiting) > self._waiting_max:
             queue.waiting.popitem(last=False)
@@ -100,27 +134,32 @@ class SnapshotWriter:
 
     def discard(self, stream: str) -> None:
         """Drop the snapshots of a deleted entity: the one that is waiting, and the one that is being stored."""
-        queue = self._queues.of_stream(stream)
-        queue.waiting.pop(stream, None)
-        queue.is_discarded |= stream == queue.saving
+        for queue in (self._queues.of_stream(stream), self._rebuilds.of_stream(stream)):
+            queue.waiting.pop(stream, None)
+            queue.is_discarded |= stream == queue.saving
 
     async def close(self) -> None:
         """Stop at once, and drop the snapshots that are waiting."""
-        for queue in self._queues.all:
+        queues = (*self._queues.all, *self._rebuilds.all)
+        for queue in queues:
             queue.waiting.clear()
-        tasks = [queue.task for queue in self._queues.all if queue.task is not None]
+        tasks = [queue.task for queue in queues if queue.task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _save(self, queue: _Queue, snapshot: StoredSnapshot) -> None:
+    async def _save(self, queue: _Queue, snapshot: StoredSnapshot | Rebuild) -> None:
         queue.saving, queue.is_discarded = snapshot.stream, False
         try:
-            await self._store.save_snapshot(snapshot, keep=self._keep)
+            made = await snapshot.make() if isinstance(snapshot, Rebuild) else snapshot
+            if made is None or queue.is_discarded:
+                return
+            await self._store.save_snapshot(made, keep=self._keep)
         finally:
             queue.saving = ""
         if queue.is_discarded:
             await self._store.delete_snapshots(snapshot.stream)
+        self.saved += 1
 
     async def _save_all(self, queue: _Queue) -> None:
         loop = asyncio.get_running_loop()
@@ -130,7 +169,6 @@ class SnapshotWriter:
                 begun_s = loop.time()
                 try:
                     await self._save(queue, snapshot)
-                    self.saved += 1
                 except JournalFailed as error:
                     self.failed += 1
                     queue.waiting.clear()

@@ -8,6 +8,8 @@ that fails any check is ignored, and recovery uses an older one or replays all e
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -15,11 +17,12 @@ import msgspec
 
 from actorkit.journal.protocols import Append, NewEvent, Recorded, StoredSnapshot
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.slices import decode_in_slices, encode_in_slices
 from actorkit.persistence.state import State
 from actorkit.serialization.encoding import UNDECODABLE, encoder_of
 from actorkit.serialization.fingerprint import fingerprint
 from actorkit.serialization.models import dumped, loaded
-from actorkit.serialization.values import find_alteration, find_shared_object
+from actorkit.serialization.values import find_alteration, find_shared_object, has_more_parts
 
 __all__ = [
     "OTHER_CODE",
@@ -27,16 +30,21 @@ __all__ = [
     "UNDECODABLE_SNAPSHOT",
     "append_digest",
     "describe_round_trip_loss",
+    "encode_large_snapshot",
     "encode_snapshot",
     "encode_state",
     "event_digest",
+    "is_large",
     "next_snapshot",
+    "restore_in_slices",
     "restore_state",
 ]
 
 _CHECKSUM_BYTES = 16
 _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62
+_LARGE_PARTS = 5_000
+_HASHED_BYTES = 2_000_000
 OTHER_CODE: Final = "made by other code: the @applies methods, or code that they use, have changed"
 """The logged reason for ignoring a snapshot after the code that builds the state has changed."""
 OTHER_HISTORY: Final = "from another history: its last event differs from the journal's"
@@ -116,22 +124,68 @@ def encode_snapshot(
     return StoredSnapshot(stream, sequence, time_us, checksum + body)
 
 
+def is_large(state: Any) -> bool:
+    """Return whether ``encode_snapshot`` would stall the event loop for more than some milliseconds."""
+    try:
+        return has_more_parts([state], _LARGE_PARTS)
+    except Exception:  # noqa: BLE001 - encoding the state reports what is wrong with it
+        return False
+
+
+async def encode_large_snapshot(entity_type: EntityType, last: Recorded, state: Any) -> StoredSnapshot:
+    """Like ``encode_snapshot``, but in slices. ``state`` is a private copy, and ``last`` is its last event."""
+    pieces = await encode_in_slices(state, checks=entity_type.cls.__checks_snapshots__)
+    empty = _encoder.encode(SnapshotBody(_FORMAT, event_digest(last), fingerprint(entity_type.state), b""))
+    # The empty state at the end has the header "bin 8", which becomes "bin 32" with the real length.
+    pieces.insert(0, empty[:-2] + b"\xc6" + sum(map(len, pieces)).to_bytes(4))
+    return StoredSnapshot(last.stream, last.sequence, last.time_us, b"".join([await _checksum(pieces), *pieces]))
+
+
+async def _checksum(pieces: Sequence[bytes | memoryview]) -> bytes:
+    checksum = blake2b(digest_size=_CHECKSUM_BYTES)
+    for number, piece in enumerate(pieces):
+        if number:
+            await asyncio.sleep(0)
+        checksum.update(piece)
+    return checksum.digest()
+
+
 def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
     """Return the state in a snapshot, or the reason why it is unusable. ``event`` is the last event that it covers."""
-    checksum, body = stored.payload[:_CHECKSUM_BYTES], stored.payload[_CHECKSUM_BYTES:]
-    if blake2b(body, digest_size=_CHECKSUM_BYTES).digest() != checksum:
-        return "corrupt"
+    checksum = blake2b(stored.payload[_CHECKSUM_BYTES:], digest_size=_CHECKSUM_BYTES).digest()
     try:
-        opened = _decoder.decode(body)
-        if opened.format != _FORMAT:
-            return "in another format"
-        if opened.code != fingerprint(entity_type.state):
-            return OTHER_CODE
-        if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:
-            return OTHER_HISTORY
-        return msgspec.msgpack.decode(opened.state, type=entity_type.state, dec_hook=loaded)
+        opened = _open(entity_type, stored, event, checksum)
+        if isinstance(opened, str):
+            return opened
+        return msgspec.msgpack.decode(opened, type=entity_type.state, dec_hook=loaded)
     except UNDECODABLE:
         return UNDECODABLE_SNAPSHOT
+
+
+async def restore_in_slices(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
+    """Like ``restore_state``, but lets the event loop run while a large snapshot is decoded."""
+    body = memoryview(stored.payload)[_CHECKSUM_BYTES:]
+    checksum = await _checksum([body[start : start + _HASHED_BYTES] for start in range(0, len(body), _HASHED_BYTES)])
+    try:
+        opened = _open(entity_type, stored, event, checksum)
+        state: State | str = opened if isinstance(opened, str) else await decode_in_slices(opened, entity_type.state)
+    except UNDECODABLE:
+        return UNDECODABLE_SNAPSHOT
+    return state
+
+
+def _open(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None, checksum: bytes) -> bytes | str:
+    """Return a snapshot's encoded state, or the reason why it is unusable."""
+    if checksum != stored.payload[:_CHECKSUM_BYTES]:
+        return "corrupt"
+    opened = _decoder.decode(memoryview(stored.payload)[_CHECKSUM_BYTES:])
+    if opened.format != _FORMAT:
+        return "in another format"
+    if opened.code != fingerprint(entity_type.state):
+        return OTHER_CODE
+    if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:
+        return OTHER_HISTORY
+    return opened.state
 
 
 def next_snapshot(sequence: int, size_bytes: int, every_events: int) -> int:

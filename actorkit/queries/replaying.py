@@ -12,7 +12,7 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovery import Recovery
-from actorkit.persistence.snapshots import event_digest, next_snapshot, restore_state
+from actorkit.persistence.snapshots import event_digest, next_snapshot, restore_in_slices
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
 
 __all__ = ["Replayer"]
@@ -72,7 +72,7 @@ class Replayer:
         key = max(kept, key=lambda key: key.sequence, default=None)
         for snapshot in await self._store.load_snapshots(stream, max_sequence=version):
             if snapshot.sequence > (start if key is None else key.sequence):
-                state = restore_state(entity_type, snapshot, await self._event(stream, snapshot.sequence))
+                state = await restore_in_slices(entity_type, snapshot, await self._event(stream, snapshot.sequence))
                 if not isinstance(state, str):
                     return Recovery(state, snapshot.sequence, size_bytes=len(snapshot.payload))
         if key is not None:

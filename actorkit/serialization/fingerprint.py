@@ -34,7 +34,7 @@ from actorkit.serialization.model_types import Choice, is_model
 from actorkit.serialization.models import described, info_of
 from actorkit.serialization.values import fields_of
 
-__all__ = ["fingerprint"]
+__all__ = ["fingerprint", "is_own_module"]
 
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
 _OBJECTS_MAX: Final = 100_000
@@ -66,7 +66,6 @@ class _CodeWalk:
 
     def __init__(self, state: type[Any]) -> None:
         self._state = state
-        self._package = _top(state.__module__)
         self._hash = blake2b(digest_size=16)
         self._numbers: dict[int, int] = {}
         self._numbered: list[Any] = []
@@ -258,9 +257,14 @@ class _CodeWalk:
         )
 
     def _is_own(self, module: str) -> bool:
-        """Return whether a module is the user's own: it is in the state's package, or is not an installed package."""
-        top = _top(module)
-        return top == self._package or (top not in _IS_NEVER_OWN and not _is_installed(top))
+        return is_own_module(module, self._state)
+
+
+@cache
+def is_own_module(module: str, state: Any) -> bool:
+    """Return whether a module is the user's own: it is in the state's package, or is not an installed package."""
+    top = _top(module)
+    return top == _top(state.__module__) or (top not in _IS_NEVER_OWN and not _is_installed(top))
 
 
 def _properties(namespace: Mapping[str, Any], names: Iterable[str]) -> tuple[Any, ...]:

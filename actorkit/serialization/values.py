@@ -28,11 +28,13 @@ from actorkit.serialization.models import info_of, layout_of
 
 __all__ = [
     "NO_DEFAULT",
+    "SharedObjects",
     "canonical",
     "factories_of",
     "fields_of",
     "find_alteration",
     "find_shared_object",
+    "has_more_parts",
     "is_deeper_than",
     "named_values_in",
     "values_in",
@@ -205,29 +207,61 @@ def find_shared_object(value: Any) -> str | None:
 
     Such an object would be decoded as two separate objects, so a later change would reach only one of them.
     """
-    known: list[tuple[str, set[int]]] = []
-    pending: list[tuple[str, Sequence[Any]]] = [("", [value])]
-    while pending:
-        name, some = pending.pop()
-        classes: set[Any] = {*map(type, some)}
-        for cls in classes - _ATOMS:
-            originals = [each for each in some if type(each) is cls]
-            if not _is_immutable(cls):
-                ids = {*map(id, originals)}
-                places = [place for place, others in known if not ids.isdisjoint(others)]
-                if len(ids) < len(originals) or places:
-                    return (
-                        f"{name} is the same object as {(*places, name)[0]}, but would be read back as a separate copy"
-                    )
-                known.append((name, ids))
-            if issubclass(cls, dict):
-                pending.append((f"{name}[...]", [*chain.from_iterable(each.values() for each in originals)]))
-            elif issubclass(cls, list | tuple):
-                pending.append((f"{name}[...]", [*chain.from_iterable(originals)]))
-            else:
-                names = _deep_fields(cls)
-                pending += [(f"{name}.{each}" if name else each, [*map(attrgetter(each), originals)]) for each in names]
-    return None
+    return SharedObjects().find("", [value])
+
+
+class SharedObjects:
+    """The search of ``find_shared_object``, for a value that is given in parts."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, set[int]] = {}
+
+    def find(self, name: str, values: Sequence[Any]) -> str | None:
+        """Describe a mutable object in ``values`` that was seen before, or return ``None``. ``name`` is their path."""
+        pending = [(name, values)]
+        while pending:
+            name, some = pending.pop()
+            for cls, originals in _by_class(some):
+                if not _is_immutable(cls) and (why := self.add(name, originals)) is not None:
+                    return why
+                pending += _inside(cls, originals, name)
+        return None
+
+    def add(self, name: str, objects: Sequence[Any]) -> str | None:
+        """Like ``find``, but only for these mutable objects, and not for the values in them."""
+        ids = {*map(id, objects)}
+        places = [place for place, others in self._known.items() if not ids.isdisjoint(others)]
+        if len(ids) < len(objects) or places:
+            return f"{name} is the same object as {(*places, name)[0]}, but would be read back as a separate copy"
+        self._known.setdefault(name, set()).update(ids)
+        return None
+
+
+def has_more_parts(values: Sequence[Any], limit: int) -> bool:
+    """Return whether ``values`` and the values nested in them are more than ``limit``. Visits no more than that."""
+    pending = [values]
+    limit -= len(values)
+    while pending and limit >= 0:
+        for cls, some in _by_class(pending.pop()):
+            is_collection = issubclass(cls, dict | list | tuple | set | frozenset)
+            limit -= sum(map(len, some)) if is_collection else len(some) * len(_deep_fields(cls))
+            if limit >= 0:
+                pending += [inner for _, inner in _inside(cls, some, "")]
+    return limit < 0
+
+
+def _by_class(values: Sequence[Any]) -> list[tuple[Any, list[Any]]]:
+    classes: set[Any] = {*map(type, values)}
+    return [(cls, [each for each in values if type(each) is cls]) for cls in classes - _ATOMS]
+
+
+def _inside(cls: Any, values: Sequence[Any], name: str) -> list[tuple[str, Sequence[Any]]]:
+    """Return the paths and the values directly inside instances of a class, as far as they may be mutable."""
+    if issubclass(cls, dict):
+        return [(f"{name}[...]", [*chain.from_iterable(each.values() for each in values)])]
+    if issubclass(cls, list | tuple):
+        return [(f"{name}[...]", [*chain.from_iterable(values)])]
+    return [(f"{name}.{each}" if name else each, [*map(attrgetter(each), values)]) for each in _deep_fields(cls)]
 
 
 @cache

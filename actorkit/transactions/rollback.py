@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pickle
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
 from actorkit.persistence.entity import Entity
+from actorkit.persistence.undo.log import UndoLog
 
 __all__ = ["Rollback"]
 
@@ -15,32 +17,39 @@ _COPIED_MAX_BYTES: Final = 100_000
 
 
 class Rollback:
-    """An entity's version, and a copy of its state if that is cheap. The copy never leaves the process."""
+    """An entity's version, and an undo log. Where such a log does not work, a small state is copied instead."""
 
-    __slots__ = ("_copy", "_entity", "version")
+    __slots__ = ("_copy", "_entity", "log", "version")
 
-    def __init__(self, entity: Entity, *, copies: bool) -> None:
+    def __init__(self, entity: Entity, handlers: Sequence[str]) -> None:
+        """Prepare for running these handlers. With none, only a recovery can undo events."""
         self._entity = entity
         self.version = entity.sequence
         self._copy: bytes | None = None
-        if copies and entity.size_bytes < _COPIED_MAX_BYTES:
-            # A state whose class is defined in a function, for example, cannot be pickled.
-            with suppress(Exception):
-                self._copy = pickle.dumps(entity.state, pickle.HIGHEST_PROTOCOL)
+        self.log: UndoLog | None = None
+        if handlers:
+            policy = entity.services.undo
+            self.log = policy.begin(entity.entity_type, handlers)
+            is_doubtful = self.log.why_incomplete or entity.entity_type in policy.irreversible
+            if is_doubtful and entity.size_bytes < _COPIED_MAX_BYTES:
+                # A state whose class is defined in a function, for example, cannot be pickled.
+                with suppress(Exception):
+                    self._copy = pickle.dumps(entity.state, pickle.HIGHEST_PROTOCOL)
 
-    def restore(self) -> bool:
-        """Undo the events that were emitted since. Return False if the entity must be recovered from the journal."""
+    def restore(self, *, has_failed: bool = False) -> bool:
+        """Undo the events that were emitted since. Return False if the entity must be recovered from the journal.
+
+        A handler that ``has_failed`` may have changed the state without an event. A complete log rules that out.
+        """
         entity = self._entity
-        if entity.sequence == self.version:
+        if entity.sequence == self.version and not has_failed:
             return True
-        if self._copy is not None:
+        if self.log is not None and entity.undo(self.log, self.version):
+            return True
+        if self._copy is not None and not has_failed:
             with suppress(Exception):
                 state = pickle.loads(self._copy)  # noqa: S301 - this process made the bytes
                 # Unpickling runs code of the user's, such as ``__post_init__``, which may change a value.
                 if pickle.dumps(state, pickle.HIGHEST_PROTOCOL) == self._copy:
-                    # The old instance may have cached something from the discarded state.
-                    actor = entity.entity_type.cls()
-                    actor.attach(entity)
-                    entity.actor, entity.state, entity.sequence = actor, state, self.version
-                    return True
+                    return entity.go_back(state, self.version)
         return False

@@ -57,10 +57,10 @@ class Work:
         self._call = call
         hop: Hop = call.args[0]
         self._hop = hop
-        # The only call of the last entity is never undone for another call's sake.
-        may_be_undone = len(hop.stops[0].requests) > 1 or len(hop.stops) > 1 or hop.rejected is not None
-        self._rollback = Rollback(entity, copies=call.handler.kind.writes and may_be_undone)
+        handlers = [each.handler for each in hop.stops[0].requests] if call.handler.kind.writes else []
+        self._rollback = Rollback(entity, handlers)
         self._decision = Decision(entity, call, max(entity.services.clock.wall_us(), entity.time_us))
+        self._decision.undo = self._rollback.log
         self._emitters: list[str] = []
         """The handlers that have emitted events."""
         self.version = entity.sequence
@@ -90,9 +90,8 @@ class Work:
 
     def roll_back(self) -> bool:
         """Undo the calls. Return False if the entity must be recovered from the journal instead."""
-        # A handler that has failed may have changed the state without an event.
         has_failed = self._failed is not None and isinstance(self._failed[1], HandlerFailed)
-        return not has_failed and self._rollback.restore()
+        return self._rollback.restore(has_failed=has_failed)
 
     def report_failure_of(self, index: int | None) -> CallError | None:
         """If the call with this index has failed here, log that and return its error."""

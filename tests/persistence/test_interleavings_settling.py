@@ -249,6 +249,7 @@ async def test_stopping_ends_every_call_wherever_it_is(nodes: Nodes) -> None:
         assert await first.get(Account, id).put(1) == 1
     accounts = {id: first.get(Account, id) for id in own}
     assert isinstance(await outcome(accounts[looked_up].boom()), HandlerFailed), "it knows no keys any more"
+    first.region.services.undo.failing.clear()  # So the next failure ends its activation too.
     journal.hold()
     journal.script.append(lost_in_doubt)
     calls = {

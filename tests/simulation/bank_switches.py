@@ -70,7 +70,9 @@ def _promises_are_never_outdated() -> list[Any]:
 
 
 def _nothing_is_rolled_back() -> list[Any]:
-    def restored(self: Rollback) -> bool:
+    def restored(self: Rollback, *, has_failed: bool) -> bool:
+        if has_failed:
+            return False
         self._entity.sequence = self.version
         return True
 

@@ -1,0 +1,224 @@
+"""Encodes, checks and decodes a large value in slices, between which the event loop runs other work.
+
+The bytes are ordinary MessagePack, so either side may also handle them in one piece. Dicts, lists, sets, structs and
+dataclasses are sliced, at any depth. A value of another declared type, such as a Pydantic model, is one slice.
+"""
+
+# These are values of the user's types.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import AsyncIterator, Callable, Iterator
+from functools import cache
+from itertools import islice
+from types import NoneType, UnionType
+from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from actorkit.serialization.encoding import encoder_of
+from actorkit.serialization.models import loaded
+from actorkit.serialization.values import SharedObjects, find_alteration, has_more_parts
+
+__all__ = ["decode_in_slices", "encode_in_slices"]
+
+_SLICE_PARTS: Final = 2_000
+_SLICE_BYTES: Final = 200_000
+_ARRAY_32: Final = b"\xdd"
+_MAP_32: Final = b"\xdf"
+
+
+class _First(msgspec.Struct, array_like=True):
+    """Decodes the first element of an array, and skips the others."""
+
+    element: msgspec.Raw
+
+
+async def encode_in_slices(value: Any, *, checks: bool) -> list[bytes]:
+    """Return the pieces of a struct's encoding. The struct must not change meanwhile, nor be used afterwards.
+
+    With ``checks``, raises ``ValueError`` if it would be decoded as a different value.
+    """
+    return await _Encoder(encoder_of(value.__class__), checks).encode(value, value.__class__, "")
+
+
+class _Encoder:
+    def __init__(self, encode: Callable[[Any], bytes], checks: bool) -> None:
+        self._encode = encode
+        self._checks = checks
+        self._shared = SharedObjects()
+
+    async def encode(self, value: Any, declared: Any, name: str) -> list[bytes]:
+        inner, cls = _without_none(declared), value.__class__
+        is_container = cls in (dict, list, set) and get_origin(inner) is cls
+        if not (is_container or (cls is inner and _fields(cls))) or not has_more_parts([value], _SLICE_PARTS):
+            return [await self._encode_slice(value, declared, name, [value], name)]
+        _require(self._shared.add(name, [value]))
+        if is_container:
+            return await self._encode_container(value, inner, name)
+        pieces = await self.encode_record(value, name)
+        if self._checks and hasattr(cls, "__post_init__"):
+            again = cls(**{field: getattr(value, field) for field, _, _ in _fields(cls)})
+            if await _Encoder(self._encode, False).encode_record(again, name) != pieces:
+                raise ValueError(f"{name or 'the value'} is changed by its __post_init__ when it is read back")
+        return pieces
+
+    async def encode_record(self, value: Any, name: str) -> list[bytes]:
+        config = getattr(value, "__struct_config__", None)
+        is_array = config is not None and config.array_like
+        fields = [each for each in _fields(value.__class__) if is_array or getattr(value, each[0]) is not msgspec.UNSET]
+        count, pieces = len(fields), list[bytes]()
+        if config is not None and config.tag is not None:
+            count += 1
+            pieces += [b"" if is_array else self._encode(config.tag_field), self._encode(config.tag)]
+        for field, stored_name, declared in fields:
+            pieces.append(b"" if is_array else self._encode(stored_name))
+            pieces += await self.encode(getattr(value, field), declared, f"{name}.{field}" if name else field)
+        return [_header(_ARRAY_32 if is_array else _MAP_32, count), *pieces]
+
+    async def _encode_container(self, value: Any, declared: Any, name: str) -> list[bytes]:
+        is_dict, types = isinstance(value, dict), get_args(declared)
+        pieces = [_header(_MAP_32 if is_dict else _ARRAY_32, len(value))]
+        keys = iter(value)
+        for elements in _runs(iter(value.values() if is_dict else value)):
+            if len(elements) == 1 and has_more_parts(elements, _SLICE_PARTS):
+                if is_dict:
+                    pieces += await self.encode(next(keys), types[0], f"a key of {name}")
+                pieces += await self.encode(elements[0], types[-1], f"{name}[...]")
+            else:
+                part: Any = dict(zip(islice(keys, len(elements)), elements, strict=True)) if is_dict else elements
+                part = set(part) if isinstance(value, set) else part
+                data = await self._encode_slice(part, declared, name, elements, f"{name}[...]")
+                pieces.append(bytes(_open(memoryview(data))[1]))
+        return pieces
+
+    async def _encode_slice(self, value: Any, declared: Any, name: str, objects: list[Any], path: str) -> bytes:
+        """Encode and check a value. ``objects`` are its outermost parts that belong to the whole, at ``path``."""
+        try:
+            data = self._encode(value)
+        except Exception as error:
+            raise ValueError(f"{name} cannot be encoded: {error}") from error
+        if self._checks:
+            _require(find_alteration(value, _decoder(declared)(data), name) or self._shared.find(path, objects))
+        await asyncio.sleep(0)
+        return data
+
+
+def _require(why_not: str | None) -> None:
+    if why_not is not None:
+        raise ValueError(why_not)
+
+
+def _runs(elements: Iterator[Any]) -> Iterator[list[Any]]:
+    """Yield the elements in runs that are small enough for one slice, or have only one element."""
+    while run := list(islice(elements, _SLICE_PARTS // 2)):
+        pending = [run]
+        while pending:
+            run = pending.pop()
+            if len(run) > 1 and has_more_parts(run, _SLICE_PARTS):
+                pending += [run[len(run) // 2 :], run[: len(run) // 2]]
+            else:
+                yield run
+
+
+async def decode_in_slices(data: bytes | memoryview, declared: Any) -> Any:
+    """Decode a value, with the result and the exceptions of ``msgspec.msgpack.decode``."""
+    inner = _without_none(declared)
+    cls: Any = get_origin(inner) or inner
+    if len(data) <= _SLICE_BYTES or not ((cls in (dict, list, set) and get_args(inner)) or _fields(inner)):
+        return _decoder(declared)(data)
+    await asyncio.sleep(0)
+    if cls not in (dict, list, set):
+        return await _decode_record(data, cls)
+    result, types = cast("Any", cls()), get_args(inner)
+    add = result.extend if cls is list else result.update
+    count, body = _open(memoryview(data))
+    async for length, run in _encoded_runs(count, body, 2 if cls is dict else 1):
+        if length > 1 or len(run) <= _SLICE_BYTES:
+            add(_decoder(inner)(_header(_MAP_32 if cls is dict else _ARRAY_32, length) + run))
+        elif cls is dict:
+            end = _end_of(1, 2, run)
+            result[_decoder(types[0])(run[:end])] = await decode_in_slices(run[end:], types[1])
+        else:
+            add([await decode_in_slices(run, types[0])])
+    return result
+
+
+async def _decode_record(data: bytes | memoryview, cls: Any) -> Any:
+    config, fields = getattr(cls, "__struct_config__", None), _fields(cls)
+    if config is not None and config.array_like:
+        values = _decoder(list[msgspec.Raw])(data)[config.tag is not None :]
+        stored = {name: each for (_, name, _), each in zip(fields, values, strict=False)}
+    else:
+        stored = _decoder(dict[str, msgspec.Raw])(data)
+    given = {
+        field: await decode_in_slices(memoryview(stored[name]), declared)
+        for field, name, declared in fields
+        if name in stored
+    }
+    try:
+        return cls(**given)
+    except (TypeError, ValueError) as error:
+        raise msgspec.ValidationError(str(error)) from error
+
+
+async def _encoded_runs(count: int, body: memoryview, width: int) -> AsyncIterator[tuple[int, memoryview]]:
+    """Halve ``count`` encoded elements of ``width`` values each, and yield the length and the bytes of each run."""
+    pending = [(count, body)]
+    while pending:
+        count, body = pending.pop()
+        await asyncio.sleep(0)
+        if count == 1 or len(body) <= _SLICE_BYTES:
+            yield count, body
+        else:
+            half = count // 2
+            end = _end_of(half * width, count * width, body)
+            pending += [(count - half, body[end:]), (half, body[:end])]
+
+
+def _end_of(first: int, count: int, body: memoryview) -> int:
+    """Return the size of the ``first`` of ``count`` encoded values. Read as a nested array, they create no objects."""
+    header = _header(_ARRAY_32, first)
+    nested = _header(_ARRAY_32, 1 + count - first) + header + body
+    return len(_decoder(_First)(nested).element) - len(header)
+
+
+def _header(kind: bytes, count: int) -> bytes:
+    return kind + count.to_bytes(4)
+
+
+def _open(data: memoryview) -> tuple[int, memoryview]:
+    """Return the number of elements of an encoded array or map, and their bytes."""
+    if 0x80 <= data[0] <= 0x9F:
+        return data[0] & 0x0F, data[1:]
+    end = 3 if data[0] in (0xDC, 0xDE) else 5
+    return int.from_bytes(data[1:end]), data[end:]
+
+
+@cache
+def _decoder(declared: Any) -> Callable[[Any], Any]:
+    return msgspec.msgpack.Decoder(declared, dec_hook=loaded).decode
+
+
+def _without_none(declared: Any) -> Any:
+    members = get_args(declared) if get_origin(declared) in (Union, UnionType) else ()
+    others = [each for each in members if each is not NoneType]
+    return others[0] if len(others) == 1 else declared
+
+
+@cache
+def _fields(cls: Any) -> tuple[tuple[str, str, Any], ...]:
+    """Return the name, the stored name and the type of each field, if the class can be built from exactly these."""
+    if not isinstance(cls, type) or getattr(cls, "__parameters__", None):
+        return ()
+    if issubclass(cls, msgspec.Struct):
+        return tuple((each.name, each.encode_name, each.type) for each in msgspec.structs.fields(cls))
+    if not dataclasses.is_dataclass(cls) or not all(each.init for each in dataclasses.fields(cls)):
+        return ()
+    if getattr(getattr(cls.__init__, "__code__", None), "co_filename", "") != "<string>":
+        return ()
+    hints = get_type_hints(cls, include_extras=True)
+    return tuple((each.name, each.name, hints[each.name]) for each in dataclasses.fields(cls))

@@ -1,0 +1,152 @@
+"""Compiles a copy of a user's function that reports its assignments and calls to the current ``UndoLog``.
+
+``x.a = v`` becomes ``log.attribute(x, "a").a = v``, ``x[k]`` becomes ``log.items(x)[k]``, and ``f(v)`` becomes
+``log.call(f)(v)``. The copy has the original's globals, closure and line numbers.
+"""
+
+from __future__ import annotations
+
+import ast
+import linecache
+import threading
+import warnings
+from collections.abc import Iterator
+from copy import deepcopy
+from functools import lru_cache
+from types import CodeType, FunctionType
+from typing import Any, Final
+
+__all__ = ["current", "instrumented", "is_instrumented", "syntax_of"]
+
+_PLACEHOLDER: Final = "<actorkit.persistence.undo>"
+"""The constant that stands for ``current`` in the compiled code. A global name would need the user's namespace."""
+_CACHED_MAX: Final = 4096
+_OPERATIONS: Final = {"Mult": "mul", "MatMult": "matmul", "Div": "truediv"}
+"""The operators whose special methods are not named after their syntax nodes."""
+
+
+class _Current(threading.local):
+    log: Any = None
+
+
+current: Final = _Current()
+
+
+def instrumented(function: FunctionType) -> FunctionType | None:
+    """Return the reporting form of a function, or ``None`` if its source is missing or differs from the loaded code."""
+    code = _instrumented(function.__code__, function.__code__.co_filename)
+    if code is None:
+        return None
+    copy = FunctionType(code, function.__globals__, function.__name__, function.__defaults__, function.__closure__)
+    copy.__kwdefaults__ = function.__kwdefaults__
+    return copy
+
+
+def is_instrumented(code: CodeType) -> bool:
+    """Return whether code reports its changes, as a lambda in an instrumented function does."""
+    return bool(code.co_consts) and code.co_consts[-1] is current
+
+
+def syntax_of(code: CodeType) -> ast.AST | None:
+    """Return the definition of a function, or ``None`` if its source is missing."""
+    found = [
+        node
+        for statement in _statements_around(code)
+        for node in ast.walk(statement)
+        if isinstance(node, ast.FunctionDef | ast.Lambda)
+        and (_first_line(node), getattr(node, "name", "<lambda>")) == (code.co_firstlineno, code.co_name)
+    ]
+    return found[0] if len(found) == 1 else None
+
+
+@lru_cache(_CACHED_MAX)
+def _instrumented(code: CodeType, path: str) -> CodeType | None:
+    if is_instrumented(code):
+        return code
+    tree, compiled = _module(path)
+    if code not in compiled:
+        return None
+    future = [each for each in tree.body if isinstance(each, ast.ImportFrom) and each.module == "__future__"]
+    module = _Reporting().visit(ast.Module(deepcopy([*future, *_statements_around(code)]), []))
+    found = [
+        each
+        for each in _nested(compile(ast.fix_missing_locations(module), path, "exec", dont_inherit=True))
+        if (each.co_qualname, each.co_firstlineno) == (code.co_qualname, code.co_firstlineno)
+    ]
+    return _bound(found[0]) if len(found) == 1 and found[0].co_freevars == code.co_freevars else None
+
+
+@lru_cache(16)
+def _module(path: str) -> tuple[ast.Module, list[CodeType]]:
+    source = "".join(linecache.getlines(path))
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            return ast.parse(source), list(_nested(compile(source, path, "exec", dont_inherit=True)))
+    except (SyntaxError, ValueError, RecursionError):
+        return ast.Module([], []), []
+
+
+def _statements_around(code: CodeType) -> list[ast.stmt]:
+    tree, _ = _module(code.co_filename)
+    return [each for each in tree.body if _first_line(each) <= code.co_firstlineno <= (each.end_lineno or 0)]
+
+
+def _first_line(node: ast.stmt | ast.expr) -> int:
+    decorators: list[ast.expr] = getattr(node, "decorator_list", [])
+    return decorators[0].lineno if decorators else node.lineno
+
+
+def _nested(code: CodeType) -> Iterator[CodeType]:
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield each
+            yield from _nested(each)
+
+
+def _bound(code: CodeType) -> CodeType:
+    """Replace the placeholder by ``current``. That is also added as the last constant, to mark the code."""
+    constants = [_bound(each) if isinstance(each, CodeType) else each for each in code.co_consts]
+    constants = [current if type(each) is str and each == _PLACEHOLDER else each for each in constants]
+    return code.replace(co_consts=(*constants, current))
+
+
+def _report(method: str, *args: ast.expr) -> ast.expr:
+    log = ast.Attribute(ast.Constant(_PLACEHOLDER), "log", ast.Load())
+    return ast.Call(ast.Attribute(log, method, ast.Load()), list(args), [])
+
+
+class _Reporting(ast.NodeTransformer):
+    def visit_Attribute(self, node: ast.Attribute) -> ast.AST:
+        self.generic_visit(node)
+        # The compiler renames an attribute with two leading underscores, and ``__dict__`` bypasses ``attribute``.
+        if isinstance(node.ctx, ast.Store) and not node.attr.startswith("__"):
+            node.value = _report("attribute", node.value, ast.Constant(node.attr))
+        elif not isinstance(node.ctx, ast.Load) or node.attr == "__dict__":
+            node.value = _report("unknown", node.value, ast.Constant(f"uses {node.attr}"))
+        return node
+
+    def visit_Subscript(self, node: ast.Subscript) -> ast.AST:
+        self.generic_visit(node)
+        node.value = _report("read" if isinstance(node.ctx, ast.Load) else "items", node.value)
+        return node
+
+    def visit_Call(self, node: ast.Call) -> ast.AST:
+        self.generic_visit(node)
+        node.func = _report("call", node.func)
+        return node
+
+    def visit_AugAssign(self, node: ast.AugAssign) -> list[ast.AST]:
+        """Spell ``x[k] += v`` out, with ``x`` and ``k`` in variables so that each is still evaluated once."""
+        statements: list[ast.AST] = []
+        target = node.target
+        for part in ("value", "slice"):
+            if hasattr(target, part):
+                statements.append(ast.Assign([ast.Name(f".{part}", ast.Store())], self.visit(getattr(target, part))))
+                setattr(target, part, ast.Name(f".{part}", ast.Load()))
+        operation = type(node.op).__name__
+        method = f"__i{_OPERATIONS.get(operation, operation.lower().removeprefix('bit'))}__"
+        old = deepcopy(target)
+        old.ctx = ast.Load()
+        new = _report("in_place", self.visit(old), ast.Constant(method), self.visit(node.value))
+        statements.append(ast.Assign([self.visit(target)], new))
+        return [ast.copy_location(each, node) for each in statements]

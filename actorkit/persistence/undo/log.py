@@ -1,0 +1,335 @@
+"""The inverses of the changes that ``@applies`` methods have made to a state during one call."""
+
+# These are values of the user's types.
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
+from __future__ import annotations
+
+import operator
+import re
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Iterator
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import partial
+from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType, ModuleType
+from typing import Any, Final
+from uuid import UUID
+
+from msgspec.structs import force_setattr
+
+from actorkit.persistence.undo.instrumenting import current, instrumented, is_instrumented
+from actorkit.persistence.undo.purity import changes_implicitly, may_change
+from actorkit.serialization.fingerprint import is_own_module
+from actorkit.serialization.model_types import is_model
+from actorkit.serialization.values import fields_of
+
+__all__ = ["UndoLog"]
+
+_STEPS_MAX: Final = 1_000_000
+_SMALL_MAX: Final = 500
+"""A container with at most this many elements is copied whenever a change has no cheaper inverse."""
+_MISSING: Final = object()
+_IDENTICAL_IF_EQUAL: Final = frozenset({str, bytes, int, UUID, date, type(None)})
+_ATOMS: Final = _IDENTICAL_IF_EQUAL | {bool, float, Decimal, datetime, time, timedelta}
+_IMMUTABLE: Final = _ATOMS | {tuple, frozenset, re.Pattern, re.Match}
+_DICTS: Final = frozenset({dict, defaultdict, Counter})
+_CONTAINERS: Final = _DICTS | {list, set, deque, OrderedDict, bytearray}
+_MODEL_SLOTS: Final = ("__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
+_HARMLESS: Final = frozenset(map(id, (len, isinstance, super, int, float, str, bool, abs, round, range, type, getattr)))
+_READING_METHODS: Final = frozenset(
+    {
+        *("copy", "count", "difference", "elements", "fromkeys", "get", "index", "intersection", "isdisjoint"),
+        *("issubset", "issuperset", "items", "keys", "model_copy", "model_dump", "most_common"),
+        *("symmetric_difference", "total", "union", "values", "_asdict", "_replace"),
+    }
+)
+_READING_MODULES: Final = frozenset(
+    {
+        *("builtins", "collections", "contextlib", "copy", "dataclasses", "datetime", "decimal", "itertools"),
+        *("math", "typing", "uuid"),
+    }
+)
+_READING_FUNCTIONS: Final = frozenset(
+    ["asdict", "astuple", "bisect_left", "bisect_right", "nlargest", "nsmallest", "reduce", "replace"]
+)
+_NOT_READING: Final = frozenset(["delattr", "eval", "exec", "helper", "inner", "vars"])
+"""The exceptions in ``_READING_MODULES``. The decorators of ``contextlib`` return ``helper`` and ``inner``."""
+_HEAPS: Final = frozenset({"heapq", "_heapq", "_bisect"})
+"""The modules whose functions change only their first argument."""
+
+
+class UndoLog:
+    """Records changes until ``undo`` reverses them. Instrumented code calls the methods from ``attribute`` on."""
+
+    __slots__ = ("_copied", "_copies_large", "_state", "_steps", "needs_large_copy", "why_incomplete")
+
+    def __init__(self, state: Any, *, copies_large: bool) -> None:
+        self._state = state
+        self._copies_large = copies_large
+        self._steps: list[tuple[Any, ...]] = []
+        """Each inverse is a function, followed by its arguments."""
+        self._copied: set[int] = set()
+        self.needs_large_copy = False
+        """True if only a copy of a large container reverses a change, such as a deletion in the middle of a dict."""
+        self.why_incomplete = ""
+
+    def apply(self, method: Any, state: Any, event: Any) -> object:
+        """Run an ``@applies`` method, and record its changes."""
+        outer, current.log = current.log, self
+        try:
+            return self.call(method)(state, event)
+        finally:
+            # A lambda or a generator of the method may outlive it, and needs a log then too.
+            current.log = outer or _IDLE
+
+    def keep_fields(self, state: Any) -> None:
+        """Record the fields of a state that is about to be emptied."""
+        for name in state.__struct_fields__:
+            self._add(force_setattr, state, name, getattr(state, name))
+
+    def undo(self) -> bool:
+        """Reverse the changes. Return False if that is not possible; the state must then be discarded."""
+        try:
+            while self._steps and not self.why_incomplete:
+                function, *args = self._steps.pop()
+                function(*args)
+        except Exception as error:  # noqa: BLE001 - the ``__hash__`` of a user's key may raise anything
+            self.why_incomplete = f"made a change whose inverse raised {error!r}"
+        return not self.why_incomplete
+
+    def _add(self, *step: Any) -> None:
+        if len(self._steps) >= _STEPS_MAX:
+            self.unknown(None, f"makes more than {_STEPS_MAX:,} changes")
+        elif not self.why_incomplete:
+            self._steps.append(step)
+
+    # ------------------------------------------------------------------------------------ reports of instrumented code
+
+    def attribute(self, target: Any, name: str) -> Any:
+        cls: Any = type(target)
+        if changes_implicitly(cls, self._state):
+            self.unknown(None, f"changes a {cls.__qualname__}, whose properties or special methods have side effects")
+        elif is_model(cls):
+            for slot in _MODEL_SLOTS:
+                part = getattr(target, slot)
+                self._add(object.__setattr__, target, slot, part)
+                if part is not None and id(part) not in self._copied:
+                    self._copy(part, is_cheap=True)
+        elif isinstance(cls.__setattr__, FunctionType) or not is_own_module(cls.__module__, self._state):
+            self.unknown(None, f"sets an attribute of a {cls.__qualname__}")
+        elif (old := getattr(target, name, _MISSING)) is _MISSING:
+            self._add(delattr, target, name)
+        else:
+            self._add(setattr, target, name, old)
+        return target
+
+    def read(self, target: Any) -> Any:
+        return _Items(self, target) if isinstance(target, defaultdict) else target
+
+    def items(self, target: Any) -> Any:
+        return _Items(self, target)
+
+    def in_place(self, target: Any, name: str, operand: Any) -> Any:
+        if hasattr(type(target), name):
+            self.before(target, name, [operand])
+        return getattr(operator, name)(target, operand)
+
+    def unknown(self, target: Any, what: str) -> Any:
+        self.why_incomplete = self.why_incomplete or what
+        return target
+
+    def call(self, function: Any) -> Any:
+        """Return what to call in place of ``function``."""
+        kind: Any = type(function)
+        if id(function) in _HARMLESS or self.why_incomplete:
+            return function
+        inner = function.__func__ if kind is MethodType else function
+        if type(inner) is FunctionType and is_own_module(str(inner.__globals__.get("__name__")), self._state):
+            reporting = instrumented(inner)
+            if reporting is None:
+                return self.unknown(function, f"runs {inner.__qualname__}, whose source is missing or has changed")
+            return MethodType(reporting, function.__self__) if kind is MethodType else reporting
+        if isinstance(function, type) and (fields_of(function) or issubclass(function, Enum)):
+            if changes_implicitly(function, self._state):
+                self.unknown(None, f"creates a {function.__qualname__}, whose special methods have side effects")
+            return function
+        return partial(self._call_library, function)
+
+    def _call_library(self, function: Any, /, *given: Any, **named: Any) -> Any:
+        args, values = list(given), [*given, *named.values()]
+        name, target = getattr(function, "__name__", ""), _receiver(function)
+        if not all(map(self._only_reads, filter(callable, values))):
+            self.unknown(None, f"passes a function with side effects to {name}")
+        elif function is setattr and len(args) > 1:
+            self.attribute(args[0], args[1])
+        elif function is next and args and type(args[0]).__module__ != "builtins":
+            self.unknown(None, "advances an iterator")
+        elif self._only_reads(function):
+            pass
+        elif target is not None:
+            self.before(target, name, args, named)
+        elif getattr(function, "__module__", "") in _HEAPS and args:
+            self.before(args[0], name, [])
+        elif not all(type(each) in _ATOMS for each in values) or not name:
+            self.unknown(None, f"passes a mutable value to {name or function}")
+        return function(*args, **named)
+
+    def _only_reads(self, function: Any) -> bool:
+        name, target = getattr(function, "__name__", ""), _receiver(function)
+        inner = getattr(function, "__func__", function)
+        module = getattr(inner, "__module__", None) or ""
+        if type(inner) is FunctionType and is_own_module(str(inner.__globals__.get("__name__")), self._state):
+            return is_instrumented(inner.__code__) or not may_change(inner, type(target), self._state)
+        if target is not None:
+            return (target if isinstance(target, type) else type(target)) in _IMMUTABLE or name in _READING_METHODS
+        if isinstance(function, type) and is_own_module(module, self._state):
+            return not changes_implicitly(function, self._state)
+        if isinstance(function, operator.itemgetter | operator.attrgetter):
+            return True
+        if module in _READING_MODULES:
+            return name not in _NOT_READING and function is not setattr
+        return name in _READING_FUNCTIONS
+
+    # ------------------------------------------------------------------------------------------------------ containers
+
+    def before(self, target: Any, method: str, args: list[Any], named: Any = None) -> None:
+        """Record the inverse of a container's method, which may still fail. An iterator in ``args`` may be replaced."""
+        cls: Any = type(target)
+        if id(target) in self._copied or self.why_incomplete:
+            return
+        if cls not in _CONTAINERS:
+            self.unknown(None, f"calls {method} of a {cls.__qualname__}")
+        elif cls is list and (span := _span(target, method, args)) is not None:
+            self._add(_restore_span, target, span.start, len(target) - span.stop, target[span])
+        elif cls is deque and method == "append" and target.maxlen is None:
+            self._add(_truncate, target, len(target))
+        elif named or not (self._before_dict if cls in _DICTS else self._before_set)(target, method, args):
+            self._copy(target, is_cheap=method in ("clear", "sort", "reverse") or len(target) <= _SMALL_MAX)
+
+    def _before_dict(self, target: dict[Any, Any], method: str, args: list[Any]) -> bool:
+        if method in ("__setitem__", "setdefault") and args:
+            self._keep_key(target, args[0])
+        elif (method == "update" or (method, type(target)) == ("__ior__", dict)) and args and type(args[0]) is dict:
+            for key in args[0]:
+                self._keep_key(target, key)
+        elif method == "update" and args and type(target) is dict and isinstance(args[0], Iterator | list):
+            args[0] = _noting(map(tuple, args[0]), lambda pair: self._keep_key(target, pair[0]) if pair else None)
+        elif method == "popitem" or (method in ("__delitem__", "pop") and args):
+            if target and (not args or args[0] in target):
+                # A dict adds keys only at its end, so no other key can be put back in its place.
+                last = next(reversed(target))
+                if args and args[0] != last:
+                    return False
+                self._add(target.__setitem__, last, target[last])
+        else:
+            return False
+        return True
+
+    def _keep_key(self, target: dict[Any, Any], key: Any) -> None:
+        if key in target:
+            self._add(target.__setitem__, key, target[key])
+        else:
+            self._add(_truncate, target, len(target))
+
+    def _before_set(self, target: Any, method: str, args: list[Any]) -> bool:
+        if type(target) is not set or len(args) != 1:
+            return False
+        elements: Any = args if method in ("add", "discard", "remove") else args[0]
+        if method in ("add", "update", "__ior__"):
+            noted = _noting(elements, lambda each: None if each in target else self._add(target.discard, each))
+            if isinstance(elements, Collection):
+                deque(noted, 0)
+            else:
+                args[0] = noted
+            return True
+        removes = method in ("discard", "remove", "difference_update", "__isub__")
+        if removes and isinstance(elements, Collection) and all(map(_is_identical_if_equal, elements)):
+            self._add(target.update, [each for each in elements if each in target])
+            return True
+        return False
+
+    def _copy(self, target: Any, *, is_cheap: bool) -> None:
+        self.needs_large_copy |= not is_cheap
+        if is_cheap or self._copies_large:
+            self._copied.add(id(target))
+            self._add(_restore_copy, target, target.copy())
+        else:
+            self.unknown(None, f"changes a large {type(target).__name__} in a way that only a copy of it can reverse")
+
+
+class _Items:
+    """Stands for a container in one subscription, such as ``container[key] = value``."""
+
+    __slots__ = ("_log", "_target")
+
+    def __init__(self, log: UndoLog, target: Any) -> None:
+        self._log = log
+        self._target = target
+
+    def __getitem__(self, key: Any) -> Any:
+        if key not in self._target:
+            self._log.before(self._target, "__setitem__", [key])
+        return self._target[key]
+
+    def __setitem__(self, key: Any, value: Any) -> None:
+        self._log.before(self._target, "__setitem__", [key])
+        self._target[key] = value
+
+    def __delitem__(self, key: Any) -> None:
+        self._log.before(self._target, "__delitem__", [key])
+        del self._target[key]
+
+
+def _receiver(function: Any) -> Any:
+    is_method = isinstance(function, MethodType | BuiltinMethodType | MethodWrapperType)
+    return function.__self__ if is_method and not isinstance(function.__self__, ModuleType) else None
+
+
+def _is_identical_if_equal(value: Any) -> bool:
+    if type(value) is tuple:
+        return all(map(_is_identical_if_equal, value))
+    return type(value) in _IDENTICAL_IF_EQUAL or isinstance(value, Enum)
+
+
+def _noting(values: Iterable[Any], note: Callable[[Any], None]) -> Iterator[Any]:
+    for each in values:
+        note(each)
+        yield each
+
+
+def _span(target: list[Any], method: str, args: list[Any]) -> slice | None:
+    """Return the part of a list that a method replaces, or ``None`` if that is not known."""
+    size = len(target)
+    if method in ("append", "extend", "__iadd__"):
+        return slice(size, size)
+    index: Any = args[0] if args else -1
+    if method == "remove":
+        index = target.index(index) if index in target else size
+    elif method not in ("__setitem__", "__delitem__", "pop", "insert"):
+        return None
+    if isinstance(index, int):
+        index = slice(index, index if method == "insert" else index + 1 or None)
+    if type(index) is not slice or index.step is not None:
+        return None
+    start, stop, _ = index.indices(size)
+    return slice(start, max(start, stop))
+
+
+def _restore_span(target: list[Any], start: int, after: int, old: list[Any]) -> None:
+    target[start : len(target) - after] = old
+
+
+def _truncate(target: Any, size: int) -> None:
+    while len(target) > size:
+        (target.popitem if isinstance(target, dict) else target.pop)()
+
+
+def _restore_copy(target: Any, old: Any) -> None:
+    target.clear()
+    (target.update if isinstance(target, dict | set) else target.extend)(old)
+
+
+_IDLE: Final = UndoLog(object, copies_large=False)
+_IDLE.why_incomplete = "runs outside of a call"

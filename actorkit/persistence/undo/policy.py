@@ -1,0 +1,70 @@
+"""Decides which calls of a node record an ``UndoLog``, and learns from those that were undone."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+import structlog
+
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo.purity import changes_implicitly, classes_in, may_change
+
+__all__ = ["UndoPolicy"]
+
+_CALLS_THAT_COPY = 100
+"""After a rollback that needed the copy of a large container, this many calls of the type may make such copies.
+
+Together they cost about as much as the one recovery that they may prevent.
+"""
+_log = structlog.get_logger("actorkit.persistence")
+
+
+class UndoPolicy:
+    """Creates the undo logs of one node. Its collections have at most one entry for each entity type and handler."""
+
+    def __init__(self) -> None:
+        self.failing: set[tuple[str, str]] = set()
+        """The entity type and the name of each command that has raised an exception after it emitted."""
+        self.irreversible: set[EntityType] = set()
+        """The entity types whose logs have been incomplete."""
+        self._obstacles: dict[tuple[EntityType, str], str] = {}
+        self._copies_left: Counter[EntityType] = Counter()
+        self._reported: set[EntityType] = set()
+
+    def begin(self, entity_type: EntityType, handlers: Iterable[str], *, may_copy: bool = True) -> UndoLog:
+        """Return a log for a call of these handlers. It is incomplete at once if they may change the state directly."""
+        copies_large = may_copy and self._copies_left.get(entity_type, 0) > 0
+        if copies_large:
+            self._copies_left[entity_type] -= 1
+        log = UndoLog(entity_type.state, copies_large=copies_large)
+        for name in handlers:
+            obstacle = self._obstacles.get((entity_type, name))
+            if obstacle is None and name in entity_type.by_stored_name:
+                obstacle = self._obstacles[entity_type, name] = _obstacle(entity_type, name)
+            log.why_incomplete = log.why_incomplete or obstacle or ""
+        return log
+
+    def undo(self, entity_type: EntityType, log: UndoLog) -> bool:
+        """Reverse a call's changes. Return False if the state must be restored in another way."""
+        if log.needs_large_copy:
+            self._copies_left[entity_type] = _CALLS_THAT_COPY
+        if log.undo():
+            return True
+        if not log.needs_large_copy:
+            self.irreversible.add(entity_type)
+        if entity_type not in self._reported:
+            self._reported.add(entity_type)
+            _log.info("entity.not_undone", type=entity_type.name, why=f"the call {log.why_incomplete}")
+        return False
+
+
+def _obstacle(entity_type: EntityType, name: str) -> str:
+    cls, state = entity_type.cls, entity_type.state
+    for each in classes_in(state):
+        if changes_implicitly(each, state):
+            return f"uses {each.__qualname__}, whose properties or special methods have side effects"
+    if may_change(entity_type.functions[name], cls, state):
+        return f"runs {entity_type.by_stored_name[name].signature.where}, which may change the state without an event"
+    return ""

@@ -1,0 +1,108 @@
+"""A value that is encoded or decoded in slices is the same as one that is handled in one piece."""
+
+import asyncio
+from collections import defaultdict
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import Any
+from unittest.mock import patch
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from msgspec import UNSET, Struct, UnsetType, field
+from pydantic import BaseModel
+
+from actorkit.persistence import slices
+from actorkit.serialization.encoding import encoder_of
+from actorkit.serialization.models import loaded
+from actorkit.serialization.values import find_alteration
+
+
+class Packed(Struct, array_like=True, tag=True):
+    numbers: list[int]
+
+
+class Renamed(Struct, rename="camel", tag="renamed", omit_defaults=True, kw_only=True):
+    some_words: set[str] = field(default_factory=set)
+    unset: int | UnsetType = UNSET
+
+
+@dataclass
+class Plain:
+    rows: list[list[int]]
+
+
+class Model(BaseModel):
+    numbers: list[int]
+
+
+class Whole(Struct):
+    packed: dict[int, Packed] = {}
+    renamed: Renamed | None = None
+    plain: list[Plain] = []
+    models: dict[str, Model] = {}
+    times: dict[datetime, tuple[int, ...]] = {}
+    anything: Any = None
+
+
+NUMBERS = st.lists(st.integers(-(2**40), 2**40), max_size=20)
+TIMES = st.integers(0, 10**6).map(lambda n: datetime.fromtimestamp(n, timezone(timedelta(hours=n % 3))))
+WHOLES = st.builds(
+    Whole,
+    st.dictionaries(st.integers(0, 99), st.builds(Packed, NUMBERS)),
+    st.none() | st.builds(Renamed, some_words=st.sets(st.text("abc"))),
+    st.lists(st.builds(Plain, st.lists(NUMBERS, max_size=4)), max_size=4),
+    st.dictionaries(st.text("ab"), st.builds(Model, numbers=NUMBERS), max_size=3),
+    st.dictionaries(TIMES, NUMBERS.map(tuple), max_size=3),
+    NUMBERS,
+)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def small_slices():
+    with patch.object(slices, "_SLICE_PARTS", 6), patch.object(slices, "_SLICE_BYTES", 12):
+        yield
+
+
+def encoded(value):
+    return b"".join(asyncio.run(slices.encode_in_slices(value, checks=True)))
+
+
+@settings(max_examples=30)
+@given(WHOLES)
+def test_either_encoding_is_read_by_either_decoder(value):
+    for data in (encoded(value), encoder_of(Whole)(value)):
+        at_once = msgspec.msgpack.decode(data, type=Whole, dec_hook=loaded)
+        sliced = asyncio.run(slices.decode_in_slices(data, Whole))
+        assert find_alteration(value, at_once) is None
+        assert find_alteration(value, sliced) is None
+
+
+def test_an_object_in_two_slices_is_found():
+    packed = {number: Packed([number]) for number in range(20)}
+    with pytest.raises(ValueError, match=r"packed\[\.\.\.\] is the same object"):
+        encoded(Whole(packed | {20: packed[0]}))
+    numbers = list(range(20))
+    with pytest.raises(ValueError, match="is the same object"):
+        encoded(Whole({1: Packed(numbers)}, plain=[Plain([numbers])]))
+
+
+def test_an_alteration_in_any_slice_is_found():
+    with pytest.raises(ValueError, match="would be read back"):
+        encoded(Whole(plain=[Plain([list(range(20)), (1, 2)])]))
+    with pytest.raises(ValueError, match="defaultdict"):
+        encoded(Whole(defaultdict(list, {number: Packed([]) for number in range(20)})))
+
+
+class Growing(Struct):
+    numbers: list[int]
+
+    def __post_init__(self):
+        self.numbers.append(0)
+
+
+def test_a_post_init_that_changes_the_value_is_found():
+    with pytest.raises(ValueError, match="__post_init__"):
+        encoded(Growing(list(range(20))))
