@@ -135,6 +135,8 @@ class Call(CoroutineLike[R]):
         self.progress: Progress = "made"
         self.attempt = 1
         """Greater than 1 if the call may already have run. Its outcome is then first looked up in the journal."""
+        self.age_s = 0.0
+        """The time that has passed when the call begins here: on another node, or in its transaction's earlier hops."""
         self.trace = trace
         self.command_id = ""
         """The id of the call, which stays the same when the call is resent."""

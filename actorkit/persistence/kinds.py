@@ -36,6 +36,8 @@ class Kind:
     """True if the call runs one method of the entity's class."""
     is_transaction: bool = False
     """True if the call has no entity of its own, and goes to the node's coordinator of transactions."""
+    is_hop: bool = False
+    """True if the call carries a transaction to an entity. It may hold the entity, and later calls may overtake it."""
     is_forwarded: bool = False
     """True if the call is made on behalf of an earlier call, so that its fence is not the sending node's own."""
 
@@ -46,7 +48,7 @@ MESSAGES: Final = Kind(name="command", writes=True, carries_messages=True)
 """The kind of ``messages.DELIVERY``, the call by which the relay delivers messages and reminders."""
 TRANSACTION: Final = Kind(name="transaction", writes=True, takes_key=True, is_transaction=True)
 SNAPSHOT: Final = Kind(name="snapshot", writes=False, is_transaction=True)
-FIRST_HOP: Final = Kind(name="transaction", writes=True)
+FIRST_HOP: Final = Kind(name="transaction", writes=True, is_hop=True)
 """The kind of the call that carries a transaction from its coordinator to its first entity."""
-NEXT_HOP: Final = Kind(name="transaction", writes=True, is_forwarded=True)
-READING_HOP: Final = Kind(name="snapshot", writes=False)
+NEXT_HOP: Final = Kind(name="transaction", writes=True, is_hop=True, is_forwarded=True)
+READING_HOP: Final = Kind(name="snapshot", writes=False, is_hop=True)

@@ -25,6 +25,7 @@ from actorkit.persistence.services import EntityServices
 from actorkit.sharding.activation_queue import ActivationQueue
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
+from actorkit.transactions.holds import queue_by_age
 
 __all__ = ["Entities"]
 
@@ -153,7 +154,10 @@ class Entities:
                 entity.handle(call)
         elif len(entity.waiting) < self._services.settings.calls_max:
             call.context = copy_context()
-            entity.waiting.append(call)
+            if entity.held is not None and call.handler.kind.is_hop:
+                queue_by_age(entity.waiting, call)
+            else:
+                entity.waiting.append(call)
         else:
             what = f"the call queue of {entity.pid}"
             call.fail(Overloaded(what, limit=len(entity.waiting), setting="PersistenceSettings.calls_max"))

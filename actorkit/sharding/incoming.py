@@ -105,8 +105,8 @@ class Incoming:
         call.command_id, call.attempt, call.fence = message.command_id, message.attempt, message.driver
         call.remote = _Sending(self, sender, message.number, message.attempt)
         self._taken[sender][message.number] = call
+        call.age_s = message.age_s
         region.begin(call)
-        call.begun_s -= message.age_s
 
     def disconnected(self, sender: str) -> None:
         """Withdraw a disconnected node's queued calls, which could otherwise overtake the calls that it resends."""

@@ -266,7 +266,8 @@ class Region:
         call.order = self._order = order = self._order + 1
         call.command_id = call.command_id or f"{self._id_prefix}{order}"
         within_s = self.services.settings.deadline_default_s if call.deadline_s is None else call.deadline_s
-        call.begun_s = now_s = loop.time()
+        now_s = loop.time()
+        call.begun_s = now_s - call.age_s
         call.deadline = now_s + within_s
         bucket = self._deadlines.recent.get(within_s)
         call.bucket = bucket = self._deadlines.within(within_s) if bucket is None else bucket
@@ -335,6 +336,7 @@ class Region:
         for evicted in self._on_evicted:
             evicted(shard)
         self._promises.evicted(shard)
+        self._holds.end_wind_down(shard.number)
         unanswered = [call for call in self.memory.drop(shard) if not call.has_ended]
         for call in sorted([*unanswered, *self.routing.take_waiting(shard)], key=attrgetter("order")):
             if call.remote is not None:
@@ -346,6 +348,7 @@ class Region:
     def _acquired(self, shard: Shard, unbroken: bool, head: int) -> None:
         if not unbroken:
             self._views.taken_over(shard.number, shard.tenure, head)
+            self._holds.taken_over()
             # The entities and calls in memory belong to an earlier tenure.
             self.evict(shard)
         for stream in self._promises.served(shard):
@@ -367,7 +370,10 @@ class Region:
         return self.shards[number]
 
     def _may_hand_off(self, shard: Shard) -> bool:
-        return all(check(shard.number) for check in self._hand_off_checks)
+        if all(check(shard.number) for check in self._hand_off_checks):
+            return self._holds.wind_down(shard.number)
+        self._holds.end_wind_down(shard.number)
+        return False
 
     # --------------------------------------------------------------------------------------------------------- types
 

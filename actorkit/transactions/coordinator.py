@@ -195,6 +195,7 @@ class _Transaction:
         pid, within_s = PersistenceId.parse(stops[0].stream), self._remaining_s()
         first: Call[Verdict] = Call(NOWHERE, pid, READ, (hop,), None, within_s, self._trace)
         first.command_id = call.command_id
+        first.age_s = coordinator.services.loop.time() - call.begun_s
         if call.handler.kind.writes:
             first.handler, first.key = FIRST, call.key or call.command_id
             first.fence, first.attempt = call.fence, call.attempt

@@ -7,12 +7,16 @@ The rule: a transaction may wait for a held entity only if all the ranks that it
 that entity is held. Along any chain of waiting transactions the highest held rank then grows, so the chain cannot be a
 circle. A transaction that breaks the rule is sent back, and its coordinator runs it again.
 
+Hops wait at a held entity in the order of their transactions' age. In the order of arrival, a transaction would queue
+again at each entity and after each retry, and keep its earlier entities held meanwhile.
+
 Most holds end within milliseconds, so only those that last for a whole tick are checked.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from actorkit.errors import Unavailable
@@ -24,12 +28,37 @@ from actorkit.transactions.order import Loads
 
 if TYPE_CHECKING:
     import asyncio
+    from collections import deque
 
     from actorkit.journal.partitioned.store import PartitionedStore
 
-__all__ = ["Holds"]
+__all__ = ["Holds", "queue_by_age"]
 
 _TICK_S: Final = 0.02
+_WIND_DOWN_S: Final = 1.0
+"""The longest time that a hand-off waits for the holds in its shard to end."""
+_PASSED_MAX: Final = 256
+"""A hop looks at this many waiting calls for its place."""
+
+
+def queue_by_age(waiting: deque[Call[Any]], hop: Call[Any]) -> None:
+    """Queue a hop at a held entity, and move the hops of younger transactions behind it.
+
+    The hop passes no other kind of call, and no earlier hop of its own transaction.
+    """
+    others: list[Call[Any]] = []
+    younger: list[Call[Any]] = []
+    for _ in range(min(len(waiting), _PASSED_MAX)):
+        last = waiting[-1]
+        if not last.handler.kind.is_hop:
+            others.append(waiting.pop())
+        elif last.begun_s > hop.begun_s and (hop.key is None or last.key != hop.key):
+            younger.append(waiting.pop())
+        else:
+            break
+    waiting.extend(reversed(others))
+    waiting.append(hop)
+    waiting.extend(reversed(younger))
 
 
 class Holds:
@@ -53,6 +82,8 @@ class Holds:
         """The entities that were taken since the last tick, each with the rank under which it is held."""
         self._old: dict[Entity, Rank] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._leaving: dict[int, float] = {}
+        """The shards that are about to be handed off, each with the time until which it takes no new holds."""
 
     def close(self) -> None:
         if self._timer is not None:
@@ -66,10 +97,33 @@ class Holds:
                     return partition.why_stalled
         return ""
 
-    def visit(self, entity: Entity) -> int:
+    def wind_down(self, shard: int) -> bool:
+        """Take no new holds in a shard, and return True once it may be handed off.
+
+        A hand-off outdates the promises of held entities, and the last entity of each such transaction would have to
+        be recovered from the journal. The shard still takes calls, so two shards cannot wait for each other.
+        """
+        now_s = self._loop.time()
+        until_s = self._leaving.setdefault(shard, now_s + _WIND_DOWN_S)
+        return now_s >= until_s or all(entity.shard.number != shard for entity in chain(self._new, self._old))
+
+    def end_wind_down(self, shard: int) -> None:
+        self._leaving.pop(shard, None)
+
+    def is_winding_down(self, shard: int) -> bool:
+        return shard in self._leaving and self._loop.time() < self._leaving[shard]
+
+    def taken_over(self) -> None:
+        """Note that this node has acquired a shard, whose entities' loads it has not measured yet."""
+        self._loads.taken_over(self._loop.time())
+
+    def visit(self, entity: Entity, hop: Hop) -> int:
         """Count a transaction's visit to an entity, and return the entity's load level."""
-        waiting = len(entity.waiting or ())
-        return self._loads.visit(entity.stream, version=entity.sequence, waiting=waiting, now_s=self._loop.time())
+        waiting, now_s = len(entity.waiting or ()), self._loop.time()
+        known = hop.stops[0].level
+        return self._loads.visit(
+            entity.stream, version=entity.sequence, waiting=waiting, now_s=now_s, known=known, holds=len(hop.stops) > 1
+        )
 
     def add(self, entity: Entity, rank: Rank) -> None:
         """Record that a transaction holds an entity while it waits for its next one."""
@@ -99,4 +153,4 @@ class Holds:
             # An earlier attempt of this hop may have committed, so the sender must get an unknown outcome.
             call.fail(error)
         else:
-            call.reply(Verdict(error=error, try_again=True, levels={entity.stream: self.visit(entity)}))
+            call.reply(Verdict(error=error, try_again=True, levels={entity.stream: self.visit(entity, hop)}))

@@ -20,6 +20,12 @@ __all__ = ["KnownLevels", "Loads"]
 _WINDOW_S: Final = 1.0
 _BUSY_FROM: Final = 32
 """The load at which level 1 begins. Each further level begins at twice the load."""
+_CROWDED_FROM: Final = 4
+"""If this many calls wait for an entity that transactions hold, its level is higher by one for a window.
+
+The entity that comes first is held by all its transactions, so they would all end up waiting there. On a slow
+machine they do so without reaching level 1.
+"""
 _KNOWN_MAX: Final = 4096
 
 
@@ -29,6 +35,7 @@ class _Load(msgspec.Struct, gc=False):
     first_version: int
     level: int = 0
     visits: int = 0
+    crowded_until_s: float = float("-inf")
     measured: int = 0
     """The highest level that was measured in this window. ``level`` may be higher, because it falls slowly."""
 
@@ -40,12 +47,24 @@ class Loads:
         self._present: dict[str, _Load] = {}
         self._previous: dict[str, _Load] = {}
         self._until_s = float("-inf")
+        self._adopts_until_s = float("-inf")
 
-    def visit(self, stream: str, *, version: int, waiting: int, now_s: float) -> int:
+    def taken_over(self, now_s: float) -> None:
+        """Adopt the levels that callers know, for entities that have just moved here and are not measured yet.
+
+        They would otherwise start at level 0, so that a hand-off made the busiest entity the first to be held.
+        """
+        self._adopts_until_s = now_s + 2 * _WINDOW_S
+
+    def visit(
+        self, stream: str, *, version: int, waiting: int, now_s: float, known: int = 0, holds: bool = False
+    ) -> int:
         """Count a transaction's visit to an entity, and return the entity's level.
 
         The load is the growth of ``version`` in this second, which counts ordinary commands too, at no cost to them.
         Visits and ``waiting`` calls give only level 1, because most of them are at whichever entity comes first.
+        ``known`` is the level that the transaction's coordinator has assumed. ``holds`` is true if the visit is to
+        hold the entity.
         """
         if now_s >= self._until_s:
             self._previous = self._present if now_s < self._until_s + _WINDOW_S else {}
@@ -56,12 +75,17 @@ class Loads:
             if (before := self._previous.get(stream)) is not None:
                 # A load near the border of two levels must not change the order every second.
                 load.level = min(before.level, before.measured + 1)
+                load.crowded_until_s = before.crowded_until_s
+            elif now_s < self._adopts_until_s:
+                load.level = load.measured = known
         load.visits += 1
         calls = max(version - load.first_version, min(load.visits + waiting, _BUSY_FROM))
         if calls >= _BUSY_FROM:
             load.measured = max(load.measured, (calls // _BUSY_FROM).bit_length())
             load.level = max(load.level, load.measured)
-        return load.level
+        if holds and waiting >= _CROWDED_FROM and now_s >= load.crowded_until_s:
+            load.crowded_until_s = now_s + _WINDOW_S
+        return load.level + (now_s < load.crowded_until_s)
 
 
 class KnownLevels:

@@ -89,7 +89,7 @@ class Participant:
 
     def start(self) -> None:
         entity, hop = self._entity, self._hop
-        level = self._holds.visit(entity)
+        level = self._holds.visit(entity, hop)
         if level != hop.stops[0].level:
             self._levels[entity.stream] = level
             if hop.may_reorder and len(hop.stops) > 1 and (level, entity.stream) > hop.stops[1].rank:
@@ -131,6 +131,8 @@ class Participant:
         elif not is_last and not self._holds.is_reachable(PersistenceId.parse(hop.stops[1].stream)):
             # Holding this entity would only spread the failure.
             self._abort(_again(hop.stops[1].stream, "no node that can be reached serves its shard"))
+        elif not is_last and self._holds.is_winding_down(entity.shard.number):
+            self._abort(_again(entity.stream, "its shard is moving to another node"))
         elif may_store and self._holds.router is not None and (why := self._holds.why_stalled(hop)):
             self._abort(_again(entity.stream, why))
         elif may_store and not entity.services.features.is_on("transactions"):
@@ -223,6 +225,7 @@ class Participant:
         entity.services.loop.call_soon(self._begin, onward)
 
     def _begin(self, onward: Call[Verdict]) -> None:
+        onward.age_s = self._entity.services.loop.time() - self._call.begun_s
         self._holds.begin(onward).add_done_callback(partial(self._answered, onward.deadline))
 
     def _decide(self, hop: Hop, draft: Append | None) -> None:
