@@ -280,6 +280,11 @@ class Call(CoroutineLike[R]):
         elif not self.future.done():
             self._raise(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known"))
 
+    def expire_if_queued(self) -> None:
+        """Fail the call if it has had no effect yet. A running call may still get its real outcome."""
+        if self.progress == "queued":
+            self.expire()
+
 
 def _after_others(future: Any) -> Generator[Any, Any, Any]:
     # Mark the exception as retrieved now, because a caller that is cancelled meanwhile never retrieves it.

@@ -230,6 +230,10 @@ class OutputGate:
         # A promised append is committed already, whatever has happened to it. Raising the epoch stores it.
         is_unknown = append.fulfils or isinstance(result, AppendUncertain | JournalFailed)
         answer.lost = not is_unknown
+        call = answer.call
+        if answer.lost and append.events and call.progress == "running" and not call.handler.kind.carries_messages:
+            # The call has had no effect. If it expires before it is handled again, its caller may know that.
+            call.progress = "queued"
         if isinstance(result, JournalFailed):
             self.services.fatal(result)
         elif append.fulfils:

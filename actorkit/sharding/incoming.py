@@ -3,6 +3,9 @@
 A call runs only if it names the present tenure of its shard. Any other call is returned to its sender, and so is an
 accepted call whose shard moves before it is answered. The sender restores their order. Replies and returns are never
 dropped while the connection is open, because the sender would wait in vain.
+
+A call that has not run by its deadline fails exactly then, so that ``Unavailable`` arrives before the sender gives up
+with ``OutcomeUnknown``. The region's own deadlines are too coarse for that.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit._util.deadlines import LATE_MAX_S, Bucket, Deadlines
 from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
@@ -45,9 +49,17 @@ class _Sending(msgspec.Struct, eq=False):
     sender: str
     number: int
     attempt: int
+    bucket: Bucket | None = None
+
+    def expire(self) -> None:
+        """Set an exact timer, now that the call's deadline is near."""
+        if (call := self.incoming.taken.get(self.sender, {}).get(self.number)) is not None:
+            self.incoming.loop.call_at(call.deadline, call.expire_if_queued)
 
     def ended(self, call: Call[Any]) -> None:
         incoming = self.incoming
+        if self.bucket is not None:
+            self.bucket.pop(self, None)
         if not incoming.ended:
             incoming.loop.call_soon(incoming.send_replies)
         incoming.ended.append((self, call))
@@ -63,11 +75,12 @@ class Incoming:
     def __init__(self, region: Region, remoting: Remoting) -> None:
         self._region = region
         self._remoting = remoting
-        self._taken: defaultdict[str, dict[int, Call[Any]]] = defaultdict(dict)
+        self.taken: defaultdict[str, dict[int, Call[Any]]] = defaultdict(dict)
         """The accepted calls that have not ended, by sender and number."""
         self._returns: dict[str, dict[int, bool]] = {}
         """The calls to send back unanswered, by sender and call number. True marks one that may have taken effect."""
         self.loop = asyncio.get_running_loop()
+        self._near_deadlines = Deadlines(self.loop)
         self.ended: deque[tuple[_Sending, Call[Any]]] = deque()
         """Calls that have ended in this turn of the loop. Their replies are sent together after it."""
         self.received = 0
@@ -103,20 +116,29 @@ class Incoming:
             return
         call: Call[Any] = Call(region, pid, handler, args, message.key, message.remaining_s, message.trace)
         call.command_id, call.attempt, call.fence = message.command_id, message.attempt, message.driver
-        call.remote = _Sending(self, sender, message.number, message.attempt)
-        self._taken[sender][message.number] = call
+        call.remote = sending = _Sending(self, sender, message.number, message.attempt)
+        self.taken[sender][message.number] = call
         call.age_s = message.age_s
         region.begin(call)
+        if not handler.kind.writes or call.progress == "ended":
+            return
+        # Rounded down, so that many calls find their bucket in ``recent``.
+        near_s = (message.remaining_s - LATE_MAX_S) // LATE_MAX_S * LATE_MAX_S
+        if near_s > 0:
+            sending.bucket = self._near_deadlines.recent.get(near_s) or self._near_deadlines.within(near_s)
+            sending.bucket[sending] = None
+        else:
+            sending.expire()
 
     def disconnected(self, sender: str) -> None:
         """Withdraw a disconnected node's queued calls, which could otherwise overtake the calls that it resends."""
-        for call in self._taken.pop(sender, {}).values():
+        for call in self.taken.pop(sender, {}).values():
             if call.progress == "queued":
                 call.withdraw()
 
     def send_replies(self) -> None:
         """Send the replies of the calls that have ended, except for those that were withdrawn or sent back."""
-        ended, taken = self.ended, self._taken
+        ended, taken = self.ended, self.taken
         try:
             while ended:
                 sending, call = ended.popleft()

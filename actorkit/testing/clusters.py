@@ -106,6 +106,7 @@ class SimulatedClient(Follower):
             entity, name = str(call.pid), call.handler.name
             number = recorder.invoke(self.name, entity, name, call.args, at_us=at_us, key=call.key, command_id=id)
         future = self._client.begin(call)
+        call.future = future
         future.add_done_callback(partial(self._ended, number))
         return future
 

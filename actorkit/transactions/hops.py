@@ -24,8 +24,8 @@ from actorkit.transactions.records import CallRecord, Share, TransactionRecord, 
 __all__ = ["HOLD_S", "HOP_SIGNATURE", "Hop", "Rank", "Request", "Stop", "Verdict", "stored_verdict"]
 
 HOLD_S: Final = 2.0
-"""How long a held entity waits for its verdict at first. It does not follow the caller's deadline, because a hold that
-times out may raise an epoch.
+"""How long a held entity waits for its verdict at first. The caller's deadline shortens it by half at most, because
+a hold that times out may raise an epoch.
 """
 
 Rank: TypeAlias = tuple[int, str]

@@ -44,7 +44,7 @@ from actorkit.persistence.kinds import FIRST_HOP, NEXT_HOP, READING_HOP
 from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.records import decode_outcome
 from actorkit.transactions.holds import Holds
-from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Verdict, stored_verdict
+from actorkit.transactions.hops import HOLD_S, HOP_SIGNATURE, Hop, Verdict, stored_verdict
 from actorkit.transactions.promises import committed, completed
 from actorkit.transactions.records import Share, TransactionRecord, encode_record
 from actorkit.transactions.work import Work
@@ -67,6 +67,9 @@ waits this much longer than its copy on another node. A timeout then aborts the 
 """
 _PER_HOP_S: Final = 0.3
 """The time that the first entity adds to its hold for the margins of each later hop."""
+_HOLD_MIN_S: Final = HOLD_S / 2
+"""A near deadline shortens a hold only down to this, because a hold that times out may raise an epoch."""
+_TAKE_BACK_S: Final = 0.005
 _RECORD_MAX_BYTES: Final = 256_000
 """The limit on the replies of a transaction that writes. Each of its entities stores all of them."""
 
@@ -214,9 +217,15 @@ class Participant:
 
     def _forward(self, hop: Hop, draft: Append | None) -> None:
         entity, call = self._entity, self._call
-        within_s = hop.hold_s + _PER_HOP_S * (len(hop.stops) - 1)
+        left_s = call.deadline - entity.services.loop.time() - EXPIRY_MARGIN_S
+        margins_s = _PER_HOP_S * (len(hop.stops) - 1)
         if self._hop.held is not None:
-            within_s = max(call.deadline - entity.services.loop.time() - EXPIRY_MARGIN_S, 0.0)
+            within_s = max(left_s, 0.0)
+        else:
+            if left_s - margins_s < hop.hold_s:
+                # End the hold while the caller still waits, so that it learns of an abort.
+                hop = replace(hop, hold_s=max(left_s - margins_s, _HOLD_MIN_S))
+            within_s = hop.hold_s + margins_s
         handler, pid = NEXT if call.handler.kind.writes else READ, PersistenceId.parse(hop.stops[0].stream)
         onward: Call[Verdict] = Call(NOWHERE, pid, handler, (hop,), call.key, within_s, call.trace)
         onward.command_id, onward.fence = call.command_id, call.fence
@@ -227,6 +236,9 @@ class Participant:
     def _begin(self, onward: Call[Verdict]) -> None:
         onward.age_s = self._entity.services.loop.time() - self._call.begun_s
         self._holds.begin(onward).add_done_callback(partial(self._answered, onward.deadline))
+        if onward.deadline > self._call.deadline:
+            # The caller's deadline is too short for a hold. A hop that still waits on this node can be taken back.
+            self._entity.services.loop.call_at(self._call.deadline - _TAKE_BACK_S, onward.expire_if_queued)
 
     def _decide(self, hop: Hop, draft: Append | None) -> None:
         """Decide the transaction as its last entity, and commit it if there is anything to store."""
