@@ -42,6 +42,8 @@ _BACKOFF_FIRST_S: Final = 0.001
 _BACKOFF_MAX_S: Final = 0.1
 _ATTEMPT_MIN_S: Final = 0.1
 """A retry or a queued attempt needs this much time. If the deadline cut it short, its outcome would be unknown."""
+_SLOW_ATTEMPT_MIN_S: Final = 0.5
+"""The same after an attempt that has probably timed out."""
 _POSTPONED_MIN_S: Final = 0.02
 _POSTPONED_MAX_S: Final = 1.0
 _HOLD_MAX_S: Final = 16.0
@@ -237,7 +239,8 @@ class _Transaction:
         assert verdict.error is not None
         call, coordinator, remaining_s = self._call, self._coordinator, self._remaining_s()
         pause_s = backoff_s(self._attempts, _BACKOFF_FIRST_S, _BACKOFF_MAX_S)
-        if not verdict.try_again or remaining_s <= pause_s + _ATTEMPT_MIN_S:
+        was_slow = had_s - remaining_s > min(self._hold_s, had_s) / 2 > _SLOW_ATTEMPT_MIN_S
+        if not verdict.try_again or remaining_s <= pause_s + (_SLOW_ATTEMPT_MIN_S if was_slow else _ATTEMPT_MIN_S):
             self._fail(verdict.error, verdict.index)
             return
         if had_s - remaining_s > self._hold_s / 2:

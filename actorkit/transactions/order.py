@@ -20,7 +20,7 @@ __all__ = ["KnownLevels", "Loads"]
 _WINDOW_S: Final = 1.0
 _BUSY_FROM: Final = 32
 """The load at which level 1 begins. Each further level begins at twice the load."""
-_CROWDED_FROM: Final = 4
+_CROWDED_FROM: Final = 8
 """If this many calls wait for an entity that transactions hold, its level is higher by one for a window.
 
 The entity that comes first is held by all its transactions, so they would all end up waiting there. On a slow

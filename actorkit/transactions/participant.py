@@ -236,7 +236,7 @@ class Participant:
     def _begin(self, onward: Call[Verdict]) -> None:
         onward.age_s = self._entity.services.loop.time() - self._call.begun_s
         self._holds.begin(onward).add_done_callback(partial(self._answered, onward.deadline))
-        if onward.deadline > self._call.deadline:
+        if self._hop.held is None and onward.deadline + EXPIRY_MARGIN_S > self._call.deadline:
             # The caller's deadline is too short for a hold. A hop that still waits on this node can be taken back.
             self._entity.services.loop.call_at(self._call.deadline - _TAKE_BACK_S, onward.expire_if_queued)
 
