@@ -46,6 +46,7 @@ from actorkit.limits.turns import Turns
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
+from actorkit.persistence.entity import entity_of
 from actorkit.workflow.calls import run_message
 from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.steering import require_steering
@@ -102,6 +103,7 @@ class LimitEntity(
 
     _turns: Turns | None = None
     _warned_us = 0
+    _was_set_ahead = False
     _override_ends_us = 0
     """No override ends before this time; 0 if none is temporary. It is rebuilt with the index."""
 
@@ -319,7 +321,11 @@ class LimitEntity(
         if state.expiring:
             times.append(next(iter(state.expiring.values())) + _stopping_us(rules))
         wake_us = max(min(times), now_us) if times else 0
-        if was_woken or (wake_us and not 0 < state.wake_us <= wake_us):
+        # A reminder that was set while the clock was ahead is far away now.
+        is_ahead = bool(entity_of(self).ahead_us(now_us))
+        is_far = is_ahead and not self._was_set_ahead
+        if was_woken or (wake_us and (is_far or not 0 < state.wake_us <= wake_us)):
+            self._was_set_ahead = is_ahead
             self.emit(WakeSet(wake_us))
             if wake_us:
                 self.remind("wake", self.wake(), after=timedelta(microseconds=wake_us - now_us))

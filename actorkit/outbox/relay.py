@@ -47,8 +47,8 @@ from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.messages import DELIVERY, POSTED, delivered
 from actorkit.persistence.records import (
-    StoredCall,
-    decode_stored_call,
+    StoredReminder,
+    decode_stored_reminder,
     encode_rejection,
     encode_stored_call,
     metadata_of,
@@ -508,10 +508,10 @@ class Relay:
             self._wake_at(0)
 
 
-def _call_of(due: Due) -> StoredCall | None:
+def _call_of(due: Due) -> StoredReminder | None:
     """Decode a reminder's call, or return ``None`` if this release cannot. The receiving entity reports that error."""
     try:
-        return decode_stored_call(due.calls[0][1])
+        return decode_stored_reminder(due.calls[0][1])
     except UNDECODABLE:
         return None
 

@@ -22,6 +22,7 @@ Handling a call:
 - ``failures``: the errors of calls, as other nodes receive them.
 - ``entity``: one activation, which runs handlers in order. ``decision``: the results of one handler.
 - ``appends``: from a decision to an ``Append``. ``records``: its metadata. ``stamps``: the hybrid logical clock.
+- ``reminders``: their due times.
 - ``output_gate``: holds answers until they are durable.
 - ``deduplication``: answers repeated calls, with ``keys``, ``key_reads`` and ``resent_calls``.
 - ``services``: the objects that all entities share. ``ownership``: an entity's view of its shard.

@@ -18,6 +18,7 @@ from actorkit.persistence.decision import Decider, decision_of
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
 from actorkit.persistence.deprecated_declarations import may_hide
 from actorkit.persistence.events import Event
+from actorkit.persistence.reminders import AHEAD_UTC, set_reminder
 from actorkit.persistence.state import State
 from actorkit.persistence.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
 
@@ -252,12 +253,11 @@ class PersistentActor(Generic[S, E]):
             after = at - from_unix_us(decision.time_us)
         if not isinstance(after, timedelta):
             raise TypeError(f"The reminder {name!r} needs {needs}, not {after or at!r}.")
-        # A time in the past becomes just after now. The journal identifies a reminder by its name and time, so the
-        # time must differ from that of every reminder that has already been due.
-        at_us = decision.time_us + max(after // timedelta(microseconds=1), 1)
+        at_us = decision.time_us + after // timedelta(microseconds=1)
         _, stored = decision.stored(call)
         decision.count(len(stored))
-        decision.reminders[name] = Reminder(name, at_us, stored)
+        is_wall_time = at is not None and at.tzinfo is not AHEAD_UTC and at_us != decision.time_us
+        set_reminder(decision, name, at_us, stored, is_wall_time=is_wall_time)
 
     def forget(self, name: str) -> None:
         """Cancel a reminder. Does nothing if there is none.

@@ -12,6 +12,7 @@ import msgspec
 from actorkit import logs
 from actorkit._util.unix_time import from_unix_us
 from actorkit.persistence.decision import Decision
+from actorkit.persistence.reminders import AHEAD_UTC
 
 if TYPE_CHECKING:
 
@@ -37,7 +38,9 @@ class EntityContext(msgspec.Struct, DeprecatedContext, eq=False):
     @property
     def now(self) -> datetime:
         """``now_us`` as an aware datetime in UTC."""
-        return from_unix_us(self._decision.time_us)
+        decision = self._decision
+        now = from_unix_us(decision.time_us)
+        return now.replace(tzinfo=AHEAD_UTC) if decision.entity.ahead_us(decision.time_us) else now
 
     def new_id(self) -> str:
         """Return a new unique id of 32 lowercase hexadecimal digits."""

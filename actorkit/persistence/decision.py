@@ -49,6 +49,10 @@ class Decider(Protocol):
         """Return a new unique id of 32 hexadecimal digits."""
         ...
 
+    def ahead_us(self, time_us: int) -> int:
+        """Return how far a time of this entity is ahead of the wall clock, or 0 if that is not worth correcting."""
+        ...
+
     def may_use(self, feature: Feature) -> bool:
         """Return False if the journal has recently rejected an optional feature, such as deletion."""
         ...

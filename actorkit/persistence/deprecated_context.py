@@ -19,6 +19,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.deprecated_declarations import INSTEAD_OF_WAITING
 from actorkit.persistence.kinds import COMMAND
 from actorkit.persistence.messages import BUILT_IN_COMMANDS
+from actorkit.persistence.reminders import set_reminder
 from actorkit.persistence.stream_starts import StartsStream
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
@@ -182,7 +183,7 @@ def _own_call(decision: Decision, declared: Any, args: tuple[Any, ...], kwargs: 
 
 def _remind(decision: Decision, name: str, at_us: int, call: Call[Any]) -> None:
     _check_command(decision)
-    decision.reminders[name] = Reminder(name, at_us, decision.stored(call)[1])
+    set_reminder(decision, name, at_us, decision.stored(call)[1])
 
 
 def _repeat(decision: Decision, name: str, at_us: int, interval_us: int, command: str, arguments: bytes) -> None:
@@ -198,7 +199,8 @@ def _beat(actor: Any, name: str, interval_us: int, command: str, arguments: byte
         raise Rejected(f"The repeating timer {name!r} has ended because its command {command!r} no longer exists.")
     if interval_us:
         # Keep the rhythm, and skip the beats that were missed.
-        next_us = decision.time_us + interval_us - (decision.time_us - decision.settles.number) % interval_us
+        late_us = decision.time_us - decision.entity.ahead_us(decision.time_us) - decision.settles.number
+        next_us = decision.time_us + interval_us - max(late_us, 0) % interval_us
         _repeat(decision, name, next_us, interval_us, command, arguments)
     following = dict(decision.reminders)
     try:

@@ -21,6 +21,7 @@ import structlog
 from msgspec.structs import replace
 
 from actorkit._util.spans import tracing
+from actorkit._util.unix_time import AHEAD_FROM_US
 from actorkit.errors import CallError, HandlerFailed, Overloaded, Rejected, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Append, Feature, StoredSnapshot
@@ -79,6 +80,8 @@ class Entity:
     """The number of the newest event in ``state``, which may not be stored yet."""
     time_us: int = 0
     """The time of the newest append. An entity's time never decreases."""
+    was_ahead: bool = False
+    """True once this activation has logged that its time is ahead of the clock."""
     has_keys: bool = True
     """False if the journal had no idempotency key for this entity at its activation."""
     deduplicator: Deduplicator | None = None
@@ -116,6 +119,15 @@ class Entity:
 
     def new_id(self) -> str:
         return self.services.new_id()
+
+    def ahead_us(self, time_us: int) -> int:
+        ahead_us = time_us - self.services.clock.wall_us()
+        if ahead_us < AHEAD_FROM_US:
+            return 0
+        if not self.was_ahead:
+            self.was_ahead = True
+            _log.warning("entity.time_ahead", entity=self.stream, ahead_s=ahead_us // 1_000_000)
+        return ahead_us
 
     def may_use(self, feature: Feature) -> bool:
         return self.services.features.may_try(feature)
@@ -206,7 +218,7 @@ class Entity:
             decision.call, decision.settles, is_last = message.call, message.settles, message.is_last
             if message.settles.name is not None:
                 # Another node's clock may have found the reminder due. Its command must not see an earlier time.
-                decision.time_us = max(decision.time_us, message.settles.number)
+                decision.time_us = max(decision.time_us, message.time_us)
         gate = self.gate
         span, in_flight, version = None, gate.in_flight, self.sequence
         try:

@@ -20,7 +20,7 @@ from actorkit.journal.records import POSTED
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.kinds import MESSAGES
-from actorkit.persistence.records import StoredCall, decode_stored_call
+from actorkit.persistence.records import StoredReminder, decode_stored_reminder
 from actorkit.serialization.signatures import Signature
 
 __all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "POSTED", "Delivered", "delivered", "posted_call", "settlements_of"]
@@ -47,6 +47,8 @@ class Delivered(msgspec.Struct, frozen=True):
     settles: Settlement
     is_last: bool
     """True for the last message of a batch. The relay gets its reply once this message has been answered."""
+    time_us: int = 0
+    """For a reminder, the time that it was set for. Its command must not see an earlier one."""
 
 
 def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivered]:
@@ -56,9 +58,9 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
     """
     sender, reminder, calls = delivery.args
     for number, data in calls:
-        stored: StoredCall | None = None
+        stored: StoredReminder | None = None
         try:
-            stored = decode_stored_call(data)
+            stored = decode_stored_reminder(data)
             if not (stored.digest or stored.causation) and sender.startswith(POSTED):
                 # A dead-lettered row is being retried. Its arguments have never been converted or validated.
                 given = msgspec.json.encode(msgspec.msgpack.decode(stored.arguments)).decode()
@@ -77,7 +79,8 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         call.progress = "running"
         call.command_id = f"{sender}:{number:x}" if reminder is None else f"{sender}:{reminder}:{number:x}"
         call.trace = Trace(stored.correlation, stored.causation, stored.trace_parent, stored.origin)
-        yield Delivered(call, Settlement(sender, number, reminder), number == calls[-1][0])
+        time_us = 0 if reminder is None else max(number, stored.time_us)
+        yield Delivered(call, Settlement(sender, number, reminder), number == calls[-1][0], time_us)
 
 
 def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[Handler, tuple[Any, ...]]:

@@ -19,10 +19,12 @@ __all__ = [
     "CommandOutcome",
     "Metadata",
     "StoredCall",
+    "StoredReminder",
     "command_ids_of",
     "decode_metadata",
     "decode_outcome",
     "decode_stored_call",
+    "decode_stored_reminder",
     "encode_metadata",
     "encode_outcome",
     "encode_rejection",
@@ -100,6 +102,13 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
     origin: Origin | None = None
 
 
+class StoredReminder(StoredCall, frozen=True):
+    """A ``StoredCall`` with a field that only some reminders have. Earlier releases ignore it."""
+
+    time_us: int = 0
+    """The least time that the command sees, if the entity's time was ahead of the clock; see ``reminders.py``."""
+
+
 class _CommandId(msgspec.Struct, array_like=True, gc=False):
     """The first field of ``Metadata`` alone, for decoding a command's id without the other fields."""
 
@@ -118,6 +127,7 @@ The placeholder 0xc1 is safe to split at, because MessagePack never uses it.
 encode_metadata: Callable[[Metadata], bytes] = _encoder.encode
 encode_stored_call: Callable[[StoredCall], bytes] = _encoder.encode
 decode_stored_call: Callable[[bytes], StoredCall] = msgspec.msgpack.Decoder(StoredCall).decode
+decode_stored_reminder: Callable[[bytes], StoredReminder] = msgspec.msgpack.Decoder(StoredReminder).decode
 decode_metadata: Callable[[bytes], Metadata] = msgspec.msgpack.Decoder(Metadata).decode
 decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(CommandOutcome, ext_hook=restored).decode
 

@@ -353,7 +353,7 @@ class Schedule(
         deadline_us = 0 if plan.timeout_s is None else self.context.now_us + round(plan.timeout_s * 1e6)
         self.emit(RunStarted(tick, run, deadline_us))
         if deadline_us:
-            self.remind(_timeout_reminder(run), self.time_out(run), at=from_unix_us(deadline_us))
+            self.remind(_timeout_reminder(run), self.time_out(run), after=from_unix_us(deadline_us) - self.context.now)
         if deadline_us or plan.overlap != "allow":
             self._observe(run)
         return True

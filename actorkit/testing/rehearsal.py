@@ -179,6 +179,9 @@ class _RehearsedEntity:
         self.ids_made += 1
         return f"{self.ids_made:032x}"
 
+    def ahead_us(self, time_us: int) -> int:
+        return 0
+
     def may_use(self, feature: Feature) -> bool:
         return True
 

@@ -30,6 +30,7 @@ from typing import Any, Final, NamedTuple, Unpack, cast
 import msgspec
 import structlog
 
+from actorkit._util.unix_time import AHEAD_FROM_US
 from actorkit.errors import CallError, EventError, JournalError, Rejected
 from actorkit.ids import PersistenceId, Trace
 from actorkit.serialization.encoding import UNDECODABLE, check_size
@@ -468,7 +469,7 @@ class RunCoordinator:
         if self._saver.stored < execution.outcome_count:
             self._stay_in_memory(execution, is_awaited=True)
             return False
-        if (timer_us := execution.loop.next_timer_us) is not None:
+        if (timer_us := execution.loop.next_due_us) is not None:
             after_s = (timer_us - services.clock.wall_us()) / 1e6
             services.execute_later(self._stream, min(max(after_s, 0.0), _TIMER_MAX_S), _NEVER)
         services.note_alive(self._stream, self.shard.tenure)
@@ -611,6 +612,10 @@ class RunCoordinator:
                 if not steps.outcomes:
                     return
                 outcome = steps.outcomes.popleft()
+                if outcome.at_us <= execution.loop.now_us - AHEAD_FROM_US:
+                    # An outcome that has only waited must not look like a clock that was set back.
+                    at_us = min(self._services.clock.wall_us(), execution.loop.now_us)
+                    outcome = msgspec.structs.replace(outcome, at_us=at_us)
                 delivery = outcome if after_rewind is None else after_rewind.restored(outcome), None
             elif self._saver.requests and self._turns_away(execution, *delivery):
                 continue
@@ -643,7 +648,7 @@ class RunCoordinator:
         if execution.outcome_count >= min(self._steps.surely_new, self._signals_after) or len(execution.open) != 1:
             return False
         (step,) = execution.open.values()
-        return step.is_command and execution.loop.next_timer_us is None
+        return step.is_command and execution.loop.next_due_us is None
 
     def _is_too_long(self, execution: FunctionExecution) -> bool:
         """Return True if the run has more outcomes than ``outcomes_max`` allows, and is still busy.
@@ -661,7 +666,7 @@ class RunCoordinator:
         if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_unsaved(execution):
             self._save()
         if execution.loop.timers or self._timer is not None:
-            self._set_timer(execution.loop.next_timer_us)
+            self._set_timer(execution.loop.next_due_us)
 
     def _wait_or_passivate(self, execution: FunctionExecution) -> None:
         """Handle a run that has no running step. Keep it in memory for a short wait, or else store it as waiting."""
@@ -669,7 +674,7 @@ class RunCoordinator:
         count = len(children) + len(queued)
         # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
         lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
-        timer_us, now_us, linger_s = execution.loop.next_timer_us, services.clock.wall_us(), services.settings.linger_s
+        timer_us, now_us, linger_s = execution.loop.next_due_us, services.clock.wall_us(), services.settings.linger_s
         self._may_park = not (self._steps.delayed or self._steps.why_exhausted)
         for job in self._steps.delayed:
             timer_us = min(job.due_us, timer_us or NEVER_US)
@@ -704,7 +709,7 @@ class RunCoordinator:
 
     def _pause(self, execution: FunctionExecution) -> None:
         """Store the run as paused, now that no attempt is in flight."""
-        reason, timer_us = self._services.pauses.paused.get(self._pid.type), execution.loop.next_timer_us
+        reason, timer_us = self._services.pauses.paused.get(self._pid.type), execution.loop.next_due_us
         why = "" if reason is None else paused_text(f"workflow {self._pid.type}", reason)
         self._steps.halt(records_all=True)
         # The previous owner may have got a permit and sent commands under it. Catching up needs the same permit.

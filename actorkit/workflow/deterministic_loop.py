@@ -46,7 +46,7 @@ class Scheduled(asyncio.TimerHandle):
     """The handle that ``call_soon`` and ``call_at`` return."""
 
     # The base class is only for isinstance checks. None of its implementation is used.
-    __slots__ = ("args", "callback", "context", "when_us")
+    __slots__ = ("ahead_us", "args", "callback", "context", "when_us")
 
     def __init__(
         self, callback: Callable[..., object], args: tuple[Any, ...], context: Context, when_us: int = 0
@@ -55,6 +55,7 @@ class Scheduled(asyncio.TimerHandle):
         self.args = args
         self.context = context
         self.when_us = when_us
+        self.ahead_us = 0
 
     def cancel(self) -> None:
         self.callback = None
@@ -99,6 +100,8 @@ class DeterministicLoop(BareLoop):
         """Create the loop for the execution ``owner`` of the run ``name``. ``rules`` is the replay rules' version."""
         self.owner = owner
         self.now_us = 0
+        self.ahead_us = 0
+        """How far ``now_us`` is ahead of a wall clock that was set back. New timers are due that much earlier."""
         self.on_clock: Callable[[], None] = _nothing
         """Called when the workflow function reads the loop's time."""
         self.on_error: Callable[[BaseException], None] = _nothing
@@ -161,6 +164,12 @@ class DeterministicLoop(BareLoop):
         while timers and timers[0][2].callback is None:
             heappop(timers)
         return timers[0][0] if timers else None
+
+    @property
+    def next_due_us(self) -> int | None:
+        """The time on the wall clock at which the first timer is due, or ``None`` if there is no timer."""
+        when_us = self.next_timer_us
+        return when_us if when_us is None or when_us >= NEVER_US else when_us - self.timers[0][2].ahead_us
 
     def pass_time(self, until_us: int) -> bool:
         """Fire the timers that are due at ``until_us``. Return False if there are none."""
@@ -266,6 +275,7 @@ class DeterministicLoop(BareLoop):
             self._ready.append(call)
         else:
             self._number += 1
+            call.ahead_us = self.ahead_us
             heappush(self.timers, (when_us, self._number, call))
         return call
 

@@ -27,6 +27,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 import msgspec
 
 from actorkit._util.spans import tracing
+from actorkit._util.unix_time import AHEAD_FROM_US
 from actorkit.call_context import ambient, capture
 from actorkit.errors import Rejected, RunCancelled
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
@@ -314,6 +315,11 @@ class FunctionExecution(Follower):
         loop, main = self.loop, self._main
         assert main is not None
         self.outcome_count += 1
+        if outcome.at_us <= loop.now_us - AHEAD_FROM_US:
+            loop.ahead_us = loop.now_us - outcome.at_us
+        elif loop.ahead_us and not (outcome.is_time and outcome.at_us == loop.next_timer_us):
+            # A timer that was due early has its own time, and not that of the wall clock.
+            loop.ahead_us = 0
         loop.now_us = max(loop.now_us, outcome.at_us)
         repeatable = False
         step: Step[Any] | None = None

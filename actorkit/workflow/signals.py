@@ -77,12 +77,12 @@ class Signals:
         signal, step = (None, None) if timers_only or not self.pending else self._first_awaited(execution)
         if signal is None and step_has_ended:
             return None
-        timer_us = execution.loop.next_timer_us
+        timer_us, due_us = execution.loop.next_timer_us or 0, execution.loop.next_due_us
         if cancel_first and not execution.committed and (cancel := self.cancel) is not None:
             signal, step = cancel, None
-        elif timer_us is not None and timer_us <= now_us and (signal is None or timer_us + _WAKE_US <= signal.at_us):
+        elif due_us is not None and due_us <= now_us and (signal is None or due_us + _WAKE_US <= signal.at_us):
             # Only this timer fires: the function may cancel a later one that is overdue as well.
-            return StepOutcome(TIME, 0, b"", now_us, msgspec.msgpack.encode(timer_us)), None
+            return StepOutcome(TIME, 0, b"", max(now_us, timer_us), msgspec.msgpack.encode(timer_us)), None
         if signal is None:
             return None
         self.pending.remove(signal)
@@ -124,7 +124,7 @@ def waiting_for(execution: FunctionExecution, children: Iterable[str], slots: It
         shown += dict.fromkeys(islice(slots, _SLOTS_READ_MAX))
     if len(shown) > _SHOWN_MAX:
         shown[_SHOWN_MAX:] = ["and more"]
-    timer_us = execution.loop.next_timer_us
+    timer_us = execution.loop.next_due_us
     if timer_us is not None and timer_us < NEVER_US:
         shown.append(f"timer at {from_unix_us(timer_us):%Y-%m-%dT%H:%M:%SZ}")
     elif timer_us is not None and not shown:

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from actorkit import OutcomeUnknown, Unavailable, atomically
+from actorkit import OutcomeUnknown, Overloaded, Unavailable, atomically
 from actorkit.persistence.activation import Activator
 from tests.transactions.bank import Wallet
 
@@ -20,7 +20,7 @@ async def outcomes_of(cluster, make, count, deadlines_s=DEADLINES_S):
         await asyncio.sleep(n * 0.0137)
         try:
             await make(node.system, n, deadlines_s[n % len(deadlines_s)])
-        except (OutcomeUnknown, Unavailable) as error:
+        except (OutcomeUnknown, Overloaded, Unavailable) as error:
             return type(error)
 
     return await asyncio.gather(*(cluster.world.loop.start_in(node.process, call(n), name="c") for n in range(count)))
@@ -65,7 +65,8 @@ async def test_transactions_whose_last_entity_is_not_activated_in_time(
         await activate(self, group)
 
     monkeypatch.setattr(Activator, "activate_many", activate_late)
-    assert Counter(await outcomes_of(cluster, transfer, 12, deadlines_s)) == {Unavailable: 12}
+    # The activation queue rejects some calls early, which also says that they were not executed.
+    assert set(await outcomes_of(cluster, transfer, 12, deadlines_s)) - {Overloaded} == {Unavailable}
     monkeypatch.undo()
     await asyncio.sleep(20)
     assert [await cluster.get(Wallet, f"{name}{n}").balance() for n in range(12) for name in "vw"] == [0] * 24

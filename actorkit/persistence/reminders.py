@@ -1,0 +1,44 @@
+"""The due time of a reminder, which the relay compares with the wall clock.
+
+An entity's time never decreases, so it stays *ahead* of a clock that was set back. A delay then counts from the wall
+clock. The reminder also carries its time as the entity sees it, so that its command finds that the delay has passed.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta, timezone
+from typing import Final
+
+from msgspec.structs import replace
+
+from actorkit.journal.protocols import Reminder
+from actorkit.persistence.decision import Decision
+from actorkit.persistence.records import decode_stored_reminder, encode_stored_call
+
+__all__ = ["AHEAD_UTC", "set_reminder"]
+
+AHEAD_UTC: Final = timezone(timedelta(0), "UTC")
+"""The zone of ``context.now`` while the entity is ahead. It equals UTC, and marks the times computed from ``now``."""
+
+_SPREAD_US: Final = 1_000
+
+
+def set_reminder(decision: Decision, name: str, at_us: int, call: bytes, *, is_wall_time: bool = False) -> None:
+    """Set a reminder for ``at_us``, which is on the entity's clock unless ``is_wall_time``.
+
+    The journal identifies a reminder by its name and due time, so that time must differ from the time of every
+    reminder that has already been due. A time in the past therefore becomes just after now.
+    """
+    now_us = decision.time_us
+    due_us = entity_us = max(at_us, now_us + 1)
+    if ahead_us := decision.entity.ahead_us(now_us):
+        if is_wall_time:
+            due_us = max(at_us, now_us - ahead_us + 1)
+        else:
+            due_us = entity_us - ahead_us
+            call = encode_stored_call(replace(decode_stored_reminder(call), time_us=entity_us))
+        # The wall clock may show this time for the second time, but the version is new.
+        due_us += decision.entity.sequence % _SPREAD_US
+        if decision.settles is not None and decision.settles.number == due_us:
+            due_us += 1
+    decision.reminders[name] = Reminder(name, due_us, call)

@@ -1,0 +1,170 @@
+"""Delays count from the wall clock after a clock that was ahead has been corrected."""
+
+import asyncio
+from datetime import datetime, timedelta
+from itertools import pairwise
+
+import msgspec
+import pytest
+
+from actorkit import Debounce, Event, PersistentActor, Run, State, applies, command, query, step, workflow
+from actorkit._util.unix_time import from_unix_us
+from actorkit.limits import Limit, Rule
+from actorkit.persistence.records import StoredCall, StoredReminder, decode_stored_call, decode_stored_reminder
+from tests.workflow.kit import restarted
+
+DAY_S, MONTH_S = 86_400, 30 * 86_400
+DELAY = timedelta(minutes=10)
+
+
+class Rang(Event):
+    at: datetime
+
+
+class Rings(State):
+    times: tuple[datetime, ...] = ()
+
+    @applies(Rang)
+    def rang(self, event: Rang) -> None:
+        self.times += (event.at,)
+
+
+class Bell(PersistentActor[Rings, Rang], name="wrong-clock.Bell"):
+    @command
+    def ring(self, again: int = 0) -> None:
+        self.emit(Rang(self.context.now))
+        if again:
+            self.remind("ring", self.ring(again - 1), after=DELAY)
+
+    @command
+    def ring_at(self, at: datetime | None = None) -> None:
+        self.remind("ring", self.ring(), at=at or self.context.now + DELAY)
+
+    @command
+    def ring_regularly(self) -> None:
+        self.context.every("ring", DELAY.total_seconds(), Bell.ring)
+
+    @query
+    def times(self) -> tuple[datetime, ...]:
+        return self.state.times
+
+
+async def while_ahead(actor_system, work, ahead_s=MONTH_S):
+    actor_system.clock.jump(ahead_s)
+    await work()
+    actor_system.clock.jump(-ahead_s)
+
+
+async def rings_after(bell, seconds):
+    """Return the number of rings after the first."""
+    await asyncio.sleep(seconds)
+    return len(await bell.times()) - 1
+
+
+@pytest.mark.verifies("P14")
+@pytest.mark.parametrize("ahead_s", [0, 60, MONTH_S])
+async def test_a_cycle_keeps_its_pace_across_a_restart_and_sees_its_delays(actor_system, ahead_s):
+    system = await actor_system(Bell)
+    await while_ahead(actor_system, system.get(Bell, "b").ring, ahead_s)
+    await system.get(Bell, "b").ring(3)
+    bell = (await restarted(actor_system, system, Bell)).get(Bell, "b")
+    assert [await rings_after(bell, seconds) for seconds in (590, 20, 600, 600, 1200)] == [1, 2, 3, 4, 4]
+    times = (await bell.times())[1:]
+    assert all(DELAY <= later - earlier < DELAY * 1.01 for earlier, later in pairwise(times))
+
+
+@pytest.mark.parametrize("how", ["from now", "on the clock", "regularly"])
+@pytest.mark.filterwarnings("ignore:.*context.every")
+async def test_a_reminder_is_neither_early_nor_late(actor_system, how):
+    bell = (await actor_system(Bell)).get(Bell, "b")
+    await while_ahead(actor_system, bell.ring)
+    if how == "regularly":
+        await bell.ring_regularly()
+    else:
+        await bell.ring_at(None if how == "from now" else from_unix_us(actor_system.clock.wall_us()) + DELAY)
+    rings = [await rings_after(bell, seconds) for seconds in (595, 10, 590, 10)]
+    assert rings == [0, 1, 1, 2 if how == "regularly" else 1]
+
+
+async def test_a_time_beyond_that_of_the_entity_is_not_moved(actor_system):
+    bell = (await actor_system(Bell)).get(Bell, "b")
+    await while_ahead(actor_system, bell.ring, 300)
+    await bell.ring_at(from_unix_us(actor_system.clock.wall_us()) + DELAY)
+    assert [await rings_after(bell, seconds) for seconds in (595, 10)] == [0, 1]
+
+
+def test_reminders_of_either_release_are_read_by_the_other():
+    fields = "Bell/b", "ring", b"\x80"
+    assert decode_stored_reminder(msgspec.msgpack.encode(StoredCall(*fields))) == StoredReminder(*fields)
+    assert decode_stored_call(msgspec.msgpack.encode(StoredReminder(*fields, time_us=5))) == StoredCall(*fields)
+
+
+@step
+async def loop_time() -> float:
+    return asyncio.get_running_loop().time()
+
+
+corrections = []
+
+
+@step
+async def correct_the_clock() -> None:
+    corrections.pop()()
+
+
+@workflow(name="wrong-clock-corrected")
+async def corrected(run: Run) -> list[float]:
+    await correct_the_clock()
+    times = [await loop_time()]
+    await asyncio.sleep(600)
+    await asyncio.sleep(600)
+    times.append(await loop_time())
+    try:
+        async with asyncio.timeout(300):
+            await asyncio.sleep(200)
+            await loop_time()
+            await asyncio.sleep(DAY_S)
+    except TimeoutError:
+        times.append(await loop_time())
+    return [round(time - times[0], -1) for time in times]
+
+
+async def test_a_run_sleeps_and_times_out_on_time_across_a_restart(actor_system):
+    system = await actor_system()
+    actor_system.clock.jump(MONTH_S)
+    corrections.append(lambda: actor_system.clock.jump(-MONTH_S))
+    await system.get(corrected, "r").start()
+    await asyncio.sleep(700)
+    system = await restarted(actor_system, system)
+    async with asyncio.timeout(1000):
+        assert await system.get(corrected, "r").result() == [0, 1200, 1500]
+
+
+rate = Limit("wrong-clock-rate", total=Rule(per_second=0.1))
+
+
+@workflow(name="wrong-clock-limited")
+async def limited(run: Run) -> float:
+    async with rate(run):
+        return await loop_time()
+
+
+async def test_a_rate_keeps_granting(actor_system):
+    system = await actor_system()
+    await while_ahead(actor_system, system.get(limited, "first"))
+    async with asyncio.timeout(100):
+        times = sorted(await asyncio.gather(*(system.get(limited, f"r{n}")() for n in range(3))))
+    assert [round(time - times[0]) for time in times] == [0, 10, 20]
+
+
+@workflow(name="wrong-clock-debounced")
+async def debounced(run: Run) -> None:
+    await run.get(Bell, "b").ring()
+
+
+async def test_a_debounced_run_starts_after_its_quiet_time(actor_system):
+    system, later = await actor_system(Bell), Debounce(debounced, quiet=DELAY)
+    await system.get(Bell, "b").ring()
+    await while_ahead(actor_system, lambda: later(system, "k"))
+    await later(system, "k")
+    assert [await rings_after(system.get(Bell, "b"), seconds) for seconds in (595, 10)] == [0, 1]
