@@ -89,8 +89,9 @@ class Published(Generic[A, R_co]):
             # An alias such as ``stock = Pool.availability`` is another view, and must leave the first one as it is.
             setattr(owner, name, self._copy(owner, name))
 
+    # Type checkers also apply ``__get__`` to a field of a named tuple, which at run time is returned as it is.
     @overload
-    def __get__(self, instance: None, owner: type[Any]) -> Self: ...
+    def __get__(self, instance: tuple[Any, ...] | None, owner: type[Any]) -> Self: ...
     @overload
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Callable[[], R_co]: ...
     def __get__(self, instance: object, owner: type[Any] | None = None) -> Self | Callable[[], R_co]:
@@ -147,10 +148,10 @@ class Published(Generic[A, R_co]):
         shown = self.shown(actor)
         return None if shown is None else shown.value
 
-    def decode(self, data: bytes) -> R_co:
+    def decode(self: Published[Any, R | None], data: bytes) -> R:
         """Decode a published value from another node. Raises ``ValueError`` if it is not of the declared type."""
         try:
-            value: R_co = self._encoding.decode(data)
+            value: R = self._encoding.decode(data)
             return value
         except UNDECODABLE as error:
             raise ValueError(f"The data is not a valid published value of {self.name}: {error}") from error

@@ -156,13 +156,13 @@ class _ByValue:
         self._field = field
         self._name = field.name
         self._keys: dict[Any, _Keys | str] = {}
-        """A term of only one entry has the bare key, which saves 500 bytes for each entry if all values differ."""
+        """A term of only one entry has the bare key, so that an index of distinct values stays small."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
         old, new = getattr(before, self._name, None), getattr(after, self._name, None)
         if old is new or (type(old) is type(new) and old == new):
             return
-        had = set[Any]() if old is None else self._terms(old)
+        had: set[Any] = set() if old is None else self._terms(old)
         has = self._terms(new)
         for term in had - has:
             keys = self._keys.get(term)
@@ -224,7 +224,7 @@ class _ByPair(_ByValue):
     def _terms(self, value: Any) -> set[Any]:
         if not isinstance(value, Mapping):
             return set()
-        items = cast("Mapping[Any, Any]", value).items()
+        items = cast("Mapping[object, object]", value).items()
         pairs = [(_term(self._key, name), _term(self._value, item)) for name, item in items]
         return {pair for pair in pairs if None not in pair}
 
@@ -234,7 +234,7 @@ class _ByPair(_ByValue):
                 f"{self._name} is a mapping, and its index cannot search for {wanted!r}. Pass the pairs that an entry "
                 f"must have, as in {self._name}={{key: value}}."
             )
-        items = cast("Mapping[Any, Any]", wanted).items()
+        items = cast("Mapping[object, object]", wanted).items()
         return [(_wanted_term(self._key, name), _wanted_term(self._value, item)) for name, item in items]
 
 
@@ -460,7 +460,7 @@ class Indexes(Generic[V]):
     def _scanning_first(self, spans: _KeysInSpans, most: int) -> Iterator[str]:
         """Yield a superset of the keys of ``spans`` in order: the view's first keys, and then only those of ``spans``.
 
-        For a wide range, the first part usually holds enough matches, and is five times as fast.
+        For a wide range, the first part usually holds enough matches, and is several times as fast.
         """
         first = list(islice(self._order, _SCANNED_PER_RESULT * (most + 1)))
         yield from first
