@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import Final
 
-from actorkit._util.unix_time import from_unix_us
+from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.call_context import context
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, Rejected
@@ -160,7 +160,7 @@ class Schedule(
             self._set(None)
         elif state.plan is None or state.plan.digest != plan.digest:
             # The new plan also decides about the time in which ticks were overdue.
-            is_overdue = state.due is not None and state.due <= self.context.now
+            is_overdue = state.due is not None and state.due <= self._wall_time
             try:
                 due = first_tick_from(plan, state.due) if state.due and is_overdue else self._next_tick(plan)
             except ConfigurationError as error:
@@ -217,6 +217,12 @@ class Schedule(
             self._skip([tick for tick in self._waiting_ticks() if tick <= until], "overlap", f"{run} had not ended")
             checkpoint_if_due(self)
 
+    @property
+    def _wall_time(self) -> datetime:
+        """The time that decides ticks. The entity's own time stays ahead after a wrong clock."""
+        now_us = self.context.now_us
+        return from_unix_us(now_us - entity_of(self).ahead_us(now_us))
+
     def _plan(self) -> SchedulePlan:
         if self.state.plan is None:
             raise Rejected(f"Schedule {self.entity_id!r} does not exist. `actorkit schedules` lists all schedules.")
@@ -248,7 +254,7 @@ class Schedule(
 
     def _awaits_declaration(self) -> bool:
         """True if no node declares the plan. After a release, overdue ticks arrive before the new declarations."""
-        state, now = self.state, self.context.now
+        state, now = self.state, self._wall_time
         if state.plan is None or not self.entity_id.startswith(DECLARED):
             return False
         members = entity_of(self).services.provided(Cluster).members
@@ -260,7 +266,7 @@ class Schedule(
         return True
 
     def _try_again(self, since: datetime) -> None:
-        self.remind("start", self.tick(), after=min(max((self.context.now - since) / 4, _RETRY_MIN), _RETRY_MAX))
+        self.remind("start", self.tick(), after=min(max((self._wall_time - since) / 4, _RETRY_MIN), _RETRY_MAX))
 
     def _suspend(self) -> None:
         """Remove the plan, but keep the pause and the due ticks for a service that returns."""
@@ -277,7 +283,7 @@ class Schedule(
         self.remind("tick", self.tick(), after=_DELETE_AFTER)
 
     def _next_tick(self, plan: SchedulePlan) -> datetime | None:
-        return next(ticks_after(plan.expression, plan.zone, self.context.now), None)
+        return next(ticks_after(plan.expression, plan.zone, self._wall_time), None)
 
     def _remind_of_tick(self) -> None:
         if self.state.due is not None:
@@ -299,7 +305,7 @@ class Schedule(
 
     def _collect_ticks(self) -> None:
         """Move the due ticks to the waiting ones, as far as the catch-up and overlap policies keep them."""
-        plan, due, now = self.state.plan, self.state.due, self.context.now
+        plan, due, now = self.state.plan, self.state.due, self._wall_time
         if plan is None or due is None or due > now:
             return
         on_time_max = _ON_TIME_TICKS_MAX if plan.overlap == "allow" else 1
@@ -324,7 +330,7 @@ class Schedule(
             if not state.waiting:
                 return
             if state.may_be_running and plan.overlap != "allow":
-                probe = self.context.now_us if plan.overlap == "skip" else 0
+                probe = to_unix_us(self._wall_time) if plan.overlap == "skip" else 0
                 self._observe(state.last_run, probe=probe, cancel=plan.overlap == "cancel")
                 return
             if not self._start(plan, state.waiting[0]):

@@ -275,6 +275,21 @@ async def test_setting_the_clock_back_repeats_no_tick(actor_system):
     assert starts() == ["01:00", "02:00", "03:00"]
 
 
+@pytest.mark.parametrize("resumes_early", [False, True])
+async def test_ticks_are_on_time_after_a_clock_that_was_ahead(actor_system, resumes_early):
+    """https://github.com/systemd/systemd/pull/16428"""
+    _, schedule = await hourly(actor_system)
+    actor_system.clock.jump(720 * HOUR)
+    await schedule.pause()
+    if resumes_early:
+        await schedule.resume()
+    actor_system.clock.jump(-720 * HOUR)
+    await schedule.pause()
+    await schedule.resume()
+    await asyncio.sleep(3 * HOUR)
+    assert starts() == ["01:00", "02:00", "03:00"]
+
+
 @pytest.mark.parametrize("id", ["declared:nightly", "x" * 221])
 async def test_reserved_and_overlong_ids_are_rejected(actor_system, id):
     with pytest.raises(Rejected):
