@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from actorkit import HandlerFailed
-from actorkit.errors import JournalUnavailable, OutcomeUnknown
+from actorkit.errors import JournalUnavailable, OutcomeUnknown, Unavailable
 from tests.persistence.actors import Account, Broke
 from tests.persistence.interleaving import (
     Batch,
@@ -58,7 +58,7 @@ async def test_a_command_whose_append_was_fenced_has_sent_nothing_and_its_outcom
     relayed = start(relay.relay.options(deadline_s=3)(target, 10))
     await turns()
     journal.leases_fail = None
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(Unavailable):
         await relayed
     await asyncio.sleep(30)
     assert await second.get(Account, target).balance() == 1
