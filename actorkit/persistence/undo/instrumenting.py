@@ -67,10 +67,15 @@ def _instrumented(code: CodeType, path: str) -> CodeType | None:
     if code not in compiled:
         return None
     future = [each for each in tree.body if isinstance(each, ast.ImportFrom) and each.module == "__future__"]
-    module = _Reporting().visit(ast.Module(deepcopy([*future, *_statements_around(code)]), []))
+    try:
+        module = _Reporting().visit(ast.Module(deepcopy([*future, *_statements_around(code)]), []))
+        with warnings.catch_warnings(action="ignore"):
+            reporting = compile(ast.fix_missing_locations(module), path, "exec", dont_inherit=True)
+    except (SyntaxError, ValueError, RecursionError):
+        return None
     found = [
         each
-        for each in _nested(compile(ast.fix_missing_locations(module), path, "exec", dont_inherit=True))
+        for each in _nested(reporting)
         if (each.co_qualname, each.co_firstlineno) == (code.co_qualname, code.co_firstlineno)
     ]
     return _bound(found[0]) if len(found) == 1 and found[0].co_freevars == code.co_freevars else None

@@ -9,6 +9,7 @@ import operator
 import re
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -17,13 +18,13 @@ from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType
 from typing import Any, Final
 from uuid import UUID
 
+from msgspec import Struct
 from msgspec.structs import force_setattr
 
 from actorkit.persistence.undo.instrumenting import current, instrumented, is_instrumented
 from actorkit.persistence.undo.purity import changes_implicitly, may_change
 from actorkit.serialization.fingerprint import is_own_module
 from actorkit.serialization.model_types import is_model
-from actorkit.serialization.values import fields_of
 
 __all__ = ["UndoLog"]
 
@@ -151,7 +152,9 @@ class UndoLog:
             if reporting is None:
                 return self.unknown(function, f"runs {inner.__qualname__}, whose source is missing or has changed")
             return MethodType(reporting, function.__self__) if kind is MethodType else reporting
-        if isinstance(function, type) and (fields_of(function) or issubclass(function, Enum)):
+        if isinstance(function, type) and (
+            issubclass(function, Struct | Enum | tuple) or is_dataclass(function) or is_model(function)
+        ):
             if changes_implicitly(function, self._state):
                 self.unknown(None, f"creates a {function.__qualname__}, whose special methods have side effects")
             return function

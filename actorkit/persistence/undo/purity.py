@@ -7,7 +7,6 @@ modules. It errs towards finding too much, which costs only a slower rollback.
 from __future__ import annotations
 
 import ast
-import inspect
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 from types import FunctionType, ModuleType
@@ -46,9 +45,9 @@ def changes_implicitly(cls: Any, state: Any) -> bool:
     decorators = getattr(cls, "__pydantic_decorators__", None)
     validators = () if decorators is None else (*decorators.field_validators, *decorators.model_validators)
     for name, member in _members((cls,), state):
-        if isinstance(member, cached_property):
+        if issubclass(type(member), cached_property):
             return True
-        if isinstance(member, property) or name[:2] == name[-2:] == "__" or name in (*_INITIALIZERS, *validators):
+        if type(member) is property or name[:2] == name[-2:] == "__" or name in (*_INITIALIZERS, *validators):
             # Methods that a decorator such as ``dataclass`` has generated have no file.
             written = [each for each in _functions(member) if not each.__code__.co_filename.startswith("<")]
             if not name.startswith("__annotate") and any(may_change(each, cls, state) for each in written):
@@ -59,6 +58,13 @@ def changes_implicitly(cls: Any, state: Any) -> bool:
 @lru_cache(4096)
 def may_change(function: FunctionType, owner: Any, state: Any) -> bool:
     """Return whether a function, or one that it uses, may change a part of a state. ``self`` is an ``owner``."""
+    try:
+        return _search(function, owner, state)
+    except Exception:  # noqa: BLE001 - a lazy or proxy object in the user's module may raise anything when inspected
+        return True
+
+
+def _search(function: FunctionType, owner: Any, state: Any) -> bool:
     members = list(_members((owner, *classes_in(state)), state))
     is_actor = hasattr(owner, "entity_type")
     of_actor = {each for _, member in _members((owner,), state) for each in _functions(member) if is_actor}
@@ -80,7 +86,7 @@ def may_change(function: FunctionType, owner: Any, state: Any) -> bool:
         used = [variables.get(node.id) for node in nodes if isinstance(node, ast.Name)]
         attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
         used += [vars(module).get(name) for module in used if type(module) is ModuleType for name in attributes]
-        classes = [cls for cls in used if inspect.isclass(cls)]
+        classes = [cls for cls in used if issubclass(type(cls), type)]
         # A field, or a command of an entity, often has the name of an ``@applies`` method.
         called = {
             node.func.attr
