@@ -65,7 +65,7 @@ class _CodeWalk:
     """Hashes a state class and, breadth-first, the functions, classes and constants that its code refers to."""
 
     def __init__(self, state: type[Any]) -> None:
-        self._state = state
+        self._state: Any = state
         self._hash = blake2b(digest_size=16)
         self._numbers: dict[int, int] = {}
         self._numbered: list[Any] = []

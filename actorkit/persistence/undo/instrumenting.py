@@ -124,7 +124,7 @@ class _Reporting(ast.NodeTransformer):
     def visit_Attribute(self, node: ast.Attribute) -> ast.AST:
         self.generic_visit(node)
         # The compiler renames an attribute with two leading underscores, and ``__dict__`` bypasses ``attribute``.
-        if isinstance(node.ctx, ast.Store) and not node.attr.startswith("__"):
+        if type(node.ctx) is ast.Store and not node.attr.startswith("__"):
             node.value = _report("attribute", node.value, ast.Constant(node.attr))
         elif not isinstance(node.ctx, ast.Load) or node.attr == "__dict__":
             node.value = _report("unknown", node.value, ast.Constant(f"uses {node.attr}"))

@@ -184,7 +184,7 @@ class UndoLog:
         inner = getattr(function, "__func__", function)
         module = getattr(inner, "__module__", None) or ""
         if type(inner) is FunctionType and is_own_module(str(inner.__globals__.get("__name__")), self._state):
-            return is_instrumented(inner.__code__) or not may_change(inner, type(target), self._state)
+            return is_instrumented(inner.__code__) or not may_change(inner, target.__class__, self._state)
         if target is not None:
             return (target if isinstance(target, type) else type(target)) in _IMMUTABLE or name in _READING_METHODS
         if isinstance(function, type) and is_own_module(module, self._state):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from typing import Any
 
 import structlog
 
@@ -61,7 +62,8 @@ class UndoPolicy:
 
 
 def _obstacle(entity_type: EntityType, name: str) -> str:
-    cls, state = entity_type.cls, entity_type.state
+    cls: Any = entity_type.cls
+    state: Any = entity_type.state
     for each in classes_in(state):
         if changes_implicitly(each, state):
             return f"uses {each.__qualname__}, whose properties or special methods have side effects"

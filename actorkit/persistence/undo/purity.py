@@ -10,7 +10,7 @@ import ast
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
 from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from actorkit.persistence.undo.instrumenting import syntax_of
 from actorkit.serialization.fingerprint import is_own_module
@@ -111,7 +111,7 @@ def _changes(nodes: list[ast.AST], harmless: set[str]) -> bool:
     }
     aliases = {node.arg for node in nodes if isinstance(node, ast.arg)} - harmless
     for node in nodes:
-        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) and node not in new:
+        if isinstance(node, ast.Name) and type(node.ctx) is ast.Store and node not in new:
             aliases.add(node.id)
         elif isinstance(node, ast.MatchAs) and node.name is not None:
             aliases.add(node.name)
@@ -139,8 +139,7 @@ def _members(classes: Iterable[Any], state: Any) -> Iterator[tuple[str, Any]]:
     for cls in classes:
         for base in cls.__mro__:
             if is_own_module(base.__module__, state):
-                members: Mapping[str, Any] = vars(base)
-                yield from members.items()
+                yield from cast("Mapping[str, Any]", vars(base)).items()
 
 
 def _functions(member: Any) -> list[FunctionType]:
