@@ -44,19 +44,23 @@ async def test_a_rolling_deploy_fails_no_call_and_reloads_no_entity(simulated_cl
     assert sum(system.region.services.counters.settlements for system in systems) == 0
 
 
-async def test_the_oldest_transaction_goes_first_at_a_held_entity(actor_system):
-    system = await actor_system(Wallet)
-    a, b, c, d = (system.get(Wallet, name) for name in "abcd")
-    await atomically(a.deposit(0), b.deposit(0), c.deposit(0), d.deposit(0))
-    # The oldest waits for a commit of its first entity, and reaches b after the others.
-    begun = [a.deposit(1), atomically(a.deposit(1), b.deposit(1))]
-    begun += [atomically(b.deposit(1), c.deposit(1)) for _ in range(3)]
-    tasks = []
-    for each in begun:
-        tasks.append(asyncio.ensure_future(each))
-        await asyncio.sleep(1e-6)
-    _, (_, oldest), *younger = await asyncio.gather(*tasks)
-    assert oldest < younger[-1][0]
+async def test_the_oldest_transaction_goes_first_at_a_held_entity(simulated_cluster):
+    cluster = await simulated_cluster(Wallet)
+    node = cluster.node("node-1")
+    a, b, c, d = (node.system.get(Wallet, name) for name in "abcd")
+
+    async def transfer(one, other, after_s):
+        await asyncio.sleep(after_s)
+        return await atomically(one.deposit(1), other.deposit(1))
+
+    async def run():
+        await atomically(a.deposit(0), b.deposit(0), c.deposit(0), d.deposit(0))
+        # The second waits at its first entity, and reaches b after the younger ones.
+        pairs = [(a, d), (a, b), *[(b, c)] * 6]
+        return await asyncio.gather(*(transfer(*pair, n * 1e-5) for n, pair in enumerate(pairs)))
+
+    _, (_, oldest), *younger = await cluster.world.loop.start_in(node.process, run(), name="callers")
+    assert sum(at_b < oldest for at_b, _ in younger) <= 2
 
 
 def test_a_new_owner_starts_from_the_level_that_callers_know():
