@@ -69,6 +69,9 @@ class Debouncer(PersistentActor[Burst, Poked | Fired], name="actorkit.debounce")
         due_us = now_us + quiet_us if at_most_us is None else min(now_us + quiet_us, first_us + at_most_us)
         # The reminder carries this caller's context to the run, so it is replaced even if its time stays.
         self._remind(due_us)
+        if at_most_us is not None and not state.first_us and current_decision().entity.ahead_us(now_us):
+            # The entity's time advances only with its reminders now, and steady calls keep replacing the other one.
+            self.remind("at most", self.fire(), after=at_most_us * _MICROSECOND)
         self.emit(Poked(run_id, arguments, first_us, due_us))
         checkpoint_if_due(self)
         return run_id

@@ -72,6 +72,9 @@ class PoolEntity(
     __checks_snapshots__ = False  # With a long queue, the check would stall the event loop.
 
     _index: Backlog | None = None
+    _token_us = 0
+    """The time at which a rate last said that it allows the next step."""
+    _was_set_ahead = False
 
     # -------------------------------------------------------------------------------------------------- called by runs
 
@@ -262,7 +265,14 @@ class PoolEntity(
             decision.effects = (partial(monitor.tell, told),)
         now_us = decision.time_us
         after_us = _WAKE_BUSY_US if state.waiting or state.placed else _WAKE_IDLE_US if state.workers else 0
-        if was_woken or (after_us and not 0 < state.wake_us <= now_us + after_us):
+        is_ahead = bool(decision.entity.ahead_us(now_us))
+        if is_ahead and state.waiting and self._token_us > now_us:
+            # The entity's time advances only with its reminders now.
+            after_us = min(after_us, self._token_us - now_us)
+        # A reminder that was set while the clock was ahead is far away now.
+        is_far = is_ahead and not self._was_set_ahead
+        if was_woken or (after_us and (is_far or not 0 < state.wake_us <= now_us + after_us)):
+            self._was_set_ahead = is_ahead
             self.emit(WakeSet(after_us and now_us + after_us, now_us))
             if after_us:
                 self.remind("wake", self.wake(), after=timedelta(microseconds=after_us))
@@ -281,6 +291,7 @@ class PoolEntity(
             total_us = token_at_us(rules.total, state.full_us)
             if ticket is None or total_us > now_us or len(placed) + dropped == _AT_ONCE:
                 if (at_us := backlog.next_token_us(now_us) if ticket is None else total_us) is not None:
+                    self._token_us = at_us
                     monitor.hurry(max(at_us - now_us, 1_000) / 1e6)
                 break
             if outages.are_possible and outages.of_streams([ticket.run]):

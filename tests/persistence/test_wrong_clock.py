@@ -168,3 +168,17 @@ async def test_a_debounced_run_starts_after_its_quiet_time(actor_system):
     await while_ahead(actor_system, lambda: later(system, "k"))
     await later(system, "k")
     assert [await rings_after(system.get(Bell, "b"), seconds) for seconds in (595, 10)] == [0, 1]
+
+
+async def test_steady_calls_postpone_a_debounced_run_only_up_to_its_limit(actor_system):
+    system, later = await actor_system(Bell), Debounce(debounced, quiet=DELAY, at_most=2 * DELAY)
+    bell = system.get(Bell, "b")
+    await bell.ring()
+    await while_ahead(actor_system, lambda: later(system, "k"))
+    await later(system, "k")
+    assert await rings_after(bell, 605) == 1
+    rings = []
+    for _ in range(3):
+        await later(system, "k")
+        rings.append(await rings_after(bell, 405))
+    assert rings == [1, 1, 2]

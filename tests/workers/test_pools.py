@@ -175,6 +175,19 @@ async def test_rules_limit_each_key_and_the_rate(actor_system):
     assert seen.peak == {"a": 2, "b": 2, None: 4}
 
 
+async def test_a_rate_keeps_placing_steps_after_a_clock_that_was_ahead(actor_system):
+    Workers(NAME, total=Rule(per_second=1))
+    system = await actor_system()
+    async with Worker(system, {NAME: 10}):
+        actor_system.clock.jump(86_400)
+        await queue(system, "first", seconds=0)
+        await results(system, "first")
+        actor_system.clock.jump(-86_400)
+        await queue(system, *"abcdefgh", seconds=0)
+        await asyncio.sleep(4.5)
+        assert len(seen.starts) in (5, 6)
+
+
 async def test_the_status_says_why_a_step_waits_and_stays_current(actor_system, monkeypatch):
     system = await actor_system(settings=ON_WORKERS)
     await queue(system, "a", "b", seconds=100)
