@@ -210,7 +210,7 @@ async def assemble(
     opened.push_async_callback(snapshots.close)
     read_model = ReadModel(
         store,
-        page_events=persistence.recovery_page_events,
+        persistence=persistence,
         settings=settings.readmodel,
         clock=clock,
         randomness=randomness,

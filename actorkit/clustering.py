@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from actorkit._util.clock import Randomness
 from actorkit.cluster.cluster import Cluster
@@ -25,6 +26,10 @@ __all__ = ["Clustering", "remoting_for"]
 
 _AROUND_PAYLOAD_BYTES = 1 << 16
 """The room that a message needs beside a journal payload, for names, ids and traces."""
+_VIEWS: Final = "views"
+"""The fact in which a node describes the views of its program."""
+_REMOVES_KEYS: Final = 4
+"""The first protocol version whose nodes can remove keys from the read model."""
 
 
 class NoTransport:
@@ -94,6 +99,7 @@ class Clustering:
     def start(self) -> None:
         """Join the cluster. The region must have been started, and the read model must have all its entity types."""
         self._read_model.replicate(self.remoting, self._region, is_off=self.cluster.myself.client)
+        self.cluster.share(_VIEWS, self._read_model.tables.description)
         self.remoting.expects = self.cluster.expects
         self.remoting.subscribe(self._peer_changed)
         self.cluster.subscribe(self._members_changed)
@@ -125,9 +131,11 @@ class Clustering:
             replicator.lost_contact(event.address)
 
     def _members_changed(self) -> None:
-        others = (member for member in self.cluster.members if member.node != self.cluster.myself.node)
+        cluster, myself = self.cluster, self.cluster.myself
+        for description in cluster.facts_of_owners(_VIEWS):
+            self._read_model.tables.learn(description)
+        others = [each for each in cluster.members if each.node != myself.node and not (each.client or myself.client)]
         self._read_model.replicator.set_peers(
-            member.address
-            for member in others
-            if member.reachable and not (member.client or self.cluster.myself.client)
+            (member.address for member in others if member.reachable),
+            older={member.address for member in others if member.protocol < _REMOVES_KEYS},
         )

@@ -13,7 +13,6 @@ from actorkit.journal.parts import StoreParts, parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
-from actorkit.readmodel.documents import NOTHING
 from actorkit.readmodel.read_model import ReadModel
 
 __all__ = [
@@ -56,8 +55,8 @@ def known_health(store: Store, watch: StandbyWatch) -> list[PartitionHealth]:
 
 def has_other_views(store: Store, read_model: ReadModel, excused: set[int]) -> bool:
     """Return True if the read model has data for every shard outside the ``excused`` partitions."""
-    count, catalog = partition_count(store), read_model.replicator.catalog
-    return all(shard % count in excused or catalog.version(shard) != NOTHING for shard in range(store.shards))
+    count = partition_count(store)
+    return all(shard % count in excused or read_model.has_loaded(shard) for shard in range(store.shards))
 
 
 def missing_partitions() -> set[int]:

@@ -33,13 +33,13 @@ from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshots import event_digest, is_large, next_snapshot
 
-__all__ = ["Activator"]
+__all__ = ["FOLDED_AT_ONCE", "SHORT_EVENTS", "Activator"]
 
 _log = structlog.get_logger("actorkit.persistence")
 
-_SHORT_EVENTS: Final = 100
+SHORT_EVENTS: Final = 100
 """Entities with at most this many events are recovered together, by one shared journal read."""
-_FOLDED_AT_ONCE: Final = 50
+FOLDED_AT_ONCE: Final = 50
 """The number of entities whose events are replayed before other work gets a turn of the event loop."""
 _ATTEMPTS: Final = 12
 _BACKOFF_FIRST_S: Final = 0.05
@@ -64,13 +64,13 @@ class Activator:
         """Activate several entities. Those with few events share one journal read; each other one gets its own task."""
         blocked = set(self._services.blocked)
         try:
-            starts = await self._services.store.read_starts([each.stream for each in entities], limit=_SHORT_EVENTS)
+            starts = await self._services.store.read_starts([each.stream for each in entities], limit=SHORT_EVENTS)
         except JournalError:
             # Each entity retries on its own, and reports its own error.
             starts = [StreamStart(None, keyed=True)] * len(entities)
         preloads: dict[object, dict[Entity, Recovery]] = {}
         for number, (entity, start) in enumerate(zip(entities, starts, strict=True), 1):
-            if number % _FOLDED_AT_ONCE == 0:
+            if number % FOLDED_AT_ONCE == 0:
                 await asyncio.sleep(0)
             if entity.ended:
                 continue

@@ -22,14 +22,14 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import decode_metadata
-from actorkit.persistence.recovery import recover
+from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.serialization import models
 from actorkit.serialization.model_types import is_model
 from actorkit.serialization.sealed import with_sealed_hidden
 from actorkit.serialization.untyped import restored
 
-__all__ = ["HistoryEntry", "Past", "plain", "read_history", "read_past"]
+__all__ = ["HistoryEntry", "Past", "actor_with", "plain", "read_history", "read_past"]
 
 _PAGE_EVENTS: Final = 200
 
@@ -70,10 +70,15 @@ async def read_past(
     )
     if version is not None and recovery.sequence < version:
         raise VersionNotReached(stream, version, recovery.sequence)
-    actor = entity_type.cls()
-    # A stand-in for an active entity is enough for methods that only read the state.
-    actor.attach(SimpleNamespace(pid=PersistenceId.parse(stream), state=recovery.state, sequence=recovery.sequence))
+    actor = actor_with(entity_type, PersistenceId.parse(stream), recovery)
     return Past(recovery.state, recovery.sequence, recovery.time_us, recovery.is_deleted), actor
+
+
+def actor_with(entity_type: EntityType, pid: PersistenceId, recovery: Recovery) -> Any:
+    """Return an instance of the entity's class with a recovered state, for methods that only read the state."""
+    actor = entity_type.cls()
+    actor.attach(SimpleNamespace(pid=pid, state=recovery.state, sequence=recovery.sequence))
+    return actor
 
 
 class HistoryEntry(msgspec.Struct, frozen=True, omit_defaults=True):

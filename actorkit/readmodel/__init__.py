@@ -14,13 +14,16 @@ Reading on one node:
 Replication between nodes:
 
 - ``documents``: the replicated values of one shard, as a CRDT document with a single writer.
-- ``catalog``: this node's document of each shard, and how stale it may be.
+- ``replica``: this node's values of one shard, and how deleted keys leave them.
+- ``catalog``: the replicas of all shards, and how stale each may be.
 - ``anti_entropy`` and ``messages``: the protocol that exchanges documents, without I/O.
 - ``replicator``: runs that protocol with timers and remoting.
 
 Recovery:
 
+- ``positions``: records how much of each shard's log is published.
 - ``catching_up``: decides what a shard's new owner must read from the journal.
+- ``following``: has it read the views that another node's program lacks.
 - ``journal_reader``: replays entities to compute their published values.
 
 ``settings`` has ``ReadModelSettings``.

@@ -2,11 +2,15 @@
 
 It combines push and pull, as in Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987). A
 shard's owner *pushes* its changes to all peers at each flush. That is fast, but a push is lost if a connection breaks
-or the owner crashes. So in each round a node also *pulls*: it asks a few random peers for a digest, which lists their
+or the owner crashes. So in each round a node also *pulls*: it asks a few peers for a digest, which lists their
 version of each shard, and requests the shards that it is behind on. Any peer can answer, since a copy is always a past
 state of the writer's document. So an update that has reached one surviving node reaches all connected nodes. The
 protocol needs no retransmission queue: after any doubt, a node drops its state about the peer and starts again from
 digests.
+
+Idle shards cost nothing on the network. After the first digest, a peer lists only those of its own shards that have
+changed, and its reply confirms all the others at once. A node asks for the whole list again if its views are getting
+old, because it may then need the copy of a node other than the owner.
 
 Memory is bounded however slow a peer is. An update is computed just before it is sent, as the difference between the
 peer's version and the current document. So the backlog for a peer is a set of shards, and not a list of changes. Only
@@ -24,9 +28,9 @@ import msgspec
 
 from actorkit._util.clock import Randomness
 from actorkit.errors import UpdateRefused
-from actorkit.readmodel.catalog import Catalog
+from actorkit.readmodel.catalog import Catalog, Voucher
 from actorkit.readmodel.documents import NOTHING, Update, Version
-from actorkit.readmodel.messages import Digest, DigestRequest, Message, Updates, Want
+from actorkit.readmodel.messages import Digest, DigestRequest, DocumentVersion, Message, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import ReadModelCounters
 
@@ -36,6 +40,9 @@ _DIGEST_SHARDS: Final = 8_192
 """The maximum number of shards whose versions one ``Digest`` message lists. More shards take several messages."""
 
 _PUSH_WAIT_S: Final = 2.0
+_LATE_S: Final = 1.0
+"""How much older than usual the views may get before a node asks for digests of all shards."""
+_ASK_AGAIN_S: Final = 0.05
 _UPDATES_MAX_BYTES: Final = 1 << 28
 """The maximum size of one encoded list of updates from a peer, which may arrive in several ``Updates`` messages.
 
@@ -75,13 +82,23 @@ Effect: TypeAlias = Send | Changed | Discarded
 class _PeerProgress:
     """The progress of replication between this node and one peer, in both directions."""
 
-    __slots__ = ("asked_s", "begin", "has_answered", "incoming", "number", "outgoing", "pending", "sent_s")
-
     def __init__(self) -> None:
         self.has_answered = False
         """True once the peer has sent a complete ``Digest``, its list of shard versions."""
         self.asked_s: float | None = None
         """The time of the unanswered ``DigestRequest`` to the peer; ``None`` if there is none."""
+        self.last_asked_s = float("-inf")
+        self.received = 0
+        """The number of the peer's last ``Digest``; 0 if the next one must list all shards."""
+        self.voucher = Voucher()
+        self.awaited: dict[int, DocumentVersion] = {}
+        """The versions that the peer has reported of its own shards, and that have not arrived here yet."""
+        self.copies: set[int] = set()
+        """The shards of which the peer has reported a complete copy."""
+        self.reported = 0
+        """The number of the last ``Digest`` for the peer."""
+        self.reported_versions: dict[int, Version] = {}
+        """The versions of this node's own shards, as of that digest."""
         self.pending: dict[int, Version] = {}
         """The shards for which the peer needs an update, each with the version that the peer has."""
         self.number = 0
@@ -119,6 +136,9 @@ class AntiEntropy:
         """The version of each shard's CRDT document at the last ``flush``. The next flush sends what changed since."""
         self._wanted: dict[int, tuple[str, float]] = {}
         """The shards for which this node has requested an update. Each maps to the peer's address and the time."""
+        self._check_age_s = float("-inf")
+        self.older: Collection[str] = ()
+        """The addresses of the nodes of release 0.3.0 and earlier. They cannot continue a document in a new tenure."""
 
     @property
     def peers(self) -> Collection[str]:
@@ -130,6 +150,17 @@ class AntiEntropy:
         That is so if this node has requested them, or if a new peer has not yet reported which shards it has.
         """
         return shard in self._wanted or not all(peer.has_answered for peer in self._peers.values())
+
+    def lacks_copy(self, address: str, shard: int) -> bool:
+        """Return whether the node at ``address`` is a peer that has not yet reported a complete copy of the shard."""
+        return address in self._peers and shard not in self._peers[address].copies
+
+    def ask_for_copies(self, address: str, now_s: float) -> list[Effect]:
+        """Ask a peer which shards it has, unless it has just been asked."""
+        peer = self._peers[address]
+        if peer.asked_s is not None or now_s < peer.last_asked_s + _ASK_AGAIN_S:
+            return []
+        return [self._ask(address, now_s)]
 
     # ---------------------------------------------------------------------------------------------------------- peers
 
@@ -159,11 +190,12 @@ class AntiEntropy:
         self._catalog.forget()
         self._changed.clear()
         self._flushed.clear()
+        self._check_age_s = float("-inf")
         for address in self._peers:
             self.lost_contact(address)
 
     def round(self, now_s: float) -> list[Effect]:
-        """Run one round of the protocol: ask a few random peers which version of each shard they have.
+        """Run one round of the protocol: ask the peers whose turn it is which version of each shard they have.
 
         If a peer's acknowledgement is overdue, first reset the state of replication with that peer.
         """
@@ -173,15 +205,24 @@ class AntiEntropy:
                 self.lost_contact(address)
         # Skip a peer that has not answered yet. It is busy, and more requests would only add to its backlog.
         ready = [each for each, peer in self._peers.items() if peer.asked_s is None or peer.asked_s < since_s]
-        effects: list[Effect] = []
-        while ready and len(effects) < self._settings.round_peers:
-            effects.append(self._ask(ready.pop(int(self._rng.uniform() * len(ready))), now_s))
-        return effects
+        ready.sort(key=lambda each: (self._peers[each].last_asked_s, self._rng.uniform()))
+        wants_all = bool(ready) and self._is_late(now_s)
+        return [self._ask(each, now_s, wants_all=wants_all) for each in ready[: self._settings.round_peers]]
 
-    def _ask(self, address: str, now_s: float) -> Effect:
-        self._peers[address].asked_s = now_s
+    def _is_late(self, now_s: float) -> bool:
+        """Return whether some shard's owner has not confirmed it for longer than one turn of all peers explains."""
+        if now_s < self._check_age_s:
+            return False
+        turn_s = self._settings.round_s * len(self._peers) / max(1, self._settings.round_peers)
+        left_s = turn_s + _LATE_S - self._catalog.oldest_s(now_s)
+        self._check_age_s = now_s + left_s
+        return left_s < 0
+
+    def _ask(self, address: str, now_s: float, *, wants_all: bool = True) -> Effect:
+        peer = self._peers[address]
+        peer.asked_s = peer.last_asked_s = now_s
         self._counters.rounds += 1
-        return Send(address, DigestRequest(self._generation(), now_s))
+        return Send(address, DigestRequest(self._generation(), now_s, 0 if wants_all else peer.received))
 
     # --------------------------------------------------------------------------------------------------------- sending
 
@@ -192,8 +233,13 @@ class AntiEntropy:
     def flush(self, now_s: float) -> list[Effect]:
         """Return the messages that push this node's changed values to all peers."""
         for shard in sorted(self._changed):
+            document = self._catalog.written_here(shard)
+            if document is None:
+                continue
             before = self._flushed.get(shard, NOTHING)
-            self._flushed[shard] = self._catalog.version(shard)
+            if before.epoch != document.epoch:
+                before = document.base
+            self._flushed[shard] = document.version
             for peer in self._peers.values():
                 peer.pending.setdefault(shard, before)
         self._changed.clear()
@@ -206,7 +252,7 @@ class AntiEntropy:
         size_max = self._settings.batch_bytes
         peer.begin += size_max
         if peer.begin >= len(peer.outgoing):
-            peer.begin, peer.outgoing = 0, self._missing(peer, size_max)
+            peer.begin, peer.outgoing = 0, self._missing(address, peer, size_max)
             if not peer.outgoing:
                 return []
         self._numbers += 1
@@ -215,7 +261,7 @@ class AntiEntropy:
         piece, more = peer.outgoing[peer.begin : end], end < len(peer.outgoing)
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
-    def _missing(self, peer: _PeerProgress, size_max: int) -> bytes:
+    def _missing(self, address: str, peer: _PeerProgress, size_max: int) -> bytes:
         """Encode the next updates that the peer lacks, up to ``size_max`` bytes in total.
 
         An update that is larger than ``size_max`` is encoded alone.
@@ -224,6 +270,8 @@ class AntiEntropy:
         size = 0
         while peer.pending:
             shard, known = next(iter(peer.pending.items()))
+            if address in self.older and known.epoch < self._catalog.version(shard).epoch:
+                known = NOTHING
             update = self._catalog.missing(shard, known)
             if update is not None:
                 size += len(update.data) + _OVERHEAD_BYTES
@@ -252,7 +300,7 @@ class AntiEntropy:
                 )
             ]
         if isinstance(message, DigestRequest):
-            answers = self._answer(address, message, now_s)
+            answers = self._answer(address, peer, message, now_s)
             # The peer may only just have learned of this node, and so have ignored its earlier request. Ask again.
             return answers if peer.has_answered else [*answers, *self.connected(address, now_s)]
         if isinstance(message, Digest):
@@ -264,27 +312,55 @@ class AntiEntropy:
         peer.pending.update(message.known)
         return self._send_to(address, peer, now_s)
 
-    def _answer(self, address: str, request: DigestRequest, now_s: float) -> list[Effect]:
-        shards = self._catalog.shards
+    def _answer(self, address: str, peer: _PeerProgress, request: DigestRequest, now_s: float) -> list[Effect]:
+        catalog, current, before = self._catalog, self._catalog.current(), peer.reported_versions
+        if request.after and request.after == peer.reported:
+            shards = sorted({shard for shard, _ in current.items() ^ before.items()})
+        else:
+            shards = [shard for shard in range(catalog.shards) if catalog.version(shard) != NOTHING]
+            peer.reported = 0
+        peer.reported_versions = current
         effects: list[Effect] = []
-        for first in range(0, shards, _DIGEST_SHARDS):
-            end = min(first + _DIGEST_SHARDS, shards)
-            states = self._catalog.states(now_s, first, end)
-            effects.append(Send(address, Digest(self._generation(), request.asked_s, states, end < shards)))
+        for first in range(0, max(1, len(shards)), _DIGEST_SHARDS):
+            end = first + _DIGEST_SHARDS
+            states = tuple(catalog.state(shard, now_s, is_current=shard in current) for shard in shards[first:end])
+            self._numbers += 1
+            digest = Digest(
+                self._generation(), request.asked_s, states, end < len(shards), self._numbers, peer.reported
+            )
+            effects.append(Send(address, digest))
+            peer.reported = self._numbers
         return effects
 
     def _take_digest(self, address: str, peer: _PeerProgress, digest: Digest, now_s: float) -> list[Effect]:
+        catalog = self._catalog
+        is_unbroken = digest.after in (0, peer.received)
+        if not digest.after or not is_unbroken:
+            peer.voucher = Voucher()
+            peer.awaited.clear()
+        peer.received = digest.number if is_unbroken else 0
+        for state in digest.states:
+            catalog.end_vouching(state.shard, peer.voucher)
+            if state.age_ms >= 0:
+                peer.copies.add(state.shard)
+        states = peer.awaited | {state.shard: state for state in digest.states}
+        if digest.more:
+            # A later part may still replace an awaited version.
+            states = {state.shard: state for state in digest.states}
         # Wait before requesting a missing update, because its writer has probably pushed it already. That does not hold
         # for the first digest, which covers the time before the connection.
         patience_s = _PUSH_WAIT_S if peer.has_answered else 0.0
-        # Ages count from the time of the request, which is known on this node's clock and precedes the answer.
-        behind = (
-            state.shard
-            for state in digest.states
-            if self._catalog.note_peer_version(state, digest.asked_s, now_s, patience_s)
-        )
+        behind: list[int] = []
+        for shard, state in states.items():
+            # Ages count from the time of the request, which is known on this node's clock and precedes the answer.
+            if catalog.note_peer_version(state, digest.asked_s, now_s, patience_s):
+                behind.append(shard)
+            peer.awaited.pop(shard, None)
+            if peer.received and state.age_ms == 0 and not catalog.vouch(state, peer.voucher):
+                peer.awaited[shard] = state
         known = self._want(address, behind, now_s)
         if not digest.more:
+            peer.voucher.fresh_s = digest.asked_s
             peer.has_answered, peer.asked_s = True, None
         return [Send(address, Want(self._generation(), 0, known))] if known else []
 

@@ -1,28 +1,41 @@
 """This node's replica of each shard's published values, with a bound on how far it may lag behind the journal.
 
-A replica holds the encoded values, and the newest CRDT document (see ``documents``) that carries them between nodes. A
-document belongs to one tenure of a shard, and its writer starts it with all values that the shard's log has produced
-until then. So a document of a higher epoch contains everything that earlier ones did, and replaces them. Each value
-carries its version and the highest version wins, so the order, number and source of updates do not matter.
+A document belongs to one tenure of a shard, and one of a higher epoch replaces it. A partial document carries new
+values, but says nothing about its age: the bound advances only once its writer has caught up.
 
-The exception is a fail-over of a partition other than home, which may lose published events. The next document then has
-another generation. It replaces the replica's values, whatever their versions. So only a shard's owner has to reach the
-partition, and the other partitions' replicas are not disturbed.
+A fail-over of a partition other than home may lose published events. The next document then has another generation. It
+replaces the replica's values, whatever their versions. So only a shard's owner has to reach the partition, and the
+other partitions' replicas are not disturbed.
 
 This module does no I/O. The caller supplies the time and the ownership of shards.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, NamedTuple
 
 from actorkit.errors import UpdateRefused
 from actorkit.readmodel.documents import NOTHING, Copy, Document, Update, Version
 from actorkit.readmodel.messages import DocumentVersion
-from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES
+from actorkit.readmodel.replica import Replica
 
-__all__ = ["Catalog"]
+__all__ = ["Catalog", "Voucher"]
+
+_NEVER: Final = float("-inf")
+_ALL_VIEWS: Final = ("",)
+
+
+class Voucher:
+    """The latest time at which one peer has confirmed that its unchanged shards are still current."""
+
+    __slots__ = ("fresh_s",)
+
+    def __init__(self) -> None:
+        self.fresh_s = _NEVER
+
+
+_NO_VOUCHER: Final = Voucher()
 
 
 class _Claim(NamedTuple):
@@ -34,16 +47,20 @@ class _Claim(NamedTuple):
     reported_s: float
 
 
-class _Replica:
-    __slots__ = ("claim", "document", "doubted", "entries", "epoch", "fresh_s", "generation")
+class _Shard:
+    __slots__ = ("claim", "doubted", "epoch", "floor", "followed_s", "fresh_s", "generation", "replica", "voucher")
 
     def __init__(self) -> None:
-        self.entries: dict[str, bytes] = {}
-        """The newest encoded value or deletion of each key, from any node. Each one starts with its version."""
-        self.document: Copy | None = None
-        self.fresh_s = float("-inf")
-        """Every value that was committed before this time is known to be in this replica."""
+        self.replica = Replica()
+        self.fresh_s = _NEVER
+        """Every value that the shard's owners published before this time is known to be in the replica."""
+        self.voucher = _NO_VOUCHER
+        """Another such time, which all idle shards of one owner share."""
+        self.followed_s = _NEVER
+        """The same time for the views that the owner lacks."""
         self.claim: _Claim | None = None
+        self.floor = NOTHING
+        """The version of a discarded document. An older one could bring deleted values back."""
         self.generation = 0
         """The ``Copy.generation`` of the entries."""
         self.epoch = 0
@@ -53,7 +70,22 @@ class _Replica:
 
     @property
     def version(self) -> Version:
-        return NOTHING if self.document is None else self.document.version
+        document = self.replica.document
+        return NOTHING if document is None else document.version
+
+    @property
+    def is_complete(self) -> bool:
+        document = self.replica.document
+        return document is not None and not document.is_partial
+
+    def sure_s(self) -> float:
+        """Return the time before which every committed value is in the replica."""
+        fresh_s = max(self.fresh_s, self.voucher.fresh_s)
+        return min(fresh_s, self.followed_s) if self.replica.lacking else fresh_s
+
+    def fix_freshness(self, fresh_s: float) -> None:
+        self.fresh_s = fresh_s
+        self.voucher = _NO_VOUCHER
 
 
 class Catalog:
@@ -65,24 +97,28 @@ class Catalog:
         *,
         owned_since: Callable[[int], int],
         views: int = 0,
+        lacking: Callable[[int], Collection[str]] = lambda views: _ALL_VIEWS,
         reloading: Callable[[int, Iterable[str]], None] = lambda shard, keys: None,
         reloaded: Callable[[Iterable[str]], None] = lambda keys: None,
     ) -> None:
         """Create empty replicas. ``views`` is a hash of the names and versions of this program's views.
 
         ``owned_since(shard)`` returns the epoch at which this node acquired the shard. It returns 0 unless this node is
-        certain that it still owns the shard.
+        certain that it still owns the shard. ``lacking(views)`` takes the hash of another program's views, and returns
+        the key prefixes of this program's views that the other one lacks.
 
         ``reloading(shard, keys)`` is called when the shard's partition may have lost the values of these keys.
         ``reloaded(keys)`` follows once the shard has been read again, with the keys that it no longer has.
         """
         self._reloading = reloading
         self._reloaded = reloaded
-        self._shards = [_Replica() for _ in range(shards)]
+        self._shards = [_Shard() for _ in range(shards)]
+        self._written: dict[int, Document] = {}
         self.owned_since = owned_since
         self._views = views
-        self.size_bytes = 0
-        """The total size of the keys and values in all replicas."""
+        self._lacking = lacking
+        self.followed: set[int] = set()
+        """The shards whose document's writer lacks some of this program's views."""
 
     @property
     def shards(self) -> int:
@@ -92,7 +128,7 @@ class Catalog:
     @property
     def documents(self) -> int:
         """The number of shards for which this node has a CRDT document."""
-        return sum(shard.document is not None for shard in self._shards)
+        return sum(shard.replica.document is not None for shard in self._shards)
 
     @property
     def uncovered(self) -> int:
@@ -101,138 +137,173 @@ class Catalog:
 
     @property
     def keys(self) -> int:
-        """The number of keys in all shards, deleted ones included."""
-        return sum(len(shard.entries) for shard in self._shards)
+        """The number of keys in all shards, recently deleted ones included."""
+        return sum(len(shard.replica.entries) for shard in self._shards)
+
+    @property
+    def size_bytes(self) -> int:
+        """The total size of the keys and values in all replicas."""
+        return sum(shard.replica.size_bytes for shard in self._shards)
+
+    def replica(self, shard: int) -> Replica:
+        """Return the shard's replica, for reading."""
+        return self._shards[shard].replica
 
     def version(self, shard: int) -> Version:
         """Return the version of the shard's CRDT document on this node, or ``NOTHING`` if there is none."""
         return self._shards[shard].version
 
+    def is_complete(self, shard: int) -> bool:
+        """Return whether this node has a CRDT document of the shard whose writer has caught up."""
+        return self._shards[shard].is_complete
+
     def written_here(self, shard: int) -> Document | None:
         """Return the shard's CRDT document if this node is its writer, and otherwise ``None``."""
-        document = self._shards[shard].document
-        return document if isinstance(document, Document) else None
+        return self._written.get(shard)
 
     def position(self, shard: int) -> int | None:
-        """Return the position in the shard's log up to which this node has all published values, or ``None``.
-
-        The position is unknown without a CRDT document, or if the document's writer has other views than this program.
-        """
-        document = self._shards[shard].document
-        return None if document is None or document.is_partial or document.views != self._views else document.position
+        """Return the position in the shard's log up to which all views are complete, or ``None`` if it is unknown."""
+        replica = self._shards[shard].replica
+        positions = [replica.position, *replica.lacking.values()]
+        return None if None in positions else min(position or 0 for position in positions)
 
     # -------------------------------------------------------------------------------------------------------- changing
 
-    def taken_over(self, shard: int, epoch: int, generation: int) -> bool:
-        """Record the generation of a newly acquired shard. Return True if that has begun a partial document.
-
-        That document lets new values reach the other nodes while the old ones are read again.
-        """
-        known = self._shards[shard]
-        if generation != known.generation:
+    def taken_over(self, shard: int, epoch: int, generation: int) -> None:
+        """Record the generation of a newly acquired shard."""
+        if generation != self._shards[shard].generation:
             self._change_generation(shard, epoch, generation)
-        return bool(known.doubted) and self.begin(shard, epoch, 0, is_partial=True)
 
     def _change_generation(self, shard: int, epoch: int, generation: int) -> None:
         known = self._shards[shard]
         if known.generation:
-            self._reloading(shard, known.entries)
-            self.size_bytes -= sum(len(key) + len(data) for key, data in known.entries.items())
-            known.doubted |= dict.fromkeys(known.entries)
-            known.entries, known.document, known.claim = {}, None, None
+            self._reloading(shard, known.replica.entries)
+            known.doubted |= dict.fromkeys(known.replica.entries)
+            known.fix_freshness(known.sure_s())
+            known.replica = Replica()
+            known.claim = None
+            self._written.pop(shard, None)
+            self.followed.discard(shard)
         known.generation, known.epoch = generation, epoch
 
-    def _end_doubt(self, shard: _Replica) -> None:
-        if shard.doubted and shard.document is not None and not shard.document.is_partial:
+    def _end_doubt(self, shard: _Shard) -> None:
+        if shard.doubted and shard.is_complete:
             doubted, shard.doubted = shard.doubted, {}
-            self._reloaded(key for key in doubted if key not in shard.entries)
+            self._reloaded(key for key in doubted if key not in shard.replica.entries)
 
-    def begin(self, shard: int, epoch: int, position: int, *, is_partial: bool = False) -> bool:
+    def begin(self, shard: int, epoch: int, position: int | None = None) -> bool:
         """Start writing a CRDT document for a shard that this node has acquired under ``epoch``.
 
-        The local values must reflect the shard's log up to ``position``. Return ``False``, and do nothing, if there
-        already is a complete document of this epoch, or one of a later epoch.
+        The document is partial until this method is called with the ``position`` up to which the local values reflect
+        the shard's log. Return ``False`` if nothing has changed, as when there is a document of a later epoch.
         """
-        known, document = self._shards[shard], self.written_here(shard)
-        if document is not None and document.epoch == epoch and document.is_partial:
-            document.completed(position)
-        elif known.version.epoch >= epoch:
-            return False
-        else:
-            known.document = Document(shard, epoch, known.entries, position=position, views=self._views)
-            known.document.generation, known.document.is_partial = known.generation, is_partial
+        known = self._shards[shard]
+        is_new = known.version.epoch < epoch
+        if is_new:
+            self._written[shard] = known.replica.begin(shard, epoch, views=self._views)
+            self._written[shard].generation = known.generation
+        document = self._written.get(shard)
+        if position is None or document is None or document.epoch != epoch or not document.is_partial:
+            return is_new
+        document.completed(position)
+        known.fix_freshness(known.sure_s())
+        known.replica.position = position
+        known.replica.lacking = {}
+        self.followed.discard(shard)
         self._end_doubt(known)
         return True
 
+    def reached(self, shard: int, position: int) -> None:
+        """Record that this node has published all values of its own shard up to ``position``."""
+        document = self._written[shard]
+        document.reached(position)
+        self._shards[shard].replica.position = document.position
+
+    def read_lacking(self, shard: int, views: Collection[str], position: int, fresh_s: float) -> None:
+        """Record that ``views`` were read from the shard's log up to ``position``, its end at the time ``fresh_s``."""
+        known = self._shards[shard]
+        lacking = known.replica.lacking
+        lacking.update({view: position for view in lacking if view in views})
+        if all(view in views for view in lacking):
+            known.followed_s = fresh_s
+
     def forget(self) -> None:
         """Drop the published values and CRDT documents of all shards."""
-        self._shards = [_Replica() for _ in self._shards]
-        self.size_bytes = 0
+        self._shards = [_Shard() for _ in self._shards]
+        self._written.clear()
+        self.followed.clear()
 
     def put(self, shard: int, key: str, data: bytes) -> bool:
         """Store a locally computed value. Return True if it is new and this node must send it to its peers."""
-        document = self.written_here(shard)
-        if not self._keep(self._shards[shard], key, data) or document is None:
-            return False
-        document.changed(key)
-        return True
-
-    def _keep(self, shard: _Replica, key: str, data: bytes) -> bool:
-        known = shard.entries.get(key)
-        if known is None:
-            self.size_bytes += len(key) + len(data)
-        elif data[:VALUE_VERSION_BYTES] > known[:VALUE_VERSION_BYTES]:
-            self.size_bytes += len(data) - len(known)
-        else:
-            return False
-        shard.entries[key] = data
-        return True
+        return self._shards[shard].replica.put(key, data)
 
     def missing(self, shard: int, known: Version) -> Update | None:
         """Return the update that brings a peer from the version ``known`` up to date, or ``None`` if there is none."""
-        document = self._shards[shard].document
+        document = self._shards[shard].replica.document
         try:
             return None if document is None else document.missing(known)
         except UpdateRefused:
-            if self.written_here(shard) is None:
-                self._drop(self._shards[shard])
+            if shard not in self._written:
+                self._drop(shard, self.version(shard))
             return None
 
     def take(self, update: Update) -> Mapping[str, bytes] | None:
         """Apply an update from a peer and return the new values, or ``None`` if an earlier update is missing.
 
-        If the update is invalid, discard the shard's CRDT document and raise ``UpdateRefused``.
+        A key that has left the shard is returned with the value ``REMOVED``. If the update is invalid, discard the
+        shard's CRDT document and raise ``UpdateRefused``.
         """
         shard = self._shards[update.shard]
         here = shard.version
-        if Version(update.epoch, update.rotation, update.last) <= here:
+        offered = Version(update.epoch, update.rotation, update.last)
+        if offered <= here or offered < shard.floor:
             return {}
-        if update.first > (here.clock if here[:2] == (update.epoch, update.rotation) else 0):
+        document = shard.replica.document
+        is_whole = not update.fits(here)
+        if is_whole and update.first:
             return None
-        document = shard.document
-        if document is None or document.epoch != update.epoch:
+        if is_whole or document is None:
             document = Copy(update.shard, update.epoch)
+        elif document.epoch != update.epoch:
+            document = Copy(update.shard, update.epoch, document)
         try:
             values = document.apply(update)
         except UpdateRefused:
-            self._drop(shard)
+            self._drop(update.shard, here)
             raise
         if document.generation != shard.generation:
             if document.epoch < shard.epoch:
                 return {}
             self._change_generation(update.shard, document.epoch, document.generation)
-        shard.document = document
-        if shard.claim is not None and shard.claim.version <= document.version:
-            shard.fresh_s = max(shard.fresh_s, shard.claim.fresh_s)
-            shard.claim = None
-        kept = {key: data for key, data in values.items() if self._keep(shard, key, data)}
-        self._end_doubt(shard)
-        return kept
+        return self._merge(document, values, is_whole=is_whole)
 
-    def _drop(self, shard: _Replica) -> None:
-        shard.document = shard.claim = None
-        # The replacement may be older than the discarded document, so the bound on staleness is void.
-        shard.fresh_s = float("-inf")
+    def _merge(self, document: Copy, values: dict[str, bytes], *, is_whole: bool) -> dict[str, bytes]:
+        shard = self._shards[document.shard]
+        self._written.pop(document.shard, None)
+        lacked, sure_s = shard.replica.lacking.keys(), shard.sure_s()
+        lacking = () if document.is_partial or document.views == self._views else self._lacking(document.views)
+        new = shard.replica.merge(document, values, is_whole=is_whole, lacking=lacking)
+        if shard.replica.lacking.keys() != lacked:
+            # Some views have another source now, and are only as fresh as the former one has left them.
+            shard.fix_freshness(sure_s)
+            shard.followed_s = sure_s
+            self.followed.discard(document.shard)
+            if lacking:
+                self.followed.add(document.shard)
+        if shard.claim is not None and shard.claim.version <= document.version:
+            if not document.is_partial:
+                shard.fresh_s = max(shard.fresh_s, shard.claim.fresh_s)
+            shard.claim = None
+        self._end_doubt(shard)
+        return new
+
+    def _drop(self, shard: int, version: Version) -> None:
+        known = self._shards[shard]
+        self._written.pop(shard, None)
+        known.replica.document = None
+        known.claim = None
+        known.floor = max(known.floor, version)
+        known.fix_freshness(_NEVER)
 
     # ------------------------------------------------------------------------------------------------------- freshness
 
@@ -245,35 +316,61 @@ class Catalog:
         The comparison also updates the bound on the local replica's lag. ``asked_s`` is when the peer was asked.
         """
         shard = self._shards[state.shard]
-        fresh_s = asked_s - state.age_ms / 1000 if state.age_ms >= 0 else float("-inf")
+        fresh_s = asked_s - state.age_ms / 1000 if state.age_ms >= 0 else _NEVER
         if state.version <= shard.version:
-            shard.fresh_s = max(shard.fresh_s, fresh_s)
+            if shard.is_complete:
+                shard.fresh_s = max(shard.fresh_s, fresh_s)
             return False
         if shard.claim is None:
             # Keep the oldest claim. Under constant writes the replica might never reach the newest one.
             shard.claim = _Claim(state.version, fresh_s, now_s)
-        return shard.document is None or shard.claim.reported_s <= now_s - patience_s
+        return shard.replica.document is None or shard.claim.reported_s <= now_s - patience_s
+
+    def vouch(self, state: DocumentVersion, voucher: Voucher) -> bool:
+        """Let an owner's voucher keep a shard fresh. Return False if this node does not have the owner's version."""
+        shard = self._shards[state.shard]
+        if not shard.is_complete or shard.version < state.version:
+            return False
+        shard.fresh_s = max(shard.fresh_s, shard.voucher.fresh_s)
+        shard.voucher = voucher
+        return True
+
+    def end_vouching(self, shard: int, voucher: Voucher) -> None:
+        """Keep later confirmations of ``voucher`` from applying to the shard."""
+        known = self._shards[shard]
+        if known.voucher is voucher:
+            known.fix_freshness(max(known.fresh_s, voucher.fresh_s))
+
+    def _is_current(self, document: Document) -> bool:
+        return not document.is_partial and self.owned_since(document.shard) == document.epoch
+
+    def current(self) -> dict[int, Version]:
+        """Return the version of each shard that this node owns and has caught up with."""
+        return {shard: document.version for shard, document in self._written.items() if self._is_current(document)}
 
     def age_s(self, shard: int, now_s: float) -> float:
         """Return an upper bound on how far the shard's replica lags behind the journal; infinity if unknown."""
         known = self._shards[shard]
-        document = known.document
-        if isinstance(document, Document) and not document.is_partial and self.owned_since(shard) == document.epoch:
+        if shard in self._written and self._is_current(self._written[shard]):
             known.fresh_s = now_s
-        return now_s - known.fresh_s
+        return now_s - known.sure_s()
 
     def oldest_s(self, now_s: float) -> float:
         """Return an upper bound on how far any shard's replica lags behind the journal; infinity if unknown."""
-        return max(self.age_s(shard, now_s) for shard in range(self.shards))
+        # Metrics are collected in another thread.
+        for shard, document in self._written.copy().items():
+            if self._is_current(document):
+                self._shards[shard].fresh_s = now_s
+        return now_s - min(map(_Shard.sure_s, self._shards))
 
-    def states(self, now_s: float, first: int, end: int) -> tuple[DocumentVersion, ...]:
-        """Return the version and the lag of each shard in ``range(first, end)`` that has a CRDT document here."""
-        states: list[DocumentVersion] = []
-        for shard in range(first, end):
-            version = self.version(shard)
-            if version != NOTHING:
-                age_s = self.age_s(shard, now_s)
-                # Round up, so that a document is never reported as fresher than it is.
-                age_ms = 0 if age_s == 0.0 else -1 if age_s == float("inf") else int(age_s * 1000) + 1
-                states.append(DocumentVersion(shard, *version, age_ms))
-        return tuple(states)
+    def state(self, shard: int, now_s: float, *, is_current: bool) -> DocumentVersion:
+        """Return the version and the lag of a shard. The lag is 0 only for a shard that ``current`` has listed."""
+        age_s = self.age_s(shard, now_s)
+        if is_current:
+            age_ms = 0
+        elif age_s == float("inf") or not self.is_complete(shard):
+            age_ms = -1
+        else:
+            # Round up, so that a document is never reported as fresher than it is.
+            age_ms = int(age_s * 1000) + 1
+        return DocumentVersion(shard, *self.version(shard), age_ms)

@@ -58,9 +58,13 @@ class Changes(Generic[V]):
         self._unsubscribe = weakref.finalize(self, values.unsubscribe)
         self._awake = asyncio.Event()
         self._closed = False
-        self.resumed = after is not None and 0 <= after <= log.newest
-        """Whether the iterator continues from the position that was passed as `after`."""
+        self.resumed = after is not None and log.oldest <= after <= log.newest
+        """Whether the iterator continues from the position that was passed as `after`.
+
+        That is impossible once an entry that was removed after that position is forgotten, which takes ten seconds.
+        """
         self._fetched = self._yielded_to = after if after is not None and self.resumed else log.newest
+        log.readers.add(self)
         yields_present = present and not self.resumed
         filtered = where is not None or any(wanted is not None for wanted in conditions.values())
         matching = self._matching(self._ids) if yields_present or filtered else {}
@@ -131,8 +135,14 @@ class Changes(Generic[V]):
             return self._fetched
         return None if self._present else self._yielded_to
 
+    @property
+    def read_to(self) -> int:
+        """The number of the last change that this iterator has taken from the view's log. Internal."""
+        return self._fetched
+
     def close(self) -> None:
         """End the iteration."""
+        self._log.readers.discard(self)
         self._closed = True
         self._pending.clear()
         self._awake.set()
@@ -166,6 +176,7 @@ class Changes(Generic[V]):
             for id in ids:
                 if (number := self._log.number(id)) > self._fetched:
                     self._yielded[id] = number
+                    self._log.seen_early(id, self._fetched)
             changes += self._current_changes(ids)
         return changes
 

@@ -7,40 +7,49 @@ concurrent writes. (See Shapiro et al., "Conflict-free Replicated Data Types", 2
 An update contains all changes since a given clock, and is applied as a whole. So a copy is always a past state of the
 writer's document, and any node can pass it on. A copy that may be damaged is discarded and fetched again.
 
+A new owner continues its own copy of the previous document, which becomes the new document's ``base``. A peer whose
+copy is no newer than that base therefore needs only the changes. Any other peer receives the document in full.
+
 pycrdt keeps a tombstone for each replaced value forever. When there are too many of them for the number of keys, the
 writer starts the document again under the next ``rotation``, and peers receive it in full.
 
 The empty key holds the position in the shard's log up to which the document is complete. It also holds a digest of the
-writer's views, because another release of the program may publish different ones. Outside the home partition, it
-also holds the generation of the shard's partition, and whether the writer is still reading the shard after a fail-over.
+writer's views, because another release of the program may publish different ones. While the writer is still catching
+up, the document is *partial*, and has a digest that matches no program. Outside the home partition, the empty key also
+holds the generation of the shard's partition.
 
 pycrdt is slow to import, so the modules that ``import actorkit`` loads must not import this one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
+from collections import deque
+from collections.abc import Generator, Iterable, Mapping
 from contextlib import contextmanager
 from struct import Struct as Packing
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from pycrdt import Doc, Map, write_var_uint
+from pycrdt import Doc, Map, Subscription, merge_updates, write_var_uint
 
 from actorkit.errors import UpdateRefused
 
-__all__ = ["NOTHING", "Copy", "Document", "Update", "Version"]
+__all__ = ["NOTHING", "REMOVED", "Copy", "Document", "Update", "Version"]
 
 _ROOT: Final = "m"
 _WRITER: Final = 1
-"""The Yjs client id with which all nodes write CRDT documents. One id is enough, as a document has one writer."""
-_READER: Final = 2
-"""The Yjs client id of read-only copies of a CRDT document. A random id would make simulations non-deterministic."""
+"""The Yjs client id of all CRDT documents. One id is enough, as a document has one writer at a time."""
 _MARKER: Final = ""
 _MARKING: Final = Packing(">QQ")
 _PARTITION_MARKING: Final = Packing(">Q?")
+_PARTIAL_VIEWS: Final = (1 << 64) - 1
 _REPLACED_MIN: Final = 32
 _REPLACED_PER_KEY: Final = 2
+_RECENT_WRITES: Final = 16
+_RECENT_MAX_BYTES: Final = 1 << 16
+
+REMOVED: Final = b""
+"""The value that ``Copy.apply`` reports for a key that the writer has removed."""
 
 
 class Version(NamedTuple):
@@ -50,6 +59,10 @@ class Version(NamedTuple):
     rotation: int
     clock: int
     """The number of values written since the document was last rebuilt. ``rotation`` counts the rebuilds."""
+
+    def leads_to(self, other: Version) -> bool:
+        """Return whether the document at ``other`` is this one, or a later state of it."""
+        return self[:2] == other[:2] and self.clock <= other.clock
 
 
 NOTHING: Final = Version(0, 0, 0)
@@ -69,12 +82,21 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     last: int
     data: bytes
     """The changes, in the update format of the CRDT library Yjs."""
+    base: Version | None = None
+    """The version of an earlier tenure's document that this one continues, if the update is meant for such a copy."""
+
+    def fits(self, known: Version) -> bool:
+        """Return whether a copy at the version ``known`` can apply this update by adding it to its own content."""
+        is_same = known[:2] == (self.epoch, self.rotation)
+        is_continued = self.base is not None and known.leads_to(self.base)
+        return (is_same or is_continued) and self.first <= known.clock
 
 
 class Copy:
     """A read-only copy of another node's CRDT document, which holds the published values of one shard."""
 
-    def __init__(self, shard: int, epoch: int, client: int = _READER) -> None:
+    def __init__(self, shard: int, epoch: int, before: Copy | None = None) -> None:
+        """Create an empty copy, or one that takes over the content of ``before``. That object is then unusable."""
         self.shard = shard
         self.epoch = epoch
         self.rotation: int = 0
@@ -85,15 +107,33 @@ class Copy:
         self.generation = 0
         """The generation of the shard's partition from which the values come, or 0 in the home partition."""
         self.is_partial = False
-        """True while the writer reads the shard again, because that generation has changed."""
-        self._client = client
+        """True while the writer is catching up with the shard's log."""
         self._latest: Update | None = None
         """The last update that was computed. It is cached because many peers need the same one."""
         self._changes: dict[str, Any] = {}
+        self._observer: Subscription | None = None
+        self._doc: Doc[Any]
+        self._map: Map[Any]
+        if before is not None and before.clock:
+            self._doc, self._map = before.surrender()
+            self.rotation = before.rotation
+            self.clock = before.clock
+
+    def surrender(self) -> tuple[Doc[Any], Map[Any]]:
+        """Give up the pycrdt objects, to the copy or document that continues this one."""
+        if self._observer is not None:
+            self._map.unobserve(self._observer)
+        return self._doc, self._map
+
+    @property
+    def unwritten(self) -> Iterable[str]:
+        """The keys whose changes are not in the pycrdt document yet."""
+        return ()
 
     def _renew(self) -> None:
-        self._doc: Doc[Any] = Doc(client_id=self._client)
-        self._map: Map[Any] = self._doc.get(_ROOT, type=Map)
+        self._doc = Doc(client_id=_WRITER)
+        self._map = self._doc.get(_ROOT, type=Map)
+        self._observer = None
 
     @property
     def version(self) -> Version:
@@ -107,39 +147,45 @@ class Copy:
         """
         if known >= self.version:
             return None
-        first = known.clock if known[:2] == (self.epoch, self.rotation) else 0
+        return self._update(known.clock if known.leads_to(self.version) else 0)
+
+    def _update(self, first: int) -> Update:
         update = self._latest
         if update is None or (update.rotation, update.first, update.last) != (self.rotation, first, self.clock):
             with _converting_failures(self.shard):
-                data = self._doc.get_update(_state(first))
-            update = self._latest = Update(self.shard, self.epoch, self.rotation, first, self.clock, data)
+                data = self._changes_since(first)
+            update = Update(self.shard, self.epoch, self.rotation, first, self.clock, data)
+            self._latest = update
         return update
 
+    def _changes_since(self, first: int) -> bytes:
+        return self._doc.get_update(_state(first))
+
     def apply(self, update: Update) -> dict[str, bytes]:
-        """Apply an update that builds on this copy's version, and return the values that it changed.
+        """Apply an update that builds on this copy's content, and return the values that it changed.
 
         Raises ``UpdateRefused`` if the update is damaged or incomplete. The copy must then be discarded.
         """
         if update.rotation != self.rotation or not self.clock:
             self._renew()
-            changes = self._changes = {}
-
-            def note(event: Any) -> None:
-                # The callback must not refer to ``self``, so that a discarded copy is freed at once.
-                changes.update(event.keys)
-
-            self._map.observe(note)
+        if self._observer is None:
+            changes: dict[str, Any] = {}
+            self._changes = changes
+            # The callback must not refer to ``self``, so that a discarded copy is freed at once.
+            self._observer = self._map.observe(lambda event: changes.update(event.keys))
         with _converting_failures(self.shard):
             self._doc.apply_update(update.data)
             if self._doc.get_state() != _state(update.last):
                 raise UpdateRefused(f"an update of shard {self.shard}", "the update is incomplete")
             # Sort the keys: pycrdt's order varies, which would make simulations non-deterministic.
-            values = {key: bytes(self._changes[key]["newValue"]) for key in sorted(self._changes)}
+            values = {key: bytes(self._changes[key].get("newValue", REMOVED)) for key in sorted(self._changes)}
         self._changes.clear()
+        self._latest = None
         self.rotation, self.clock = update.rotation, update.last
         marker = values.pop(_MARKER, None)
         if marker is not None:
             self.position, self.views = _MARKING.unpack_from(marker)
+            self.is_partial = self.views == _PARTIAL_VIEWS
             if len(marker) > _MARKING.size:
                 self.generation, self.is_partial = _PARTITION_MARKING.unpack_from(marker, _MARKING.size)
         return values
@@ -151,31 +197,61 @@ class Document(Copy):
     Changes are written to pycrdt only when a peer needs an update, and then only the newest value of each key.
     """
 
-    def __init__(self, shard: int, epoch: int, entries: Mapping[str, bytes], *, position: int, views: int = 0) -> None:
+    def __init__(
+        self,
+        shard: int,
+        epoch: int,
+        entries: Mapping[str, bytes],
+        *,
+        position: int,
+        views: int = 0,
+        before: Copy | None = None,
+        differing: Iterable[str] = (),
+    ) -> None:
         """Start a CRDT document from ``entries``, a live mapping of the shard's encoded values.
 
         The entries reflect the shard's log up to ``position``. ``views`` is a hash of this program's set of views.
+        ``before`` is the document to continue. It equals the entries, except in the keys ``differing``.
         """
-        super().__init__(shard, epoch, _WRITER)
+        super().__init__(shard, epoch, before)
         self.position = position
         self.views = views
         self._entries = entries
-        self._begin()
+        self.base = NOTHING
+        """The version of the earlier tenure's document that this one continues, until it is started again."""
+        self._recent: deque[Update] = deque(maxlen=_RECENT_WRITES)
+        """The updates of the latest writes. Unlike a computed difference, they do not list every replaced value."""
+        if before is not None and before.clock:
+            self.base = Version(before.epoch, before.rotation, before.clock)
+            self._unwritten: dict[str, None] = dict.fromkeys([_MARKER, *before.unwritten, *differing])
+        else:
+            self._begin()
 
     def _begin(self) -> None:
         self._renew()
         self.rotation += 1
         self.clock = 0
-        self._unwritten: dict[str, None] = {_MARKER: None, **dict.fromkeys(self._entries)}
+        self.base = NOTHING
+        self._recent.clear()
+        self._unwritten = {_MARKER: None, **dict.fromkeys(self._entries)}
 
     @property
     def version(self) -> Version:
         """The document's version, counting the changes that have not been written to pycrdt yet."""
         return Version(self.epoch, self.rotation, self.clock + len(self._unwritten))
 
+    @property
+    def unwritten(self) -> Iterable[str]:
+        return self._unwritten
+
     def changed(self, key: str) -> None:
         """Record that the value of ``key`` has changed, so that the next update for a peer includes it."""
         self._unwritten[key] = None
+
+    def removed(self, keys: Iterable[str]) -> None:
+        """Record that these keys have left the entries."""
+        self._unwritten.update(dict.fromkeys(keys))
+        self._compact()
 
     def reached(self, position: int) -> None:
         """Record that the document's values reflect the shard's log up to ``position``."""
@@ -189,31 +265,62 @@ class Document(Copy):
         self._unwritten[_MARKER] = None
 
     def _marker(self) -> bytes:
-        marker = _MARKING.pack(self.position, self.views)
+        marker = _MARKING.pack(self.position, _PARTIAL_VIEWS if self.is_partial else self.views)
         return marker + _PARTITION_MARKING.pack(self.generation, self.is_partial) if self.generation else marker
 
     def missing(self, known: Version) -> Update | None:
         """Write the pending changes, and return the update for a peer at the version ``known``, if it needs one."""
         try:
-            self._write()
-            return super().missing(known)
+            return self._missing(known)
         except UpdateRefused:
             # The pycrdt document may be damaged. Rebuild it from the entries.
             self._begin()
-            self._write()
-            return super().missing(known)
+            return self._missing(known)
 
-    def _write(self) -> None:
+    def _missing(self, known: Version) -> Update | None:
+        self._write()
+        if known.clock and known.leads_to(self.base):
+            return msgspec.structs.replace(self._update(known.clock), base=self.base)
+        return super().missing(known)
+
+    def _changes_since(self, first: int) -> bytes:
+        if not first or not self._recent or first < self._recent[0].first:
+            return super()._changes_since(first)
+        writes = [each.data for each in self._recent if each.last > first]
+        return writes[0] if len(writes) == 1 else merge_updates(*writes)
+
+    def _compact(self) -> None:
         live = len(self._entries) + 1
         if self.clock + len(self._unwritten) - live > max(_REPLACED_MIN, _REPLACED_PER_KEY * live):
             self._begin()
+
+    def _write(self) -> None:
+        self._compact()
         if not self._unwritten:
             return
-        with _converting_failures(self.shard), self._doc.transaction():
-            for key in self._unwritten:
-                self._map[key] = self._entries[key] if key else self._marker()
+        written: list[bytes] = []
+        with _converting_failures(self.shard):
+            observer = self._doc.observe(lambda event: written.append(event.update)) if self.clock else None
+            try:
+                self._write_values()
+            finally:
+                if observer is not None:
+                    self._doc.unobserve(observer)
+        first = self.clock
         self.clock += len(self._unwritten)
         self._unwritten.clear()
+        self._recent.extend(Update(self.shard, self.epoch, self.rotation, first, self.clock, data) for data in written)
+        while len(self._recent) > 1 and sum(len(each.data) for each in self._recent) > _RECENT_MAX_BYTES:
+            self._recent.popleft()
+
+    def _write_values(self) -> None:
+        with self._doc.transaction():
+            for key in self._unwritten:
+                data = self._entries.get(key, REMOVED) if key else self._marker()
+                # A removal alone would not advance the clock, so it is written first.
+                self._map[key] = data
+                if data == REMOVED:
+                    del self._map[key]
 
 
 def _state(clock: int) -> bytes:

@@ -1,15 +1,15 @@
 """Computes published values by replaying entities from the journal.
 
 Live entities can publish at the same time, because their newer values win by version. An entity whose events or code
-are faulty is logged, counted and left out, because no retry can help. An entity that needs the archive is deferred, so
-that an outage of the archive delays no other entity. An entity without events is not shown.
+are faulty is logged, counted and left out, because no retry can help. An entity without events is not shown.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 import structlog
 
@@ -17,120 +17,224 @@ from actorkit.errors import EventError, JournalCorrupt, JournalError
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.archive.files import SegmentUnreadable
 from actorkit.journal.archive.log import NeedsArchive, without_archive
-from actorkit.journal.listing import all_streams
+from actorkit.journal.listing import scan_streams
 from actorkit.journal.partitioned.bulkheads import in_partition
-from actorkit.journal.parts import EventReader
-from actorkit.journal.protocols import Store
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.records import ScannedStream
+from actorkit.persistence.activation import FOLDED_AT_ONCE, SHORT_EVENTS
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.history import read_past
+from actorkit.persistence.history import actor_with
 from actorkit.persistence.published import Shown
+from actorkit.persistence.recovery import Recovery, recover
+from actorkit.persistence.settings import PersistenceSettings
 
-__all__ = ["JournalReader"]
+__all__ = ["JournalReader", "ReadViews"]
 
 _log = structlog.get_logger("actorkit.readmodel")
 _STREAMS_AT_ONCE: Final = 1_000
 _RECORDS_AT_ONCE: Final = 1_000
+_GROUPS_AT_ONCE: Final = 2
+_POLL_S: Final = 0.02
+_ACTIVATION_WAIT_MAX_S: Final = 30.0
+
+
+class ReadViews(Protocol):
+    """The views for which a ``JournalReader`` replays entities."""
+
+    def shows(self, pid: PersistenceId, sequence: int) -> bool:
+        """Return whether all views of the entity reflect this version of it."""
+        ...
+
+    def needs_deletion(self, pid: PersistenceId) -> bool:
+        """Return whether a deleted entity must be replayed, because a view may still hold its value."""
+        ...
+
+    def is_active(self, pid: PersistenceId) -> bool | None:
+        """Return whether the entity is active on this node, or ``None`` while it is being activated."""
+        ...
+
+    def replayed(self, shard: int, pid: PersistenceId, view: str, sequence: int, shown: Shown | None) -> None:
+        """Take a computed value."""
+        ...
+
+    def skip(self, pid: PersistenceId, view: str) -> None:
+        """Record that a value cannot be computed."""
+        ...
 
 
 class JournalReader:
-    """Replays entities from the journal and publishes their values. It skips types without ``@published`` methods."""
+    """Replays the entities of one partition, and publishes their values. It skips types without views."""
 
     def __init__(
         self,
         store: Store,
         types: Mapping[str, EntityType],
+        views: ReadViews,
         *,
         partition: int,
-        page_events: int,
-        publish: Callable[[int, str, str, str, int, Shown | None], None],
-        defer: Callable[[str], None],
-        skipped: Callable[[PersistenceId, str], None],
+        settings: PersistenceSettings,
     ) -> None:
-        """Create the reader of a partition. ``types`` maps names to entity types, and may grow later.
-
-        ``publish(shard, type, view, id, sequence, shown)`` receives each computed value. ``defer(stream)`` is called
-        for each entity that needs the archive. ``skipped(entity, view)`` is called for each value that cannot be
-        computed.
-        """
+        """``types`` maps names to entity types, and may grow later."""
         self._store = store
-        self._partition = partition
         self._types = types
-        self._page_events = page_events
-        self._publish = publish
-        self._defer = defer
-        self._skipped = skipped
+        self._views = views
+        self._partition = partition
+        self._settings = settings
 
-    async def read_streams(self, where: Callable[[str], bool]) -> int:
-        """Replay every entity whose stream name satisfies ``where``, and return how many were published or deferred.
+    # ----------------------------------------------------------------------------------------------- which entities
 
-        Deleted entities are included, because a view may still hold their values.
+    async def scan(
+        self, type: str, is_wanted: Callable[[str, int], bool], read: Callable[[Sequence[str]], Awaitable[None]]
+    ) -> int:
+        """Pass ``read`` the type's streams in the shards that ``is_wanted`` accepts, and return their number.
+
+        The next page of names is listed while one is read.
         """
-        read = 0
-        for name in list(self._types):
-            after = ""
-            while True:
-                page = partial(all_streams, type=name, after=after, limit=_STREAMS_AT_ONCE)
-                streams = await in_partition(self._store, self._partition, page)
-                for stream in filter(where, streams):
-                    read += await self._read_or_defer(stream)
-                if len(streams) < _STREAMS_AT_ONCE:
-                    break
-                after = streams[-1]
-        return read
+        count = 0
+        page = await self._page(type, after="")
+        while page:
+            streams = [each.stream for each in page if self._is_needed(each, type, is_wanted)]
+            count += len(streams)
+            after = page[-1].stream if len(page) == _STREAMS_AT_ONCE else None
+            following = asyncio.ensure_future(self._page(type, after=after))
+            try:
+                await read(streams)
+                page = await following
+            finally:
+                following.cancel()
+                await asyncio.gather(following, return_exceptions=True)
+        return count
 
-    async def read_log(self, shard: int, *, after: int) -> None:
-        """Replay the entities that have records in the shard's log after the position ``after``."""
-        while True:
-            records = await self._store.read_log(shard, after=after, limit=_RECORDS_AT_ONCE)
-            for stream in dict.fromkeys(record.stream for record in records if record.sequence):
-                await self._read_or_defer(stream)
-            if len(records) < _RECORDS_AT_ONCE:
-                return
-            after = records[-1].position
+    async def _page(self, type: str, *, after: str | None) -> list[ScannedStream]:
+        if after is None:
+            return []
+        page = partial(scan_streams, type=type, after=after, limit=_STREAMS_AT_ONCE)
+        return await in_partition(self._store, self._partition, page)
 
-    async def _read_or_defer(self, stream: str) -> bool:
-        try:
-            return await self.read_stream(stream, events=without_archive(self._store))
-        except NeedsArchive:
-            self._defer(stream)
-            return True
-
-    async def read_stream(self, stream: str, *, events: EventReader | None = None) -> bool:
-        """Replay one entity and publish its values. Return ``False`` if it has no events or cannot be replayed.
-
-        ``events`` replaces the store as the source of the events.
-        """
-        pid = PersistenceId.parse(stream)
-        entity_type = self._types.get(pid.type)
-        if entity_type is None:
+    def _is_needed(self, scanned: ScannedStream, type: str, is_wanted: Callable[[str, int], bool]) -> bool:
+        if not is_wanted(type, shard_of(scanned.stream, self._store.shards)):
             return False
+        return not scanned.is_deleted or self._views.needs_deletion(PersistenceId.parse(scanned.stream))
+
+    async def newest_in_logs(self, ranges: Mapping[int, tuple[int, int]]) -> dict[str, int]:
+        """Return the entities with views that have events in these ranges of the logs, each with its last version."""
+        newest: dict[str, int] = {}
+        group: dict[int, tuple[int, int]] = {}
+        room = _RECORDS_AT_ONCE
+        for shard, (after, head) in ranges.items():
+            while head - after > _RECORDS_AT_ONCE:
+                records = await self._store.read_log(shard, after=after, limit=_RECORDS_AT_ONCE)
+                self._note_newest(records, newest)
+                after = records[-1].position if len(records) == _RECORDS_AT_ONCE else head
+            if head - after > room:
+                self._note_newest(await self._store.read_logs(group), newest)
+                group, room = {}, _RECORDS_AT_ONCE
+            if after < head:
+                group[shard] = after, head
+                room -= head - after
+        if group:
+            self._note_newest(await self._store.read_logs(group), newest)
+        return newest
+
+    def _note_newest(self, records: Iterable[Recorded], newest: dict[str, int]) -> None:
+        for record in records:
+            if record.sequence and record.stream.partition("/")[0] in self._types:
+                newest[record.stream] = record.sequence
+
+    def is_shown(self, stream: str, sequence: int) -> bool:
+        """Return whether all views of the entity reflect this version of it."""
+        return self._views.shows(PersistenceId.parse(stream), sequence)
+
+    # ------------------------------------------------------------------------------------------------- replaying
+
+    async def read_together(self, streams: Sequence[str]) -> list[str]:
+        """Replay the entities with short histories, many in one read. Return the others."""
+        size = self._settings.openings_max
+        groups = [streams[first : first + size] for first in range(0, len(streams), size)]
+        left: list[str] = []
+        for first in range(0, len(groups), _GROUPS_AT_ONCE):
+            reads = map(self._read_group, groups[first : first + _GROUPS_AT_ONCE])
+            # No read may outlive this call, or it could publish its values after a fail-over.
+            for result in await asyncio.gather(*reads, return_exceptions=True):
+                if isinstance(result, BaseException):
+                    raise result
+                left += result
+        return left
+
+    async def _read_group(self, streams: Sequence[str]) -> list[str]:
         try:
-            past, actor = await read_past(
-                self._store, entity_type, stream, page_events=self._page_events, events=events
-            )
+            starts = await self._store.read_starts(streams, limit=SHORT_EVENTS)
+        except JournalCorrupt:
+            return list(streams)
+        left: list[str] = []
+        for number, (stream, start) in enumerate(zip(streams, starts, strict=True), 1):
+            if number % FOLDED_AT_ONCE == 0:
+                await asyncio.sleep(0)
+            if start.events is None or start.events.more:
+                left.append(stream)
+                continue
+            pid = PersistenceId.parse(stream)
+            entity_type = self._types[pid.type]
+            try:
+                recovery = Recovery(entity_type.new_state())
+                recovery.fold(entity_type, stream, start.events)
+            except Exception:  # noqa: BLE001 - the replay alone reports the error, unless a checkpoint avoids it
+                left.append(stream)
+            else:
+                self._publish(entity_type, pid, recovery)
+        return left
+
+    async def read_alone(self, stream: str, sequence: int, *, from_archive: bool) -> None:
+        """Replay one entity, unless its views reflect the version ``sequence``, or it is active and has published.
+
+        Raises ``NeedsArchive`` if it needs the archive, and ``from_archive`` is false.
+        """
+        pid, views = PersistenceId.parse(stream), self._views
+        # A large entity that is being activated should not be replayed twice.
+        for _ in range(int(_ACTIVATION_WAIT_MAX_S / _POLL_S)):
+            if views.is_active(pid) is not None:
+                break
+            await asyncio.sleep(_POLL_S)
+        if not views.shows(pid, 1 if views.is_active(pid) else sequence):
+            await self.replay(pid, from_archive=from_archive)
+
+    async def replay(self, pid: PersistenceId, *, from_archive: bool = True) -> None:
+        """Replay one entity, and publish its values."""
+        entity_type = self._types[pid.type]
+        events = None if from_archive else without_archive(self._store)
+        page_events = self._settings.recovery_page_events
+        try:
+            recovery = await recover(self._store, entity_type, str(pid), page_events=page_events, events=events)
         except (NeedsArchive, SegmentUnreadable):
             raise
         except (EventError, JournalCorrupt) as error:
             self._skip(pid, entity_type.published, why=str(error))
-            return False
         except JournalError:
             raise
+        except Exception as error:  # noqa: BLE001 - the state's constructor may raise anything
+            self._skip(pid, entity_type.published, exc_info=error)
+        else:
+            self._publish(entity_type, pid, recovery)
+
+    def _publish(self, entity_type: EntityType, pid: PersistenceId, recovery: Recovery) -> None:
+        if recovery.sequence == 0:
+            # The stream has only outcomes of commands that emitted no events.
+            return
+        try:
+            actor = actor_with(entity_type, pid, recovery)
         except Exception as error:  # noqa: BLE001 - the entity's constructor may raise anything
             self._skip(pid, entity_type.published, exc_info=error)
-            return False
-        if past.version == 0:
-            # The stream has only outcomes of commands that emitted no events.
-            return False
+            return
+        shard = shard_of(str(pid), self._store.shards)
         for name, view in entity_type.published.items():
             try:
-                shown = None if past.is_deleted else view.shown(actor)
+                shown = None if recovery.is_deleted else view.shown(actor)
             except Exception as error:  # noqa: BLE001 - the published method may raise anything
                 self._skip(pid, [name], view=name, exc_info=error)
-                continue
-            self._publish(shard_of(stream, self._store.shards), pid.type, name, pid.id, past.version, shown)
-        return True
+            else:
+                self._views.replayed(shard, pid, name, recovery.sequence, shown)
 
     def _skip(self, pid: PersistenceId, views: Iterable[str], **cause: object) -> None:
         _log.error("readmodel.stream_skipped", stream=str(pid), **cause)
         for view in views:
-            self._skipped(pid, view)
+            self._views.skip(pid, view)

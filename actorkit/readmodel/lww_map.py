@@ -4,8 +4,8 @@ Taking the maximum is commutative, associative and idempotent, so the order, num
 (Shapiro et al., "Conflict-free Replicated Data Types", 2011). The journal stores only one event for each sequence
 number of an entity, so equal value versions mean equal values. See ``value_versions``.
 
-The map keeps one value version for each entity that has events. It keeps that of a deleted value too, so that a late
-update cannot bring an older value back.
+The map keeps the version of a deleted value too, so that a late update cannot bring an older value back. ``replica``
+decides when that is no longer needed.
 """
 
 from __future__ import annotations
@@ -86,6 +86,14 @@ class LwwMap(Generic[V]):
             self._wake_waiters(key, version)
         return True
 
+    def remove(self, key: str) -> None:
+        """Forget a key, with its value or its deletion."""
+        self._value_versions.pop(key, None)
+        if key in self._entries:
+            self._set(key, None)
+        if self._log is not None:
+            self._log.retire(key)
+
     def begin_reload(self) -> None:
         """Start a reload, because the journal may have lost events.
 
@@ -98,7 +106,7 @@ class LwwMap(Generic[V]):
         """End a reload, and remove the entries that have not been published again since ``begin_reload``."""
         self._is_reloading = False
         for key in [key for key in self._entries if key not in self._value_versions]:
-            self._set(key, None)
+            self.remove(key)
 
     def doubt(self, key: str) -> None:
         """Do the work of ``begin_reload`` for one key."""
@@ -106,8 +114,8 @@ class LwwMap(Generic[V]):
 
     def remove_doubted(self, key: str) -> None:
         """Do the work of ``end_reload`` for one key."""
-        if key in self._entries and key not in self._value_versions:
-            self._set(key, None)
+        if key not in self._value_versions:
+            self.remove(key)
 
     def _set(self, key: str, entry: Entry[V] | None) -> None:
         self.revision += 1
@@ -118,6 +126,8 @@ class LwwMap(Generic[V]):
         elif before is not None:
             del self._entries[key]
             self._indexes.put(key, before.value, None)
+        if self._log is not None:
+            self._log.note(key, is_new=before is None)
         for watcher in self._watchers:
             watcher(key)
 
@@ -159,7 +169,6 @@ class LwwMap(Generic[V]):
         self._subscribers += 1
         if self._log is None:
             self._log = ChangeLog()
-            self.watch(self._log.note)
             if self._closed:
                 self._log.close()
         return self._log
@@ -167,6 +176,11 @@ class LwwMap(Generic[V]):
     def unsubscribe(self) -> None:
         """Remove a subscriber."""
         self._subscribers -= 1
+
+    def sweep(self) -> None:
+        """Drop the removed keys that no subscriber needs any more from the change log."""
+        if self._log is not None:
+            self._log.sweep()
 
     def close(self) -> None:
         """Close the change log, which ends the iteration of all subscribers."""

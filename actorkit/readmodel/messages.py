@@ -21,6 +21,8 @@ class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel
     generation: int
     asked_s: float
     """The time of the request on the sender's clock. The reply repeats it, so the sender can bound the reply's age."""
+    after: int = 0
+    """The number of the last ``Digest`` that the sender has received, if it wants only what has changed since."""
 
 
 class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -31,7 +33,10 @@ class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     rotation: int
     clock: int
     age_ms: int
-    """An upper bound on how far the sender's copy lagged behind the journal when this was sent; -1 if unknown."""
+    """An upper bound on how far the sender's copy lagged behind the journal when this was sent.
+
+    It is -1 if the lag is unknown, and 0 if the sender owns the shard.
+    """
 
     @property
     def version(self) -> Version:
@@ -42,7 +47,8 @@ class DocumentVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest"):
     """The reply to a ``DigestRequest``. It lists the sender's version of each shard's published values.
 
-    A long list is split over several ``Digest`` messages.
+    A digest that follows another lists only those of the sender's own shards that have changed or have been given up
+    since. It confirms that the others are still current. A long list is split over several ``Digest`` messages.
     """
 
     generation: int
@@ -50,6 +56,10 @@ class Digest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-digest
     states: tuple[DocumentVersion, ...]
     more: bool
     """True if another ``Digest`` message follows, with further shards of the same answer."""
+    number: int = 0
+    """Identifies this message. It is 0 from release 0.3.0 and earlier, whose digests always list all shards."""
+    after: int = 0
+    """The number of the ``Digest`` that this one follows, or 0 if it starts a list of all shards."""
 
 
 class Updates(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-updates"):

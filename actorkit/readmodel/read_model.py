@@ -2,7 +2,8 @@
 
 A value takes this path. An entity commits, and its node calls ``publish``, which updates the local view and the shard's
 document. ``Replicator`` sends the document's changes to the other nodes, where ``Tables`` decodes them into the views.
-A value that its owner never published, as after a crash, is read from the journal by ``CatchingUp``.
+A value that its owner never published, as after a crash, is read from the journal by ``CatchingUp``. So is a
+view that a shard's owner lacks, for as long as ``Following`` asks for it.
 
 When the journal's generation changes under a running node, as in a database fail-over, published events may have been
 lost. A view could then hold a version that the journal does not have, and would ignore the entity's new values as too
@@ -14,32 +15,39 @@ A fail-over of a partition other than home reloads only its shards; see ``catalo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import structlog
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.loops import check_loop
-from actorkit.errors import ConfigurationError, JournalFailed
+from actorkit.errors import ConfigurationError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.partitioned.bulkheads import PerPartition, home_of
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
-from actorkit.readmodel.catching_up import CatchingUp
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.readmodel.catching_up import CatchingUp, Goal, start_task
+from actorkit.readmodel.documents import REMOVED
+from actorkit.readmodel.following import Following
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.replicator import OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.tables import ReadModelCounters, Tables
-from actorkit.readmodel.value_versions import value_version_of, versioned
+from actorkit.readmodel.tables import ReadModelCounters, Tables, ViewTable
+from actorkit.readmodel.value_versions import value_version_in, value_version_of, versioned, view_version_of
 from actorkit.readmodel.view import View
 from actorkit.remoting.remoting import Remoting
 
 __all__ = ["ReadModel"]
 
 _log = structlog.get_logger("actorkit.readmodel")
+_UNKNOWN: Final = float("inf")
+_NOT_COMPUTED: Final = versioned(0, b"\xc1")
+"""Stands for a value that the shard's owner could not compute. Any value replaces it, and no node can decode it."""
 
 
 class ReadModel:
@@ -49,7 +57,7 @@ class ReadModel:
         self,
         store: Store,
         *,
-        page_events: int,
+        persistence: PersistenceSettings,
         settings: ReadModelSettings,
         clock: Clock,
         randomness: Randomness,
@@ -63,10 +71,19 @@ class ReadModel:
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self.counters = ReadModelCounters()
-        self._tables = Tables(self.counters, settings)
+        self.tables = Tables(self.counters, settings)
         self._types: dict[str, EntityType] = {}
         self.replicator: Replicator
         """The component that exchanges published values with other nodes. ``replicate`` creates it."""
+        self._ownership: OwnedShards
+        self._following: list[Following] = []
+        self._tasks: list[asyncio.Task[None]] = []
+        self._owned: dict[int, int] = {}
+        """The epoch at which this node acquired each of its shards."""
+        self._awaiting_copy: set[int] = set()
+        """The acquired shards whose document has not begun, because a peer may still send the previous one."""
+        self._undecodable: dict[int, set[str]] = {}
+        """By shard, the keys whose values this node must compute itself, because it cannot use those of the owner."""
         self._started = False
         self._was_ready = False
         self._is_reloading = False
@@ -76,26 +93,14 @@ class ReadModel:
         Each key maps to the value version that the view held at the time of the failure. The dict has at most one item
         for each entity and view.
         """
-        self._catching_up = PerPartition(store, partial(self._new_catching_up, page_events))
-
-    def _new_catching_up(self, page_events: int, partition: int) -> CatchingUp:
-        reader = JournalReader(
-            self._store,
-            self._types,
-            partition=partition,
-            page_events=page_events,
-            publish=self.publish,
-            defer=lambda stream: self._catching_up.all[partition].defer(stream),
-            skipped=self._skip,
+        self._readers = PerPartition(
+            store, lambda number: JournalReader(store, self._types, self, partition=number, settings=persistence)
         )
-        return CatchingUp(
-            self._store,
-            reader,
-            position=self._position,
-            expects_document=lambda shard: self.replicator.expects_document(shard),
-            caught_up=self._caught_up,
-            wait_max_s=self._settings.adoption_wait_s,
-            fatal=self._fatal,
+        self._catching_up = PerPartition(
+            store,
+            lambda number: CatchingUp(
+                self._readers.all[number], shards=store.shards, alone_max=persistence.recoveries_max, fatal=fatal
+            ),
         )
 
     # ------------------------------------------------------------------------------------------------------ life cycle
@@ -113,13 +118,14 @@ class ReadModel:
                 "available. Import the module of its class before the start."
             )
         self._types[entity_type.name] = entity_type
-        self._tables.add(entity_type)
+        self.tables.add(entity_type)
 
     def replicate(self, remoting: Remoting, ownership: OwnedShards, *, is_off: bool = False) -> None:
         """Set up the exchange of published values with other nodes. Call it after all types have been added.
 
         ``is_off`` is for a client, which ignores the values that other nodes send.
         """
+        self._ownership = ownership
         self.replicator = Replicator(
             remoting,
             ownership,
@@ -128,23 +134,39 @@ class ReadModel:
             randomness=self._randomness,
             settings=self._settings,
             counters=self.counters,
-            views=self._tables.views,
-            in_doubt=self._is_in_doubt,
+            views=self.tables.views,
+            lacking=self.tables.lacking,
+            in_doubt=self._is_reading,
             reloading=self._begin_shard_reload,
             reloaded=self._end_shard_reload,
-            changed=self._tables.take,
-            tick=self._follow_generation,
+            changed=self._take,
+            tick=self._tick,
             is_off=is_off,
             fatal=self._fatal,
         )
         self.replicator.start()
+        for catching_up in self._catching_up.all:
+            shards = range(len(self._following), self._store.shards, self._catching_up.count)
+            following = Following(
+                self._store,
+                self.replicator.catalog,
+                catching_up,
+                shards,
+                owned=self._owned,
+                clock=self._clock,
+            )
+            self._following.append(following)
+            self._tasks.append(start_task(following.run(), "following", self._fatal))
         self._started = True
 
     async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         for each in self._catching_up.all:
             await each.stop()
         await self.replicator.stop()
-        self._tables.close()
+        self.tables.close()
 
     # --------------------------------------------------------------------------------------------------------- reading
 
@@ -154,22 +176,57 @@ class ReadModel:
         Raises ``ConfigurationError`` if the entity type was defined after the system had started.
         """
         self.add(entity_type)
-        table = self._tables.get(entity_type.name, published.name)
+        table = self.tables.get(entity_type.name, published.name)
         assert table is not None
-        return View(table.values, f"{entity_type.name}.{published.name}", partial(check_loop, self._loop))
+        return View(
+            table.values,
+            f"{entity_type.name}.{published.name}",
+            partial(check_loop, self._loop),
+            incomplete=partial(self._why_incomplete, entity_type.name, published.name),
+            look_up=partial(self._look_up, entity_type.name),
+        )
 
     @property
     def not_ready(self) -> str | None:
         """The reason why the views are incomplete, for the readiness check; ``None`` if they are ready."""
-        if self._is_reloading and self._was_ready:
+        if not self._types or (self._is_reloading and self._was_ready):
             return None
-        for each in self._catching_up.all:
-            if each.is_partial and self._types:
-                return f"its read model is incomplete. {each.failure}"
-        if self.replicator.catalog.uncovered and self._types:
-            return f"its read model has no data yet for {self.replicator.catalog.uncovered} shards"
-        if self._types and self.oldest_s == float("inf"):
-            return "the age of its read model is not known yet"
+        reason = self._why_not_loaded()
+        if reason is None and not self._was_ready and self._is_computing():
+            reason = self._progress("its read model is replaying entities whose values it lacks")
+        self._was_ready = self._was_ready or reason is None
+        return reason
+
+    def _is_computing(self) -> bool:
+        return bool(self._undecodable) or any(each.has_requests for each in self._catching_up.all)
+
+    def _why_not_loaded(self) -> str | None:
+        catalog = self.replicator.catalog
+        if self.oldest_s < _UNKNOWN and not catalog.uncovered:
+            return None
+        missing = sum(not self.has_loaded(shard) for shard in range(catalog.shards))
+        return self._progress(f"its read model is incomplete for {missing} of {catalog.shards} shards")
+
+    def _progress(self, reason: str) -> str:
+        if read := sum(each.entities_read for each in self._catching_up.all):
+            reason += f", and has read {read} entities from the journal so far"
+        return ". ".join([reason, *(each.failure for each in self._catching_up.all if each.failure)])
+
+    def has_loaded(self, shard: int) -> bool:
+        """Return whether the views have the values of a shard, as of a known time."""
+        return self.replicator.catalog.age_s(shard, self._clock.lease_s()) < _UNKNOWN
+
+    def _why_incomplete(self, type: str, view: str) -> str | None:
+        if self._is_reloading:
+            return "The journal may have lost its newest events, and the view is being read again."
+        if (reason := self.not_ready) is not None:
+            return f"The node is not ready: {reason}"
+        skipped = [pid for pid, name in self._still_skipped() if (pid.type, name) == (type, view)]
+        if skipped:
+            return (
+                f"The values of {len(skipped)} entities, such as {skipped[0]}, cannot be computed or decoded. See "
+                "readmodel.stream_skipped in the log."
+            )
         return None
 
     @property
@@ -178,16 +235,14 @@ class ReadModel:
 
         Other threads may read it.
         """
-        missing = {
-            key[0] for key, value_version in self._skipped.copy().items() if self._value_version(*key) <= value_version
-        }
+        missing = {pid for pid, _ in self._still_skipped()}
         return len(missing) + sum(each.retried for each in self._catching_up.all)
 
-    def _skip(self, pid: PersistenceId, view: str) -> None:
-        self._skipped[pid, view] = self._value_version(pid, view)
+    def _still_skipped(self) -> list[tuple[PersistenceId, str]]:
+        return [key for key, known in self._skipped.copy().items() if self._value_version(*key) <= known]
 
     def _value_version(self, pid: PersistenceId, view: str) -> int:
-        table = self._tables.get(pid.type, view)
+        table = self.tables.get(pid.type, view)
         return 0 if table is None else table.values.value_version(pid.id)
 
     @property
@@ -195,18 +250,62 @@ class ReadModel:
         """An upper bound on how far the views lag behind the journal; infinity while that is unknown for any shard."""
         return self.replicator.oldest_s()
 
+    async def _look_up(self, type: str, id: str) -> None:
+        """Replay an entity that the views do not know, to learn the version at which it was deleted."""
+        pid = PersistenceId(type, id)
+        if self.has_loaded(shard_of(str(pid), self._store.shards)) and self.is_active(pid) is not None:
+            # The caller waits on, and its time-out reports that the version is not shown.
+            with suppress(JournalError):
+                await self._readers.of_stream(str(pid)).replay(pid)
+
     # -------------------------------------------------------------------------------------------------------- changing
 
     def publish(self, shard: int, type: str, view: str, id: str, sequence: int, shown: Shown | None) -> None:
         """Show an entity's committed value in the local view, and replicate it. ``None`` removes the entry."""
-        table = self._tables.get(type, view)
+        table = self.tables.get(type, view)
         if table is None:
             return
         value_version = value_version_of(sequence, table.values.view_version)
         if table.values.put(id, value_version, None if shown is None else shown.value):
+            if shard in self._awaiting_copy:
+                self._begin(shard)
             self.replicator.published(
                 shard, table.prefix + id, versioned(value_version, b"" if shown is None else shown.data)
             )
+
+    def _take(self, values: Mapping[str, bytes]) -> None:
+        for key in self.tables.take(values):
+            self._not_decoded(key, values[key])
+        for key in [key for key, data in values.items() if data == REMOVED] if self._skipped else ():
+            type, view, id = key.split("/", 2)
+            self._skipped.pop((PersistenceId(type, id), view), None)
+
+    def _not_decoded(self, key: str, data: bytes) -> None:
+        type, view, id = key.split("/", 2)
+        pid = PersistenceId(type, id)
+        if view_version_of(value_version_in(data)) != self._types[type].published[view].version:
+            self._undecodable.setdefault(shard_of(str(pid), self._store.shards), set()).add(key)
+            return
+        if not any(name == view and known.type == type for known, name in self._skipped):
+            why = "Another node publishes a value of another type. Raise the version of the published method."
+            _log.error("readmodel.stream_skipped", stream=str(pid), view=view, why=why)
+        self._skipped[pid, view] = self._value_version(pid, view)
+
+    def _tick(self) -> None:
+        self._follow_generation()
+        catalog = self.replicator.catalog
+        for shard in [shard for shard in self._undecodable if catalog.is_complete(shard)]:
+            followed = tuple(catalog.replica(shard).lacking)
+            for key in sorted(self._undecodable.pop(shard)):
+                if not key.startswith(followed):
+                    type, _, id = key.split("/", 2)
+                    self._catching_up.of_shard(shard).read_entity(f"{type}/{id}", in_group=True)
+        for following in self._following if catalog.followed else ():
+            following.wake()
+        for table in self.tables:
+            table.values.sweep()
+
+    # ------------------------------------------------------------------------------------------------- owning shards
 
     def taken_over(self, shard: int, epoch: int, head: int) -> None:
         """Start bringing the views up to date with a shard that this node has acquired under ``epoch``.
@@ -214,35 +313,96 @@ class ReadModel:
         ``head`` is the last position of the shard's log at that time.
         """
         self._follow_generation()
-        is_begun = self.replicator.taken_over(shard, epoch)
-        if self._is_reloading and not is_begun:
-            # Start the document at once, so that new values reach the other nodes while the old ones are read.
-            self.replicator.begin(shard, epoch, 0)
-        self._catching_up.of_shard(shard).taken_over(shard, epoch, head)
+        self.replicator.taken_over(shard, epoch)
+        self._owned[shard] = epoch
+        self._awaiting_copy.add(shard)
+        until_s = self._loop.time() + self._settings.adoption_wait_s
+        goal = Goal(head, partial(self._begin_to_read, shard, until_s), partial(self._caught_up, shard, head))
+        self._catching_up.of_shard(shard).read_shard(shard, goal)
 
-    def _is_in_doubt(self, shard: int) -> bool:
-        catching_up = self._catching_up.all[shard % self._catching_up.count]
-        return catching_up.busy if self._is_reloading else catching_up.in_doubt
+    def _begin_to_read(self, shard: int, until_s: float) -> dict[str, int | None] | None:
+        replica = self.replicator.catalog.replica(shard)
+        if shard in self._awaiting_copy:
+            if replica.document is None and self.replicator.expects_document(shard) and self._loop.time() < until_s:
+                return None
+            self._begin(shard)
+        return {table.prefix: replica.lacking.get(table.prefix, replica.position) for table in self.tables}
+
+    def _begin(self, shard: int, position: int | None = None) -> None:
+        self._awaiting_copy.discard(shard)
+        self.replicator.begin(shard, self._owned[shard], position)
+
+    def _caught_up(self, shard: int, head: int) -> None:
+        self.counters.adopted += 1
+        self._begin(shard, head)
+        self._end_reload()
+
+    def may_hand_off(self, shard: int, address: str) -> bool:
+        """Return False while the shard's next owner, at ``address``, is still copying its published values."""
+        return self.replicator.may_hand_off(shard, address)
+
+    def released(self, shard: int) -> None:
+        """Stop reading a shard that this node has lost or given up. Its next owner goes on."""
+        self._owned.pop(shard, None)
+        self._awaiting_copy.discard(shard)
+        self._catching_up.of_shard(shard).abandon(shard)
+        self.replicator.released(shard)
+
+    def unread(self, pid: PersistenceId) -> None:
+        """Replay an entity whose recovery failed, because the views may lack its last commit."""
+        if pid.type in self._types:
+            self._catching_up.of_stream(str(pid)).read_entity(str(pid))
+
+    def _is_reading(self, shard: int) -> bool:
+        return self._catching_up.all[shard % self._catching_up.count].is_reading(shard)
+
+    # ------------------------------------------------------------------------------------------------------ ReadViews
+
+    def _tables_of(self, pid: PersistenceId) -> list[ViewTable]:
+        tables = (self.tables.get(pid.type, name) for name in self._types[pid.type].published)
+        return [table for table in tables if table is not None]
+
+    def shows(self, pid: PersistenceId, sequence: int) -> bool:
+        return all(
+            table.values.value_version(pid.id) >= value_version_of(sequence, table.values.view_version)
+            for table in self._tables_of(pid)
+        )
+
+    def needs_deletion(self, pid: PersistenceId) -> bool:
+        entries = self.replicator.catalog.replica(shard_of(str(pid), self._store.shards)).entries
+        return self.replicator.has_older_members or any(
+            each.prefix + pid.id in entries for each in self._tables_of(pid)
+        )
+
+    def is_active(self, pid: PersistenceId) -> bool | None:
+        return self._ownership.is_active(pid)
+
+    def replayed(self, shard: int, pid: PersistenceId, view: str, sequence: int, shown: Shown | None) -> None:
+        # The entity may have been deleted and forgotten during the read. That happens only to a key that is unknown
+        # here, and not while this node reads the shard as its owner or for this view.
+        replica, prefix = self.replicator.catalog.replica(shard), f"{pid.type}/{view}/"
+        is_source = self._is_reading(shard) and (shard in self._owned or prefix in replica.lacking)
+        if shown is None or is_source or prefix + pid.id in replica.entries:
+            self.publish(shard, pid.type, view, pid.id, sequence, shown)
+
+    def skip(self, pid: PersistenceId, view: str) -> None:
+        self._skipped[pid, view] = self._value_version(pid, view)
+        shard = shard_of(str(pid), self._store.shards)
+        if shard in self._owned:
+            self.replicator.published(shard, f"{pid.type}/{view}/{pid.id}", _NOT_COMPUTED)
+
+    # ------------------------------------------------------------------------------------------------------ fail-overs
 
     def _begin_shard_reload(self, shard: int, keys: Iterable[str]) -> None:
-        self._catching_up.of_shard(shard).forget_shard(shard)
+        self._catching_up.of_shard(shard).forget(shard)
         shards = self._store.shards
         self._skipped = {key: at for key, at in self._skipped.items() if shard_of(str(key[0]), shards) != shard}
-        for values, id in self._tables.located(keys):
+        for values, id in self.tables.located(keys):
             values.doubt(id)
 
     def _end_shard_reload(self, lost: Iterable[str]) -> None:
-        for values, id in self._tables.located(lost):
+        for values, id in self.tables.located(lost):
             values.remove_doubted(id)
-
-    def _position(self, shard: int) -> int | None:
-        position = self.replicator.catalog.position(shard)
-        return None if self._is_reloading and not position else position
-
-    def _caught_up(self, shard: int, epoch: int, head: int) -> None:
-        self.counters.adopted += 1
-        self.replicator.begin(shard, epoch, head)
-        self._end_reload()
 
     def _follow_generation(self) -> None:
         if self.replicator.generation == self._home.generation:
@@ -254,17 +414,13 @@ class ReadModel:
         for each in self._catching_up.all:
             each.forget()
         self._skipped.clear()
+        self._undecodable.clear()
         self.replicator.forget()
-        for table in self._tables:
+        for table in self.tables:
             table.values.begin_reload()
 
     def _end_reload(self) -> None:
-        if self._is_reloading and self.replicator.catalog.oldest_s(self._clock.lease_s()) < float("inf"):
+        if self._is_reloading and self.replicator.catalog.oldest_s(self._clock.lease_s()) < _UNKNOWN:
             self._is_reloading = False
-            for table in self._tables:
+            for table in self.tables:
                 table.values.end_reload()
-
-    def unread(self, pid: PersistenceId) -> None:
-        """Replay an entity whose recovery failed, because the views may lack its last commit."""
-        if pid.type in self._types:
-            self._catching_up.of_stream(str(pid)).read_entity(str(pid))

@@ -7,20 +7,23 @@ its effects.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, Protocol
 
 import structlog
 
 from actorkit._util.clock import Clock, Randomness
-from actorkit.errors import JournalError, JournalFailed, WireError
+from actorkit.errors import JournalFailed, WireError
+from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.bulkheads import home_of, own_generation
 from actorkit.journal.partitioned.groups import partition_count
-from actorkit.journal.protocols import ShardStatus, Store
+from actorkit.journal.protocols import Store
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.catching_up import start_task
+from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
+from actorkit.readmodel.positions import Positions
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import ReadModelCounters
 from actorkit.remoting.events import Peer
@@ -33,6 +36,7 @@ _log = structlog.get_logger("actorkit.readmodel")
 _PEERS_AT_ONCE: Final = 10
 _AGE_KEPT_S: Final = 0.01
 _LOG_INTERVAL_S: Final = 60.0
+_HAND_OFF_DELAY_MAX_S: Final = 60.0
 
 
 class OwnedShards(Protocol):
@@ -45,8 +49,15 @@ class OwnedShards(Protocol):
         """
         ...
 
-    def idle(self, shard: int) -> bool:
-        """Return whether no entity of the shard has work in progress. If so, the local views are up to date."""
+    def barrier(self, shard: int) -> Callable[[], bool] | None:
+        """Return a function that tells whether everything that the shard has committed until now is published.
+
+        Return ``None`` if an entity is finding out what it has committed.
+        """
+        ...
+
+    def is_active(self, pid: PersistenceId) -> bool | None:
+        """Return whether the entity is active on this node, or ``None`` while it is being activated."""
         ...
 
 
@@ -64,6 +75,7 @@ class Replicator:
         settings: ReadModelSettings,
         counters: ReadModelCounters,
         views: int,
+        lacking: Callable[[int], Collection[str]],
         in_doubt: Callable[[int], bool],
         reloading: Callable[[int, Iterable[str]], None],
         reloaded: Callable[[Iterable[str]], None],
@@ -76,7 +88,7 @@ class Replicator:
 
         ``views`` is a hash of this program's set of views. ``in_doubt(shard)`` returns whether an entity may have an
         unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each comparison.
-        ``reloading`` and ``reloaded`` are passed to the ``Catalog``.
+        ``lacking``, ``reloading`` and ``reloaded`` are passed to the ``Catalog``.
         """
         self.generation = home_of(store).generation
         """The generation of the journal, or of its home partition, from which the replicated values come.
@@ -85,7 +97,6 @@ class Replicator:
         """
         self._tick = tick
         self._remoting = remoting
-        self._ownership = ownership
         self._store = store
         self._clock = clock
         self._settings = settings
@@ -96,12 +107,25 @@ class Replicator:
             store.shards,
             owned_since=lambda shard: 0 if in_doubt(shard) else ownership.owned_since(shard),
             views=views,
+            lacking=lacking,
             reloading=reloading,
             reloaded=reloaded,
         )
         self._core = AntiEntropy(
             self.catalog, generation=lambda: self.generation, settings=settings, rng=randomness, counters=counters
         )
+        self._positions = Positions(
+            store,
+            self.catalog,
+            clock=clock,
+            interval_s=settings.position_s,
+            barrier=ownership.barrier,
+            keeps_deletions=lambda: self.has_older_members,
+            changed=self._flush_later,
+            removed=lambda keys: changed(dict.fromkeys(keys, REMOVED)),
+        )
+        self._delayed: dict[int, tuple[str, float]] = {}
+        """The shards whose hand-off waits for a copy, each with the next owner and the start of the wait."""
         self._flush_timer: asyncio.Handle | None = None
         self._flushed_s = float("-inf")
         self._oldest = (float("-inf"), float("inf"))
@@ -118,21 +142,25 @@ class Replicator:
         count = partition_count(self._store)
         for partition in range(count):
             shards = range(partition, self.catalog.shards, count)
-            self._tasks.append(start_task(self._note_positions(shards), "positions", self._fatal))
+            self._tasks.append(start_task(self._positions.keep_recording(shards), "positions", self._fatal))
 
     async def stop(self) -> None:
         """Send the last changes without waiting for acknowledgements, and stop the background tasks."""
-        if self._flush_timer is not None:
-            self._flush_timer.cancel()
-        self._flush()
+        self._flush_now()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     # ------------------------------------------------------------------------------------------------------------ peers
 
-    def set_peers(self, addresses: Iterable[str]) -> None:
-        """Set the addresses of the other nodes that are reachable."""
+    @property
+    def has_older_members(self) -> bool:
+        """Whether a node of release 0.3.0 or earlier is a member. Such a node needs the key of every deletion."""
+        return bool(self._core.older)
+
+    def set_peers(self, addresses: Iterable[str], *, older: Collection[str] = ()) -> None:
+        """Set the addresses of the other nodes that are reachable, and of all members of earlier releases."""
+        self._core.older = older
         self._carry_out(self._core.set_peers(addresses, self._clock.lease_s()))
 
     def connected(self, address: str) -> None:
@@ -148,19 +176,32 @@ class Replicator:
         if self.catalog.put(shard, key, data):
             self._flush_later(shard)
 
-    def taken_over(self, shard: int, epoch: int) -> bool:
-        """Start to reload a newly acquired shard, and return True, if its partition may have lost commits."""
-        if is_begun := self.catalog.taken_over(shard, epoch, own_generation(self._store, shard)):
-            self._flush_later(shard)
-        return is_begun
+    def taken_over(self, shard: int, epoch: int) -> None:
+        """Start to reload a newly acquired shard, if its partition may have lost commits."""
+        self.catalog.taken_over(shard, epoch, own_generation(self._store, shard))
 
-    def begin(self, shard: int, epoch: int, position: int) -> None:
-        """Start replicating a shard that this node has acquired under ``epoch``.
-
-        The local values must reflect the shard's log up to ``position``.
-        """
+    def begin(self, shard: int, epoch: int, position: int | None = None) -> None:
+        """Start replicating a shard that this node has acquired under ``epoch``. See ``Catalog.begin``."""
         if self.catalog.begin(shard, epoch, position):
             self._flush_later(shard)
+
+    def may_hand_off(self, shard: int, address: str) -> bool:
+        """Return False while the shard's next owner is still copying its values, and so would have to replay them."""
+        catalog, now_s = self.catalog, self._clock.lease_s()
+        if not (
+            catalog.is_complete(shard) and catalog.replica(shard).entries and self._core.lacks_copy(address, shard)
+        ):
+            return True
+        if shard not in self._delayed or self._delayed[shard][0] != address:
+            self._delayed[shard] = address, now_s
+        self._carry_out(self._core.ask_for_copies(address, now_s))
+        return now_s >= self._delayed[shard][1] + _HAND_OFF_DELAY_MAX_S
+
+    def released(self, shard: int) -> None:
+        """Send the last values of a shard that this node has given up, so that they arrive before its next owner's."""
+        self._delayed.pop(shard, None)
+        if self._flush_timer is not None:
+            self._flush_now()
 
     def forget(self) -> None:
         """Discard all replicated values, because the journal may have lost commits. Adopt its new ``generation``."""
@@ -175,7 +216,7 @@ class Replicator:
     def oldest_s(self) -> float:
         """Return an upper bound on how far this node's views lag behind the journal; infinity if unknown."""
         now_s = self._clock.lease_s()
-        if now_s - self._oldest[0] > _AGE_KEPT_S:
+        if now_s - self._oldest[0] > _AGE_KEPT_S or self._oldest[1] == float("inf"):
             self._oldest = now_s, self.catalog.oldest_s(now_s)
         at_s, age_s = self._oldest
         return age_s + (now_s - at_s)
@@ -187,6 +228,11 @@ class Replicator:
             # After a quiet period, flush without delay, but still collect the changes of this loop iteration.
             wait_s = max(0.0, self._flushed_s + gather_s - self._loop.time())
             self._flush_timer = self._loop.call_later(wait_s, self._flush)
+
+    def _flush_now(self) -> None:
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
+        self._flush()
 
     def _flush(self) -> None:
         self._flush_timer = None
@@ -223,39 +269,3 @@ class Replicator:
             await asyncio.sleep(self._settings.round_s)
             self._tick()
             self._carry_out(self._core.round(self._clock.lease_s()))
-
-    # ---------------------------------------------------------------------------------------------------- log positions
-
-    async def _note_positions(self, of_partition: range) -> None:
-        """Periodically record, for each owned shard, the log position up to which all values are published."""
-        while True:
-            await asyncio.sleep(self._settings.position_s)
-            shards = [n for n in of_partition if self.catalog.written_here(n) is not None]
-            try:
-                statuses = await self._store.status(shards) if shards else []
-            except JournalFailed as error:
-                self._fatal(error)
-                return
-            except JournalError as error:
-                _log.warning("readmodel.positions_unknown", why=str(error))
-                continue
-            for status in statuses:
-                self._note_position(status)
-                # The check visits every entity that was called meanwhile, so let other tasks run between two shards.
-                await asyncio.sleep(0)
-
-    def _note_position(self, status: ShardStatus) -> None:
-        """If the shard is idle, record that its values are published up to ``status.head``, the end of its log.
-
-        The order matters: if the shard is idle *after* the head was read, every commit up to that head is published.
-        """
-        shard = status.shard
-        document = self.catalog.written_here(shard)
-        if (
-            document is not None
-            and document.position < status.head
-            and document.epoch == self.catalog.owned_since(shard)
-            and self._ownership.idle(shard)
-        ):
-            document.reached(status.head)
-            self._flush_later(shard)

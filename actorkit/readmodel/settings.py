@@ -18,10 +18,10 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     round_s: float = 0.25
     """The interval at which a node compares the versions of its views with `round_peers` other nodes. It determines how
     soon lost updates are repaired, and the lag that `ActorSystem.read_model_age_s` reports, which is about
-    `round_s * (nodes - 1) / round_peers`. A reply has about 12 bytes per shard.
+    `round_s * (nodes - 1) / round_peers`. A reply has about 12 bytes for each shard that has changed.
     """
     round_peers: int = 2
-    """The number of random peers with which a node compares the versions of its views every `round_s`."""
+    """The number of peers with which a node compares the versions of its views every `round_s`."""
     batch_bytes: int = 1 << 16
     """The maximum number of bytes that a node sends to one peer before it waits for an acknowledgement. Unsent changes
     are merged by key, so the backlog is bounded by the number of keys. Larger batches let a distant node catch up
@@ -41,6 +41,7 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     subscribers_max: int = 1_000
     """The maximum number of open `changes()` subscriptions to one view. Further ones get `Overloaded`."""
     adoption_wait_s: float = 2.0
-    """How long the new owner of a shard waits for another node's copy of the shard's published values. With a copy, it
-    replays only the entities that have changed since. If no copy arrives in time, it replays all entities of the shard.
+    """How long the new owner of a shard waits for another node's copy of the shard's published values, if it has none.
+    With a copy, it replays only the entities that have changed since. If no copy arrives before this time or before the
+    shard's first new value, it replays all entities of the shard.
     """

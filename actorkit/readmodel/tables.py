@@ -6,19 +6,22 @@ decodes such values into the objects that applications read.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published
+from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_in, view_version_of
 
 __all__ = ["ReadModelCounters", "Tables", "ViewTable"]
+
+_PROGRAMS_MAX: Final = 64
 
 
 class ReadModelCounters(msgspec.Struct):
@@ -56,6 +59,8 @@ class Tables:
         self._settings = settings or ReadModelSettings()
         self._counters = counters
         self._by_prefix: dict[str, ViewTable] = {}
+        self._lacking: dict[int, Collection[str]] = {}
+        """For the hash of each other program's views, the key prefixes of this program's views that it lacks."""
 
     def add(self, entity_type: EntityType) -> None:
         """Create a table for each ``@published`` method of an entity type."""
@@ -75,6 +80,23 @@ class Tables:
         views = sorted(f"{table.prefix}{table.published.version}" for table in self._by_prefix.values())
         return int.from_bytes(blake2b("\n".join(views).encode(), digest_size=8).digest(), "big")
 
+    @property
+    def description(self) -> str:
+        """The hash of all views, followed by a short hash of each. Other nodes pass it to ``learn``."""
+        return " ".join([str(self.views), *sorted(map(_short_hash, self))])
+
+    def learn(self, description: str) -> None:
+        """Remember which of this program's views another program lacks."""
+        views, *hashes = description.split()
+        if int(views) not in self._lacking:
+            if len(self._lacking) >= _PROGRAMS_MAX:
+                del self._lacking[next(iter(self._lacking))]
+            self._lacking[int(views)] = [table.prefix for table in self if _short_hash(table) not in hashes]
+
+    def lacking(self, views: int) -> Collection[str]:
+        """Return the key prefixes of the views that the program with this hash lacks: all, if it is unknown."""
+        return self._lacking.get(views, self._by_prefix.keys())
+
     def __iter__(self) -> Iterator[ViewTable]:
         return iter(self._by_prefix.values())
 
@@ -82,13 +104,22 @@ class Tables:
         """Return the table of a ``@published`` method, or ``None`` if its type has not been added."""
         return self._by_prefix.get(f"{type}/{view}/")
 
-    def take(self, values: Mapping[str, bytes]) -> None:
-        """Decode values from another node into the tables. Values of views that this program lacks are ignored."""
+    def take(self, values: Mapping[str, bytes]) -> list[str]:
+        """Decode values from another node into the tables. Return the keys of those that could not be decoded.
+
+        Values of views that this program lacks are ignored.
+        """
+        undecodable: list[str] = []
         for key, data in values.items():
             view_end = key.find("/", key.find("/") + 1) + 1
             table = self._by_prefix.get(key[:view_end])
-            if table is not None:
-                self._show(table, key[view_end:], value_version_in(data), data[VALUE_VERSION_BYTES:])
+            if table is None:
+                continue
+            if data == REMOVED:
+                table.values.remove(key[view_end:])
+            elif not self._show(table, key[view_end:], value_version_in(data), data[VALUE_VERSION_BYTES:]):
+                undecodable.append(key)
+        return undecodable
 
     def located(self, keys: Iterable[str]) -> Iterator[tuple[LwwMap[Any], str]]:
         """Yield the map and the entity's id for each replicated key whose view this program has."""
@@ -97,20 +128,24 @@ class Tables:
             if (table := self.get(type, view)) is not None:
                 yield table.values, id
 
-    def _show(self, table: ViewTable, id: str, value_version: int, payload: bytes) -> None:
-        shown: Any = None
-        if payload:
-            try:
-                shown = table.published.decode(payload)
-            except ValueError:
-                self._counters.values_refused += 1
-                if view_version_of(value_version) > table.values.view_version:
-                    # A newer release publishes another type under this name. Keep the old value until this node is
-                    # upgraded too.
-                    return
+    def _show(self, table: ViewTable, id: str, value_version: int, payload: bytes) -> bool:
+        try:
+            shown = table.published.decode(payload) if payload else None
+        except ValueError:
+            self._counters.values_refused += 1
+            # Another version of the view may have another type. The old value then stays, until this node has
+            # computed its own.
+            if view_version_of(value_version) == table.values.view_version:
+                table.values.put(id, value_version, None)
+            return False
         table.values.put(id, value_version, shown)
+        return True
 
     def close(self) -> None:
         """Close all tables, which ends the iteration of their subscribers."""
         for table in self._by_prefix.values():
             table.values.close()
+
+
+def _short_hash(table: ViewTable) -> str:
+    return blake2b(f"{table.prefix}{table.published.version}".encode(), digest_size=5).hexdigest()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, TypeVar
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Final, Generic, TypeVar
 
 from actorkit.readmodel.changes import Changes
 from actorkit.readmodel.conditions import is_condition
@@ -16,6 +17,9 @@ __all__ = ["Derived", "View"]
 
 T = TypeVar("T")
 V = TypeVar("V")
+
+_LOOK_UP_FIRST_S: Final = 0.1
+_LOOK_UP_MAX_S: Final = 5.0
 
 
 class View(Generic[V]):
@@ -28,15 +32,36 @@ class View(Generic[V]):
     `get` and `len` work in any thread. The other methods raise `RuntimeError` outside of the system's event loop.
     """
 
-    def __init__(self, values: LwwMap[V], name: str = "", check: Callable[[str], None] = lambda what: None) -> None:
+    def __init__(
+        self,
+        values: LwwMap[V],
+        name: str = "",
+        check: Callable[[str], None] = lambda what: None,
+        *,
+        incomplete: Callable[[], str | None] = lambda: None,
+        look_up: Callable[[str], Awaitable[None]] | None = None,
+    ) -> None:
         """Wrap the map ``values``. ``name`` identifies the view in error messages.
 
         ``check`` raises ``RuntimeError`` outside the system's event loop. In another thread, entries could change
-        during a search, and a waiter would never be woken.
+        during a search, and a waiter would never be woken. ``look_up(id)`` finds out from the journal whether an
+        entity that the map does not know is deleted.
         """
         self._values = values
         self._name = f"The view {name}" if name else "The view"
         self._check = check
+        self._incomplete = incomplete
+        self._look_up = look_up
+
+    @property
+    def incomplete(self) -> str | None:
+        """The reason why entries may be missing from this view, or `None` if it is complete.
+
+        A view is incomplete while it is filled, after a start or a database fail-over, and while a value cannot be
+        computed or decoded. A complete view may still lag; see `ActorSystem.read_model_age_s`.
+        """
+        self._check(self._name)
+        return self._incomplete()
 
     def get(self, id: str) -> Entry[V] | None:
         """Look up one entity.
@@ -177,7 +202,7 @@ class View(Generic[V]):
         self._values.when(id, version, seen.set)
         try:
             async with asyncio.timeout(deadline_s):
-                await seen.wait()
+                await self._look_up_until(seen, id, min(_LOOK_UP_FIRST_S, deadline_s / 2))
         except TimeoutError:
             reached = self._values.version(id)
             if reached < version:
@@ -188,6 +213,16 @@ class View(Generic[V]):
                 ) from None
         finally:
             self._values.forget(id, seen.set)
+
+    async def _look_up_until(self, seen: asyncio.Event, id: str, wait_s: float) -> None:
+        """Wait for ``seen``. An id that stays unknown may belong to an entity whose deletion the map has forgotten."""
+        while not seen.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await seen.wait()
+            if self._look_up is not None and not self._values.version(id):
+                await self._look_up(id)
+            wait_s = min(max(2 * wait_s, _LOOK_UP_FIRST_S), _LOOK_UP_MAX_S)
 
 
 class Derived(Generic[V, T]):

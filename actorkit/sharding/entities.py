@@ -124,6 +124,15 @@ class Entities:
         self._maybe_busy[shard] = busy
         return all(entity.gate.answers is None and entity.predecessor is None for entity in busy.values())
 
+    def barrier(self, shard: Shard) -> Callable[[], bool] | None:
+        """Implement ``Region.barrier``."""
+        self.is_quiet(shard)
+        busy = self._maybe_busy[shard].values()
+        if any(entity.predecessor is not None for entity in busy):
+            return None
+        last = [(entity.gate, entity.gate.answers[-1]) for entity in busy if entity.gate.answers]
+        return lambda: not any(answer in (gate.answers or ()) for gate, answer in last)
+
     def is_reconciling(self, shard: Shard) -> bool:
         """Return True if an entity of the shard is still finding out which appends were stored before the new epoch."""
         if shard.doubtful:

@@ -17,6 +17,7 @@ from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.loops import elsewhere, running_loop
 from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
 from actorkit.journal.partitioned.writers import Writer, writers_by_shard
@@ -62,6 +63,14 @@ class Views(Publisher, Protocol):
         """Update the views from the log of a newly acquired shard, which ends at the position ``head``."""
         ...
 
+    def may_hand_off(self, shard: int, address: str, /) -> bool:
+        """Return False while the shard's next owner, at ``address``, is still copying its published values."""
+        ...
+
+    def released(self, shard: int, /) -> None:
+        """Stop updating the views from the log of a shard that this node has lost or given up."""
+        ...
+
     def unread(self, pid: PersistenceId, /) -> None:
         """Replay an entity to update the views. Its recovery has failed, so they may lack its last commit."""
         ...
@@ -101,6 +110,7 @@ class Region:
         self._loop = asyncio.get_running_loop()
         self._deadlines = Deadlines(self._loop)
         self._node = node
+        self._cluster = cluster
         self._settings = settings
         self._views = views
         self._lazy_types = lazy_types
@@ -150,7 +160,7 @@ class Region:
             remoting,
             settings=settings,
             acquired=self._acquired,
-            lost=self.evict,
+            lost=self._lost,
             quiet=self.memory.is_quiet,
             fatal=fatal,
             stamps=self.stamps,
@@ -318,9 +328,19 @@ class Region:
         """The number of active entities."""
         return len(self.memory.here)
 
-    def idle(self, shard: int) -> bool:
-        """Return True if no entity of the shard is waiting for a commit or a reconciliation."""
-        return self.memory.is_quiet(self.shards[shard])
+    def barrier(self, shard: int) -> Callable[[], bool] | None:
+        """Return a function that tells whether the answers that now wait at the shard's output gates have left.
+
+        Return ``None`` if an entity of the shard is reconciling, and so has answers at a closed gate.
+        """
+        return self.memory.barrier(self.shards[shard])
+
+    def is_active(self, pid: PersistenceId) -> bool | None:
+        """Return whether the entity is active on this node, or ``None`` while its state is being recovered."""
+        entity = self.memory.here.get(pid)
+        if entity is None:
+            return False
+        return None if entity.state is None else True
 
     def owned_since(self, shard: int) -> int:
         """Return the epoch at which this node's tenure of the shard began, or 0.
@@ -344,6 +364,10 @@ class Region:
             else:
                 self.routing.submit(shard, call)
         self.router.carry_out()
+
+    def _lost(self, shard: Shard) -> None:
+        self._views.released(shard.number)
+        self.evict(shard)
 
     def _acquired(self, shard: Shard, unbroken: bool, head: int) -> None:
         if not unbroken:
@@ -370,7 +394,10 @@ class Region:
         return self.shards[number]
 
     def _may_hand_off(self, shard: Shard) -> bool:
-        if all(check(shard.number) for check in self._hand_off_checks):
+        # The views come first, because the other checks start to wind the shard's work down.
+        is_leaving = self._cluster.myself.status is Status.LEAVING
+        has_copy = is_leaving or self._views.may_hand_off(shard.number, shard.belongs_to or "")
+        if has_copy and all(check(shard.number) for check in self._hand_off_checks):
             return self._holds.wind_down(shard.number)
         self._holds.end_wind_down(shard.number)
         return False

@@ -18,6 +18,7 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.persistence import published
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.documents import NOTHING
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.settings import ReadModelSettings
@@ -113,7 +114,7 @@ class Node:
         self._owners = owners
         self.model = ReadModel(
             cast(Store, _Records(owners)),
-            page_events=1_000,
+            persistence=PersistenceSettings(),
             settings=settings,
             clock=SystemClock(),
             randomness=SystemRandomness(),
@@ -130,8 +131,8 @@ class Node:
     def owned_since(self, shard: int) -> int:
         return int(self._owners[shard] == self.name)
 
-    def idle(self, shard: int) -> bool:
-        return False
+    def barrier(self, shard: int) -> None:
+        return None
 
     async def begin(self) -> None:
         """Takes its shards over, which nobody has written before."""

@@ -71,7 +71,7 @@ def test_replies_are_those_of_running_the_calls_in_order(operations):
                     replies[account.balance.begin()] = balances[name]
                 elif operation == "turn":
                     await asyncio.sleep(0)
-                elif system.region.idle(0):
+                elif system.region.memory.is_quiet(system.region.shards[0]):
                     system.region.evict(system.region.shards[0])
             found = await asyncio.gather(*replies, return_exceptions=True)
             assert [each if isinstance(each, int) else type(each) for each in found] == list(replies.values())

@@ -28,9 +28,9 @@ def test_the_document_of_a_newer_activation_counts() -> None:
 
 
 def test_a_position_says_nothing_of_views_that_its_writer_did_not_know() -> None:
-    for views, position in ((7, 1), (8, None)):
+    for views, values, position in ((7, ENTRY, 1), (8, {}, None)):
         catalog = Catalog(1, owned_since=lambda shard: 0, views=views)
-        assert catalog.take(update_of(6, views=7)) == ENTRY
+        assert catalog.take(update_of(6, views=7)) == values
         assert catalog.position(0) == position
 
 

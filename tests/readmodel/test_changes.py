@@ -247,7 +247,7 @@ def test_a_view_that_nobody_follows_pays_for_nothing() -> None:
     values: LwwMap[int] = LwwMap()
     view = View(values)
     values.publish("a", 1, 1)
-    assert not values._watchers
+    assert values._log is None
     view.changes().close()
     values.publish("a", 2, 2)
-    assert len(values._watchers) == 1
+    assert len(values._log) == 1

@@ -313,6 +313,9 @@ def test_where_pycrdt_fails_its_writer_begins_the_document_anew(
     reader = Reader()
     reader.pull(written.document)
     written.put({"a": value(2)})
+    if what == "get_update":
+        # Only a peer that is far behind needs a computed difference.
+        reader = Reader()
     monkeypatch.setattr(written.document._doc, what, failing(error))
     assert reader.pull(written.document) == {"a": value(2)}
     assert written.document.rotation == reader.copy.rotation == 2

@@ -170,6 +170,9 @@ class Village(VirtualTime):
         if before is not None:
             before.owned.pop(shard, None)
         node.owned[shard] = epoch
+        if node.catalog.begin(shard, epoch):
+            node.core.changed(shard)
+            node.flush_later()
         self.later(self.random.uniform(*self.adopt_s), lambda: node.adopt(shard, epoch, head))
 
     def commit(self, shard: int, key: str, *, deleted: bool = False) -> int:

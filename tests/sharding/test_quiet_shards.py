@@ -37,7 +37,7 @@ def test_the_answer_is_that_of_checking_every_entity(operations):
                     entity.fail() if operation == "fail" else memory.remove(entity)
                 for _ in range(turns):
                     busy = [each for each in memory.here.values() if each.gate.answers is not None or each.predecessor]
-                    assert system.region.idle(0) == (not busy)
+                    assert system.region.memory.is_quiet(system.region.shards[0]) == (not busy)
                     await asyncio.sleep(0)
             await asyncio.gather(*replies)
 
@@ -48,9 +48,9 @@ def test_the_answer_is_that_of_checking_every_entity(operations):
 async def test_only_entities_that_were_called_since_the_last_check_are_visited(monkeypatch):
     async with ActorSystem("memory://", shards=1) as system:
         await asyncio.gather(*(system.get(Account, str(n)).put(1) for n in range(50)))
-        assert system.region.idle(0)
+        assert system.region.memory.is_quiet(system.region.shards[0])
         visited, idle = [], Entity.idle.fget
         monkeypatch.setattr(Entity, "idle", property(lambda entity: visited.append(entity.pid.id) or idle(entity)))
         reply = system.get(Account, "7").balance.begin()
-        assert (system.region.idle(0), visited) == (True, ["7"])
+        assert (system.region.memory.is_quiet(system.region.shards[0]), visited) == (True, ["7"])
         assert await reply == 1

@@ -1,0 +1,92 @@
+"""Keeps the views current that a shard's owner does not publish, by following the shard's log.
+
+That is needed during a deploy that adds a view or raises its version: the new nodes must have the whole view to be
+ready, while old nodes still own most shards. It ends when the owners run the same views.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Container
+from functools import partial
+from typing import Final
+
+import structlog
+
+from actorkit._util.clock import Clock
+from actorkit.errors import JournalError, JournalFailed
+from actorkit.journal.protocols import Store
+from actorkit.readmodel.catalog import Catalog
+from actorkit.readmodel.catching_up import CatchingUp, Goal
+
+__all__ = ["Following"]
+
+_log = structlog.get_logger("actorkit.readmodel")
+_POLL_S: Final = 0.02
+_PAUSE_MAX_S: Final = 5.0
+_LOG_INTERVAL_S: Final = 60.0
+
+
+class Following:
+    """Follows the logs of the ``shards`` of one partition, except for those that are ``owned`` by this node."""
+
+    def __init__(
+        self,
+        store: Store,
+        catalog: Catalog,
+        catching_up: CatchingUp,
+        shards: range,
+        *,
+        owned: Container[int],
+        clock: Clock,
+    ) -> None:
+        self._store = store
+        self._catalog = catalog
+        self._catching_up = catching_up
+        self._shards = shards
+        self._owned = owned
+        self._clock = clock
+        self._is_due = asyncio.Event()
+        self._log_again_s = float("-inf")
+
+    def wake(self) -> None:
+        """Start another pass over the logs, as soon as the present one has ended."""
+        self._is_due.set()
+
+    async def run(self) -> None:
+        """Run forever. Raises ``JournalFailed``."""
+        while True:
+            await self._is_due.wait()
+            began_s = self._clock.lease_s()
+            try:
+                await self._read_once(began_s)
+            except JournalFailed:
+                raise
+            except JournalError as error:
+                _log.warning("readmodel.positions_unknown", why=str(error))
+                await asyncio.sleep(_PAUSE_MAX_S)
+            # A busy entity is replayed in every pass. The pause leaves at least half of the time to other work.
+            await asyncio.sleep(min(self._clock.lease_s() - began_s, _PAUSE_MAX_S))
+            self._is_due.clear()
+
+    def _is_free(self, shard: int) -> bool:
+        return shard in self._catalog.followed and shard not in self._owned and not self._catching_up.is_reading(shard)
+
+    async def _read_once(self, asked_s: float) -> None:
+        shards = sorted(shard for shard in self._catalog.followed if shard in self._shards and self._is_free(shard))
+        if not shards:
+            return
+        replicas = {shard: self._catalog.replica(shard) for shard in shards}
+        if asked_s >= self._log_again_s:
+            self._log_again_s = asked_s + _LOG_INTERVAL_S
+            views = sorted({view.rstrip("/") for replica in replicas.values() for view in replica.lacking})
+            _log.info("readmodel.following", views=views, shards=len(shards))
+        for status in await self._store.status(shards):
+            shard, replica = status.shard, replicas[status.shard]
+            # A fail-over replaces the replica. The position may then come from before it.
+            if self._is_free(shard) and self._catalog.replica(shard) is replica:
+                positions = dict(replica.lacking)
+                reached = partial(self._catalog.read_lacking, shard, positions, status.head, asked_s)
+                self._catching_up.read_shard(shard, Goal(status.head, positions.copy, reached))
+        while any(self._catching_up.is_reading(shard) and shard not in self._owned for shard in shards):
+            await asyncio.sleep(_POLL_S)

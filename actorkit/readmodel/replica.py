@@ -1,0 +1,175 @@
+"""This node's encoded values of one shard, and the newest CRDT document (see ``documents``) that carries them.
+
+Each value has its version and the highest version wins, so the order, number and source of updates do not matter. A
+document that is not partial contains everything that earlier ones did, except for expired deletions.
+
+**Deletions.** A deletion is a value without a payload, so that an older value cannot replace it. After a while the
+shard's owner removes the key. Two rules keep that safe for a node that has missed both the deletion and the removal.
+If it receives a complete document without a key of its own, it removes the key. If it becomes the owner itself, its
+partial document still has the old value, so nodes that know a later log position withhold the keys that they lack.
+
+**Other views.** During a deploy, the document's writer may lack some of this program's views. This node then computes
+those from the journal, and the document neither adds nor removes their keys.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from actorkit.readmodel.documents import REMOVED, Copy, Document
+from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES
+
+__all__ = ["Replica"]
+
+
+class Replica:
+    """The values of one shard on this node, and the log positions up to which they are complete."""
+
+    def __init__(self) -> None:
+        self.entries: dict[str, bytes] = {}
+        """The newest encoded value or deletion of each key, from any node. Each one starts with its version."""
+        self.size_bytes = 0
+        self.document: Copy | None = None
+        self.position: int | None = None
+        """The log position up to which the entries are complete, except for the views in ``lacking``."""
+        self.lacking: dict[str, int | None] = {}
+        """The key prefix of each view that the document's writer lacks, with the position up to which it is read."""
+        self._differing: dict[str, bool] = {}
+        """The keys in which the entries differ from another node's document. True means that the document has it."""
+        self._withheld: dict[str, bytes] = {}
+        self._was_partial = False
+        self._deletions: dict[str, float | None] = {}
+        """The keys whose value is a deletion, each with the time at which ``expire`` first saw it."""
+
+    def put(self, key: str, data: bytes) -> bool:
+        """Store a locally computed value. Return True if it is new, and this node writes the document."""
+        was_known = key in self.entries
+        if not self._keep(key, data):
+            return False
+        if isinstance(self.document, Document):
+            self.document.changed(key)
+            return True
+        self._differing.setdefault(key, was_known)
+        return False
+
+    def begin(self, shard: int, epoch: int, *, views: int) -> Document:
+        """Start a partial document that this node writes, as a continuation of the present one."""
+        document = Document(
+            shard,
+            epoch,
+            self.entries,
+            # Values without a position are of unknown age, so the document counts as behind all others.
+            position=self.position or int(bool(self.entries)),
+            views=views,
+            before=self.document,
+            differing=self._differing,
+        )
+        document.is_partial = True
+        self.document = document
+        self._differing = {}
+        self._withheld = {}
+        return document
+
+    def merge(
+        self, document: Copy, values: dict[str, bytes], *, is_whole: bool, lacking: Collection[str]
+    ) -> dict[str, bytes]:
+        """Adopt ``document``, in which ``values`` have just changed. Return the values that are new on this node.
+
+        ``is_whole`` says that these are all values of the document. ``lacking`` has the views that its writer lacks.
+        A key that this node must remove is returned with the value ``REMOVED``.
+        """
+        is_unsettled = is_whole or self._was_partial
+        self._was_partial = document.is_partial
+        is_behind = is_whole and document.is_partial and 0 < document.position < (self.position or 0)
+        self.document = document
+        if is_whole:
+            self._differing = {key: False for key in self.entries if key not in values}
+            self._withheld = {}
+        if not document.is_partial:
+            self.lacking = {view: self.lacking.get(view, self.position) for view in lacking}
+            self.position = document.position
+        own = tuple(self.lacking)
+        new: dict[str, bytes] = {}
+        for key, data in values.items():
+            if self._differing:
+                self._differing.pop(key, None)
+                self._withheld.pop(key, None)
+            if data == REMOVED:
+                self._take_removal(key, own, new)
+            elif key not in self.entries and (is_behind or key.startswith(own)):
+                self._differing[key] = True
+                self._withheld[key] = data
+            elif self._keep(key, data):
+                new[key] = data
+            elif self.entries[key] != data:
+                self._differing[key] = True
+        if is_unsettled and not document.is_partial:
+            self._settle(own, new)
+        return new
+
+    def _take_removal(self, key: str, own: tuple[str, ...], new: dict[str, bytes]) -> None:
+        if key not in self.entries:
+            return
+        if key.startswith(own):
+            self._differing[key] = False
+        else:
+            self._remove(key)
+            new[key] = REMOVED
+
+    def _settle(self, own: tuple[str, ...], new: dict[str, bytes]) -> None:
+        """Make the entries agree with a complete document, except for the views that this node computes."""
+        for key, is_in_document in list(self._differing.items()):
+            if key.startswith(own):
+                continue
+            if key in self._withheld:
+                del self._differing[key]
+                data = self._withheld.pop(key)
+                if self._keep(key, data):
+                    new[key] = data
+                elif self.entries[key] != data:
+                    self._differing[key] = True
+            # After a fail-over, release 0.3.0 marks a document that it is still filling with the position 0.
+            elif not is_in_document and self.position:
+                del self._differing[key]
+                self._take_removal(key, own, new)
+
+    def expire(self, now_s: float, before_s: float) -> list[str]:
+        """Remove and return the keys whose deletions were known before ``before_s``.
+
+        A key that has come from another node's document stays, until that node removes it.
+        """
+        document = self.document
+        expired: list[str] = []
+        for key, seen_s in self._deletions.items():
+            if seen_s is None:
+                self._deletions[key] = now_s
+            elif seen_s < before_s and (isinstance(document, Document) or key in self._differing):
+                expired.append(key)
+        for key in expired:
+            self._remove(key)
+            if self._differing.get(key) is False:
+                del self._differing[key]
+        if expired and isinstance(document, Document):
+            document.removed(expired)
+        return expired
+
+    def _keep(self, key: str, data: bytes) -> bool:
+        known = self.entries.get(key)
+        if known is None:
+            self.size_bytes += len(key) + len(data)
+        elif data[:VALUE_VERSION_BYTES] > known[:VALUE_VERSION_BYTES]:
+            self.size_bytes += len(data) - len(known)
+        else:
+            return False
+        self.entries[key] = data
+        if len(data) == VALUE_VERSION_BYTES:
+            self._deletions[key] = None
+        elif self._deletions:
+            self._deletions.pop(key, None)
+        return True
+
+    def _remove(self, key: str) -> None:
+        self.size_bytes -= len(key) + len(self.entries.pop(key))
+        self._deletions.pop(key, None)

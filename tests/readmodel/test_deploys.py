@@ -1,0 +1,201 @@
+"""Views through deploys, restarts and deletions, on a simulated cluster."""
+
+import asyncio
+from functools import partial
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from actorkit.readmodel.journal_reader import JournalReader
+from tests.readmodel import shop
+from tests.readmodel.shop import (
+    Item,
+    ItemInWords,
+    ItemWithDouble,
+    every,
+    on,
+    running,
+    settled,
+    shown,
+    start,
+    stock_all,
+    stop,
+)
+from tests.support.tiers import slow_after
+
+IDS = [f"i{number}" for number in range(30)]
+FORGOTTEN_S = 16
+"""After this time, no node knows a deleted entity."""
+
+
+async def stocked(simulated_cluster, nodes):
+    cluster = await simulated_cluster(Item, nodes=nodes, shards=4)
+    await settled(cluster)
+    await stock_all(cluster, IDS)
+    return cluster
+
+
+async def restart_all(cluster):
+    names = [node.name for node in running(cluster)]
+    for name in names:
+        await stop(cluster, name)
+    return [await start(cluster, name) for name in names]
+
+
+def held_reads(may_read):
+    read_together = JournalReader.read_together
+
+    async def held(self, streams):
+        await every(may_read.is_set)
+        return await read_together(self, streams)
+
+    return patch.object(JournalReader, "read_together", held)
+
+
+@pytest.mark.verifies("P6")
+async def test_new_values_flow_while_the_views_are_filled_and_no_node_passes_as_ready(simulated_cluster):
+    cluster, may_read = await stocked(simulated_cluster, 2), asyncio.Event()
+    with held_reads(may_read):
+        nodes = await restart_all(cluster)
+        await asyncio.sleep(1)
+        await cluster.surely(partial(cluster.get(Item, "i0").stock, 1))
+        await asyncio.sleep(0.05)
+        for node in nodes:
+            assert shown(node) == {"i0": 2}
+            assert "incomplete for 4 of 4 shards" in node.system.ready
+            assert "incomplete" in node.system.view(Item.units).incomplete
+        may_read.set()
+        await settled(cluster)
+    for node in nodes:
+        assert shown(node) == {**dict.fromkeys(IDS, 1), "i0": 2}
+        assert node.system.view(Item.units).incomplete is None
+
+
+async def test_readiness_shows_how_many_entities_have_been_read(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 1)
+    await cluster.get(Item, "i0").stock_singly(200)
+    with patch.object(JournalReader, "read_alone", lambda *_, **__: asyncio.Event().wait()):
+        (node,) = await restart_all(cluster)
+        await every(lambda: "has read 29 entities" in node.system.ready)
+        assert "for 1 of 4 shards" in node.system.ready
+
+
+@pytest.mark.verifies("P6")
+async def test_a_node_with_a_new_view_is_ready_with_all_entries_and_follows_the_old_nodes(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 3)
+    expected, new = dict.fromkeys(IDS, 2), []
+    for name in ("node-1", "node-2", "node-3"):
+        await stop(cluster, name)
+        new.append(await start(cluster, name, ItemWithDouble))
+        await every(lambda: new[-1].system.ready is None, 0.005)
+        assert shown(new[-1], ItemWithDouble.double) == expected
+        await cluster.surely(cluster.get(Item, expected.popitem()[0]).discard)
+        await stock_all(cluster, expected)
+        expected = {id: double + 2 for id, double in expected.items()}
+        await asyncio.sleep(1)
+        for node in new:
+            assert shown(node, ItemWithDouble.double) == expected
+            assert node.system.read_model_age_s < 1
+    with shop.metered() as counts:
+        await stock_all(cluster, expected)
+        await asyncio.sleep(1)
+    assert counts["replayed"] == 0
+
+
+@pytest.mark.verifies("P6")
+async def test_each_node_shows_its_own_version_of_a_view_through_a_deploy_and_its_rollback(simulated_cluster):
+    cluster, units = await stocked(simulated_cluster, 2), 1
+    programs = {"node-1": Item, "node-2": Item}
+    steps = [("node-1", ItemInWords), ("node-2", ItemInWords), ("node-1", Item), ("node-2", Item), ("node-1", Item)]
+    for number, (name, program) in enumerate(steps):
+        await stop(cluster, name)
+        await start(cluster, name, program)
+        programs[name] = program
+        await settled(cluster)
+        if number == 0:
+            await stock_all(cluster, IDS)
+            units += 1
+            await asyncio.sleep(1)
+        for node in running(cluster):
+            value = units if programs[node.name] is Item else f"{units} units"
+            assert shown(node, programs[node.name].units) == dict.fromkeys(IDS, value), (number, node.name)
+
+
+@pytest.mark.verifies("P6")
+async def test_every_node_says_that_a_value_is_missing(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 2)
+    cluster.allow_errors("readmodel.stream_skipped")
+    with patch.object(shop, "UNLUCKY", {"i7"}):
+        nodes = await restart_all(cluster)
+        await settled(cluster)
+    for node in nodes:
+        assert "item/i7" in node.system.view(Item.units).incomplete
+    await cluster.surely(cluster.get(Item, "i7").discard)
+    await asyncio.sleep(FORGOTTEN_S)
+    for node in nodes:
+        assert node.system.view(Item.units).incomplete is None
+
+
+async def test_a_reader_can_wait_for_a_deletion_that_the_views_have_forgotten(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 2)
+    version = await cluster.get(Item, "i0").discard()
+    await asyncio.sleep(FORGOTTEN_S)
+    for node in running(cluster):
+        view = node.system.view(Item.units)
+        await on(node, view.wait_for("i0", version=version, deadline_s=1))
+        with pytest.raises(TimeoutError):
+            await on(node, view.wait_for("i0", version=version + 1, deadline_s=1))
+    await asyncio.sleep(FORGOTTEN_S)
+    assert [node.system.read_model.replicator.catalog.keys for node in running(cluster)] == [len(IDS) - 1] * 2
+    await cluster.get(Item, "i0").stock(5)
+    await every(lambda: all(shown(node).get("i0") == 5 for node in running(cluster)))
+
+
+async def test_a_slow_reader_learns_of_a_forgotten_deletion_and_a_late_one_cannot_resume(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 1)
+    view = cluster.node("node-1").system.view(Item.units)
+    slow = view.changes()
+    position = slow.position
+    await cluster.get(Item, "i0").discard()
+    await asyncio.sleep(FORGOTTEN_S)
+    assert view.changes(after=position).resumed
+    assert slow.ready(9) == [("i0", None)]
+    await asyncio.sleep(1)
+    assert not view.changes(after=position).resumed
+    assert view.changes(after=slow.position).resumed
+
+
+@pytest.mark.verifies("P6")
+@pytest.mark.parametrize("seed", slow_after(1, range(2)))
+async def test_no_deleted_entity_comes_back_whatever_a_node_has_missed(simulated_cluster, seed):
+    cluster, random = await stocked(simulated_cluster, 3), Random(seed)
+    deleted = set()
+
+    async def watch():
+        gone = {}
+        while True:
+            for node in running(cluster):
+                visible, known = shown(node).keys(), gone.setdefault((node.name, node.lives), set())
+                assert not visible & known
+                if node.system.ready is None:
+                    known |= deleted - visible
+            await asyncio.sleep(0.02)
+
+    watching = asyncio.ensure_future(watch())
+    for _ in range(2):
+        cluster.begin(random.choice(["partition", "pause"]), random.choice(running(cluster)).name)
+        await asyncio.sleep(5)
+        for id in random.sample(sorted(set(IDS) - deleted), 8):
+            await cluster.surely(cluster.get(Item, id).discard)
+            deleted.add(id)
+        await asyncio.sleep(FORGOTTEN_S)
+        await cluster.heal()
+        await asyncio.sleep(random.random())
+        cluster.crash(random.choice(running(cluster)).name)
+        await cluster.heal()
+        await settled(cluster)
+        for node in running(cluster):
+            assert shown(node).keys() == set(IDS) - deleted
+    assert not watching.done(), watching.exception()
+    watching.cancel()
