@@ -74,7 +74,9 @@ def test_a_change_of_owner_costs_nothing_for_each_entity(change):
 
     small, large = at_two_sizes(scenario, 60)
     assert large["replayed"] == 0
-    assert_no_growth(small, large, "reads", "records", "gossip_bytes")
+    assert_no_growth(small, large, "reads", "records")
+    # The number of periodic digests varies. Sending the moved values again would take over 5,000 bytes.
+    assert_no_growth(small, large, "gossip_bytes", slack=500)
 
 
 @pytest.mark.slow
