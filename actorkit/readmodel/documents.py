@@ -171,8 +171,12 @@ class Copy:
         if self._observer is None:
             changes: dict[str, Any] = {}
             self._changes = changes
-            # The callback must not refer to ``self``, so that a discarded copy is freed at once.
-            self._observer = self._map.observe(lambda event: changes.update(event.keys))
+
+            def note(event: Any) -> None:
+                # The callback must not refer to ``self``, so that a discarded copy is freed at once.
+                changes.update(event.keys)
+
+            self._observer = self._map.observe(note)
         with _converting_failures(self.shard):
             self._doc.apply_update(update.data)
             if self._doc.get_state() != _state(update.last):

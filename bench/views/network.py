@@ -134,6 +134,9 @@ class Node:
     def barrier(self, shard: int) -> None:
         return None
 
+    def is_active(self, pid: object) -> bool:
+        return False
+
     async def begin(self) -> None:
         """Takes its shards over, which nobody has written before."""
         for shard, owner in self._owners.items():

@@ -154,6 +154,7 @@ async def views_show_the_living(model: Model, real: Deployment) -> None:
     """This comes before any entity is read, because an activation would repair its entry."""
     for node in real.nodes:
         assert _view_of(node) == {id: shopper.cents for id, shopper in model.living().items()}
+        assert node.system.view(app.Shopper.balance).incomplete is None
 
 
 @eventually
