@@ -14,7 +14,7 @@ import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import cache
 from itertools import islice
-from types import NoneType, UnionType
+from types import GenericAlias, NoneType, UnionType
 from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -29,6 +29,7 @@ _SLICE_PARTS: Final = 2_000
 _SLICE_BYTES: Final = 200_000
 _ARRAY_32: Final = b"\xdd"
 _MAP_32: Final = b"\xdf"
+_NIL: Final = b"\xc0"
 
 
 class _First(msgspec.Struct, array_like=True):
@@ -137,11 +138,13 @@ async def decode_in_slices(data: bytes | memoryview, declared: Any) -> Any:
     add = result.extend if cls is list else result.update
     count, body = _open(memoryview(data))
     async for length, run in _encoded_runs(count, body, 2 if cls is dict else 1):
-        if length > 1 or len(run) <= _SLICE_BYTES:
+        if length > 1 or len(run) <= _SLICE_BYTES or cls is set:
             add(_decoder(inner)(_header(_MAP_32 if cls is dict else _ARRAY_32, length) + run))
         elif cls is dict:
             end = _end_of(1, 2, run)
-            result[_decoder(types[0])(run[:end])] = await decode_in_slices(run[end:], types[1])
+            # Only as a key is an array of no declared type decoded as a tuple.
+            [key] = _decoder(GenericAlias(dict, (types[0], None)))(_header(_MAP_32, 1) + run[:end] + _NIL)
+            result[key] = await decode_in_slices(run[end:], types[1])
         else:
             add([await decode_in_slices(run, types[0])])
     return result
@@ -219,6 +222,9 @@ def _fields(cls: Any) -> tuple[tuple[str, str, Any], ...]:
     if not dataclasses.is_dataclass(cls) or not all(each.init for each in dataclasses.fields(cls)):
         return ()
     if getattr(getattr(cls.__init__, "__code__", None), "co_filename", "") != "<string>":
+        return ()
+    if any(getattr(base, "__parameters__", None) for base in cls.__mro__):
+        # The hints of inherited fields would still have their type variables.
         return ()
     hints = get_type_hints(cls, include_extras=True)
     return tuple((each.name, each.name, hints[each.name]) for each in dataclasses.fields(cls))

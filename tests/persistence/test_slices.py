@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
-from typing import Any
+from typing import Any, Generic, TypeVar
 from unittest.mock import patch
 
 import msgspec
@@ -106,3 +106,29 @@ class Growing(Struct):
 def test_a_post_init_that_changes_the_value_is_found():
     with pytest.raises(ValueError, match="__post_init__"):
         encoded(Growing(list(range(20))))
+
+
+T = TypeVar("T")
+
+
+@dataclass
+class Page(Generic[T]):
+    entries: list[T]
+
+
+@dataclass
+class PackedPage(Page[Packed]):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("value", "declared"),
+    [
+        (PackedPage([Packed([number]) for number in range(20)]), PackedPage),
+        ({(1, 2): list(range(20))}, dict[Any, list[int]]),
+        ({tuple(range(20))}, set[Any]),
+    ],
+)
+def test_a_type_that_depends_on_its_surroundings_is_decoded_as_in_one_piece(value, declared):
+    data = msgspec.msgpack.encode(value)
+    assert asyncio.run(slices.decode_in_slices(data, declared)) == msgspec.msgpack.decode(data, type=declared)

@@ -41,6 +41,10 @@ class Bell(PersistentActor[Rings, Rang], name="wrong-clock.Bell"):
         self.remind("ring", self.ring(), at=at or self.context.now + DELAY)
 
     @command
+    def ring_other(self, id: str) -> None:
+        self.remind("other", self.get(Bell, id).ring(), after=DELAY)
+
+    @command
     def ring_regularly(self) -> None:
         self.context.every("ring", DELAY.total_seconds(), Bell.ring)
 
@@ -91,6 +95,17 @@ async def test_a_time_beyond_that_of_the_entity_is_not_moved(actor_system):
     await while_ahead(actor_system, bell.ring, 300)
     await bell.ring_at(from_unix_us(actor_system.clock.wall_us()) + DELAY)
     assert [await rings_after(bell, seconds) for seconds in (595, 10)] == [0, 1]
+
+
+async def test_a_reminder_does_not_put_another_entity_ahead(actor_system):
+    system = await actor_system(Bell)
+    bell = system.get(Bell, "b")
+    await while_ahead(actor_system, bell.ring)
+    set_at = from_unix_us(actor_system.clock.wall_us())
+    await bell.ring_other("c")
+    await asyncio.sleep(610)
+    [rang_at] = await system.get(Bell, "c").times()
+    assert DELAY <= rang_at - set_at < DELAY * 1.01
 
 
 def test_reminders_of_either_release_are_read_by_the_other():

@@ -13,8 +13,8 @@ from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import partial
-from types import BuiltinMethodType, FunctionType, MethodType, MethodWrapperType, ModuleType
+from functools import partial, reduce
+from types import BuiltinMethodType, FunctionType, MemberDescriptorType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 from uuid import UUID
 
@@ -22,7 +22,7 @@ from msgspec import Struct
 from msgspec.structs import force_setattr
 
 from actorkit.persistence.undo.instrumenting import current, instrumented, is_instrumented
-from actorkit.persistence.undo.purity import changes_implicitly, may_change
+from actorkit.persistence.undo.purity import changes_implicitly
 from actorkit.serialization.fingerprint import is_own_module
 from actorkit.serialization.model_types import is_model
 
@@ -32,13 +32,24 @@ _STEPS_MAX: Final = 1_000_000
 _SMALL_MAX: Final = 500
 """A container with at most this many elements is copied whenever a change has no cheaper inverse."""
 _MISSING: Final = object()
-_IDENTICAL_IF_EQUAL: Final = frozenset({str, bytes, int, UUID, date, type(None)})
-_ATOMS: Final = _IDENTICAL_IF_EQUAL | {bool, float, Decimal, datetime, time, timedelta}
+_ATOMS: Final = frozenset({str, bytes, int, UUID, date, type(None), bool, float, Decimal, datetime, time, timedelta})
 _IMMUTABLE: Final = _ATOMS | {tuple, frozenset, re.Pattern, re.Match}
 _DICTS: Final = frozenset({dict, defaultdict, Counter})
 _CONTAINERS: Final = _DICTS | {list, set, deque, OrderedDict, bytearray}
 _MODEL_SLOTS: Final = ("__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
-_HARMLESS: Final = frozenset(map(id, (len, isinstance, super, int, float, str, bool, abs, round, range, type, getattr)))
+_HARMLESS: Final = frozenset(
+    map(id, (len, isinstance, super, int, float, str, bool, abs, round, range, type, getattr, globals))
+)
+_USING_FRAMES: Final = frozenset(map(id, (locals, vars, dir, eval, exec)))
+"""These see their caller's variables, so nothing may stand between them and the user's code."""
+_USING_CALLBACKS: Final = frozenset(map(id, (map, filter, reduce)))
+"""These only call their first argument, as the next ones only call their ``key``."""
+_USING_KEYS: Final = frozenset(
+    {
+        *("bisect_left", "bisect_right", "groupby", "insort_left", "insort_right", "max", "min", "nlargest"),
+        *("nsmallest", "sort", "sorted"),
+    }
+)
 _READING_METHODS: Final = frozenset(
     {
         *("copy", "count", "difference", "elements", "fromkeys", "get", "index", "intersection", "isdisjoint"),
@@ -55,6 +66,8 @@ _READING_MODULES: Final = frozenset(
 _READING_FUNCTIONS: Final = frozenset(
     ["asdict", "astuple", "bisect_left", "bisect_right", "nlargest", "nsmallest", "reduce", "replace"]
 )
+_KNOWN_PACKAGES: Final = frozenset({"", "_bisect", "_functools", "collections", "heapq", "msgspec", "pydantic"})
+"""Only here does a name in ``_READING_METHODS`` or ``_READING_FUNCTIONS`` prove anything. Methods in C have none."""
 _NOT_READING: Final = frozenset(["delattr", "eval", "exec", "helper", "inner", "vars"])
 """The exceptions in ``_READING_MODULES``. The decorators of ``contextlib`` return ``helper`` and ``inner``."""
 _HEAPS: Final = frozenset({"heapq", "_heapq", "_bisect"})
@@ -120,6 +133,8 @@ class UndoLog:
                     self._copy(part, is_cheap=True)
         elif isinstance(cls.__setattr__, FunctionType) or not is_own_module(cls.__module__, self._state):
             self.unknown(None, f"sets an attribute of a {cls.__qualname__}")
+        elif _has_setter(cls, name):
+            self.unknown(None, f"sets {cls.__qualname__}.{name}, which is a descriptor")
         elif (old := getattr(target, name, _MISSING)) is _MISSING:
             self._add(delattr, target, name)
         else:
@@ -127,15 +142,17 @@ class UndoLog:
         return target
 
     def read(self, target: Any) -> Any:
-        return _Items(self, target) if isinstance(target, defaultdict) else target
+        may_add = isinstance(target, dict) and type(target) is not Counter and hasattr(target, "__missing__")
+        return _Items(self, target) if may_add else target
 
     def items(self, target: Any) -> Any:
         return _Items(self, target)
 
     def in_place(self, target: Any, name: str, operand: Any) -> Any:
+        args = [operand]
         if hasattr(type(target), name):
-            self.before(target, name, [operand])
-        return getattr(operator, name)(target, operand)
+            self.before(target, name, args)
+        return getattr(operator, name)(target, *args)
 
     def unknown(self, target: Any, what: str) -> Any:
         self.why_incomplete = self.why_incomplete or what
@@ -146,8 +163,10 @@ class UndoLog:
         kind: Any = type(function)
         if id(function) in _HARMLESS or self.why_incomplete:
             return function
+        if id(function) in _USING_FRAMES:
+            return self.unknown(function, f"uses {function.__name__}")
         inner = function.__func__ if kind is MethodType else function
-        if type(inner) is FunctionType and is_own_module(str(inner.__globals__.get("__name__")), self._state):
+        if self._is_own(inner):
             reporting = instrumented(inner)
             if reporting is None:
                 return self.unknown(function, f"runs {inner.__qualname__}, whose source is missing or has changed")
@@ -161,8 +180,13 @@ class UndoLog:
         return partial(self._call_library, function)
 
     def _call_library(self, function: Any, /, *given: Any, **named: Any) -> Any:
-        args, values = list(given), [*given, *named.values()]
+        args = list(given)
         name, target = getattr(function, "__name__", ""), _receiver(function)
+        if id(function) in _USING_CALLBACKS and args:
+            args[0] = self._callback(args[0])
+        elif "key" in named and name in _USING_KEYS:
+            named["key"] = self._callback(named["key"])
+        values = [*args, *named.values()]
         if not all(map(self._only_reads, filter(callable, values))):
             self.unknown(None, f"passes a function with side effects to {name}")
         elif function is setattr and len(args) > 1:
@@ -175,25 +199,36 @@ class UndoLog:
             self.before(target, name, args, named)
         elif getattr(function, "__module__", "") in _HEAPS and args:
             self.before(args[0], name, [])
-        elif not all(type(each) in _ATOMS for each in values) or not name:
-            self.unknown(None, f"passes a mutable value to {name or function}")
+        elif not all(type(each) in _ATOMS for each in values) or not _has_only_arguments(function):
+            self.unknown(None, f"passes a mutable value to {name or type(function).__qualname__}")
         return function(*args, **named)
 
+    def _callback(self, function: Any) -> Any:
+        """Return the reporting form of a user's function that a library is about to call."""
+        return self.call(function) if self._is_own(getattr(function, "__func__", function)) else function
+
+    def _is_own(self, function: Any) -> bool:
+        return type(function) is FunctionType and is_own_module(str(function.__globals__.get("__name__")), self._state)
+
     def _only_reads(self, function: Any) -> bool:
+        """Return whether a function makes no change without reporting it."""
         name, target = getattr(function, "__name__", ""), _receiver(function)
         inner = getattr(function, "__func__", function)
         module = getattr(inner, "__module__", None) or ""
-        if type(inner) is FunctionType and is_own_module(str(inner.__globals__.get("__name__")), self._state):
-            return is_instrumented(inner.__code__) or not may_change(inner, target.__class__, self._state)
+        if self._is_own(inner):
+            return is_instrumented(inner.__code__)
+        is_known = module.partition(".")[0] in _KNOWN_PACKAGES
         if target is not None:
-            return (target if isinstance(target, type) else type(target)) in _IMMUTABLE or name in _READING_METHODS
+            is_immutable = (target if isinstance(target, type) else type(target)) in _IMMUTABLE
+            return is_immutable or (is_known and name in _READING_METHODS)
         if isinstance(function, type) and is_own_module(module, self._state):
             return not changes_implicitly(function, self._state)
         if isinstance(function, operator.itemgetter | operator.attrgetter):
             return True
         if module in _READING_MODULES:
-            return name not in _NOT_READING and function is not setattr
-        return name in _READING_FUNCTIONS
+            is_method = "." in getattr(function, "__qualname__", "")
+            return name not in _NOT_READING and function is not setattr and not is_method
+        return is_known and name in _READING_FUNCTIONS
 
     # ------------------------------------------------------------------------------------------------------ containers
 
@@ -204,6 +239,9 @@ class UndoLog:
             return
         if cls not in _CONTAINERS:
             self.unknown(None, f"calls {method} of a {cls.__qualname__}")
+        elif cls is list and method in ("extend", "__iadd__") and args and isinstance(args[0], Iterator):
+            # The iterator may change the list between two elements.
+            args[0] = _noting(args[0], lambda _: self.before(target, "append", []))
         elif cls is list and (span := _span(target, method, args)) is not None:
             self._add(_restore_span, target, span.start, len(target) - span.stop, target[span])
         elif cls is deque and method == "append" and target.maxlen is None:
@@ -248,9 +286,14 @@ class UndoLog:
                 args[0] = noted
             return True
         removes = method in ("discard", "remove", "difference_update", "__isub__")
-        if removes and isinstance(elements, Collection) and all(map(_is_identical_if_equal, elements)):
-            self._add(target.update, [each for each in elements if each in target])
-            return True
+        if removes and isinstance(elements, Collection):
+            try:
+                members = [_Probe(each).member_of(target) for each in elements if each in target]
+            except Exception:  # noqa: BLE001 - a user's ``__eq__`` may expect its own class
+                return False
+            if all(each is not _MISSING for each in members):
+                self._add(target.update, members)
+                return True
         return False
 
     def _copy(self, target: Any, *, is_cheap: bool) -> None:
@@ -277,6 +320,9 @@ class _Items:
         return self._target[key]
 
     def __setitem__(self, key: Any, value: Any) -> None:
+        if type(key) is slice and type(self._target) is list and isinstance(value, Iterator):
+            # The iterator may change the list, and with it the meaning of the slice.
+            self._log.before(self._target, "clear", [])
         self._log.before(self._target, "__setitem__", [key])
         self._target[key] = value
 
@@ -285,15 +331,41 @@ class _Items:
         del self._target[key]
 
 
+class _Probe:
+    """Finds the member of a set that equals a value. It may be of another type, as ``1.0`` is for ``1``."""
+
+    __slots__ = ("_found", "_value")
+
+    def __init__(self, value: Any) -> None:
+        self._value = frozenset(value) if isinstance(value, set) else value
+        self._found: Any = _MISSING
+
+    def member_of(self, members: set[Any]) -> Any:
+        return self._found if self in members else _MISSING
+
+    def __hash__(self) -> int:
+        return hash(self._value)
+
+    def __eq__(self, other: object) -> bool:
+        self._found = other
+        return bool(other == self._value)
+
+
 def _receiver(function: Any) -> Any:
     is_method = isinstance(function, MethodType | BuiltinMethodType | MethodWrapperType)
     return function.__self__ if is_method and not isinstance(function.__self__, ModuleType) else None
 
 
-def _is_identical_if_equal(value: Any) -> bool:
-    if type(value) is tuple:
-        return all(map(_is_identical_if_equal, value))
-    return type(value) in _IDENTICAL_IF_EQUAL or isinstance(value, Enum)
+def _has_only_arguments(function: Any) -> bool:
+    """Return False for a callable that may hold a part of the state, as a ``singledispatchmethod`` holds ``self``."""
+    if type(function) is FunctionType:
+        return function.__closure__ is None
+    return isinstance(function, type | BuiltinMethodType) or hasattr(function, "cache_info")
+
+
+def _has_setter(cls: Any, name: str) -> bool:
+    kind = type(getattr(cls, name, None))
+    return kind is not MemberDescriptorType and hasattr(kind, "__set__")
 
 
 def _noting(values: Iterable[Any], note: Callable[[Any], None]) -> Iterator[Any]:
