@@ -1,6 +1,6 @@
 """Unusual ``@applies`` code does the same with an undo log, and is then undone exactly or not at all."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from enum import StrEnum
 from functools import partial, reduce, singledispatchmethod
 from typing import Any, NamedTuple
@@ -52,6 +52,11 @@ class Shop(State):
     counts: Any = field(default_factory=Counter)
     tree: Any = field(default_factory=Tree)
     gauge: Any = field(default_factory=Gauge)
+    stock: Any = field(default_factory=lambda: defaultdict(int))
+
+    @property
+    def apples(self):
+        return self.stock["apples"]
 
     def join(self, numbers):
         queue = self.queue
@@ -109,6 +114,7 @@ OTHERS = {
     "evaluate": evaluate,
     "call a method through its class": lambda shop, _: Counter.update(shop.counts, "ab"),
     "read a missing key": lambda shop, _: shop.tree["a"]["b"],
+    "read a missing key in a property": lambda shop, _: shop.apples,
     "set a descriptor": set_level,
     "dispatch by type": lambda shop, event: shop.note(event),
 }

@@ -19,7 +19,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from msgspec import Struct
-from msgspec.structs import force_setattr
+from msgspec.structs import astuple, force_setattr
 
 from actorkit.persistence.undo.instrumenting import current, instrumented, is_instrumented
 from actorkit.persistence.undo.purity import changes_implicitly
@@ -77,7 +77,7 @@ _HEAPS: Final = frozenset({"heapq", "_heapq", "_bisect"})
 class UndoLog:
     """Records changes until ``undo`` reverses them. Instrumented code calls the methods from ``attribute`` on."""
 
-    __slots__ = ("_copied", "_copies_large", "_state", "_steps", "needs_large_copy", "why_incomplete")
+    __slots__ = ("_copied", "_copies_large", "_sizes", "_state", "_steps", "needs_large_copy", "why_incomplete")
 
     def __init__(self, state: Any, *, copies_large: bool) -> None:
         self._state = state
@@ -85,12 +85,16 @@ class UndoLog:
         self._steps: list[tuple[Any, ...]] = []
         """Each inverse is a function, followed by its arguments."""
         self._copied: set[int] = set()
+        self._sizes: list[tuple[Any, int]] | None = None
+        """The state's ``defaultdict`` fields, with their first sizes. Any code that reads one may add a key to it."""
         self.needs_large_copy = False
         """True if only a copy of a large container reverses a change, such as a deletion in the middle of a dict."""
         self.why_incomplete = ""
 
     def apply(self, method: Any, state: Any, event: Any) -> object:
         """Run an ``@applies`` method, and record its changes."""
+        if self._sizes is None:
+            self._sizes = [(each, len(each)) for each in astuple(state) if type(each) is defaultdict]
         outer, current.log = current.log, self
         try:
             return self.call(method)(state, event)
@@ -111,6 +115,8 @@ class UndoLog:
                 function(*args)
         except Exception as error:  # noqa: BLE001 - the ``__hash__`` of a user's key may raise anything
             self.why_incomplete = f"made a change whose inverse raised {error!r}"
+        if any(len(each) != size for each, size in self._sizes or ()):
+            self.unknown(None, "reads a missing key of a defaultdict outside of an @applies method")
         return not self.why_incomplete
 
     def _add(self, *step: Any) -> None:
