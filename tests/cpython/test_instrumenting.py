@@ -6,6 +6,7 @@ import pytest
 
 from actorkit import State, field
 from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo.purity import changes_implicitly
 
 
 class Base(State):
@@ -54,3 +55,14 @@ def test_a_traceback_shows_the_users_line():
     assert "self.numbers[99] += 1" in [frame.line for frame in traceback.extract_tb(raised.tb)]
     assert log.undo()
     assert state.numbers == [1, 2, 3]
+
+
+def test_a_state_with_a_property_can_be_examined_before_its_annotations_are_read():
+    class Till(State):
+        cents: int = 0
+
+        @property
+        def euros(self):
+            return self.cents / 100
+
+    assert not changes_implicitly(Till, Till)

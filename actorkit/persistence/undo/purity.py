@@ -139,7 +139,8 @@ def _members(classes: Iterable[Any], state: Any) -> Iterator[tuple[str, Any]]:
     for cls in classes:
         for base in cls.__mro__:
             if is_own_module(base.__module__, state):
-                yield from cast("Mapping[str, Any]", vars(base)).items()
+                # A copy, because Python 3.14 adds to a class when its annotations are first read.
+                yield from list(cast("Mapping[str, Any]", vars(base)).items())
 
 
 def _functions(member: Any) -> list[FunctionType]:
