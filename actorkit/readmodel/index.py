@@ -425,6 +425,8 @@ class Indexes(Generic[V]):
 
     def _indexed_alike(self, before: V | None, after: V | None) -> bool:
         """Return whether all indexed fields are equal in both values. This is the fast path for most changes."""
+        if before is None or after is None:
+            return False
         try:
             return bool(self._fields_of(before) == self._fields_of(after))
         except AttributeError:

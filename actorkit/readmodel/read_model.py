@@ -201,9 +201,9 @@ class ReadModel:
         return bool(self._undecodable) or any(each.has_requests for each in self._catching_up.all)
 
     def _why_not_loaded(self) -> str | None:
-        catalog = self.replicator.catalog
-        if self.oldest_s < _UNKNOWN and not catalog.uncovered:
+        if self.oldest_s < _UNKNOWN:
             return None
+        catalog = self.replicator.catalog
         missing = sum(not self.has_loaded(shard) for shard in range(catalog.shards))
         return self._progress(f"its read model is incomplete for {missing} of {catalog.shards} shards")
 

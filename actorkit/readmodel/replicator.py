@@ -34,7 +34,7 @@ __all__ = ["OwnedShards", "Replicator"]
 
 _log = structlog.get_logger("actorkit.readmodel")
 _PEERS_AT_ONCE: Final = 10
-_AGE_KEPT_S: Final = 0.01
+_AGE_KEPT_S: Final = 0.05
 _LOG_INTERVAL_S: Final = 60.0
 _HAND_OFF_DELAY_MAX_S: Final = 60.0
 
