@@ -24,6 +24,7 @@ Recovery:
 - ``positions``: records how much of each shard's log is published.
 - ``catching_up``: decides what a shard's new owner must read from the journal.
 - ``following``: has it read the views that another node's program lacks.
+- ``missing``: the values that cannot be computed or decoded.
 - ``journal_reader``: replays entities to compute their published values.
 
 ``settings`` has ``ReadModelSettings``.

@@ -50,8 +50,8 @@ class _Claim(NamedTuple):
 class _Shard:
     __slots__ = ("claim", "doubted", "epoch", "floor", "followed_s", "fresh_s", "generation", "replica", "voucher")
 
-    def __init__(self) -> None:
-        self.replica = Replica()
+    def __init__(self, prefixes: tuple[str, ...]) -> None:
+        self.replica = Replica(prefixes)
         self.fresh_s = _NEVER
         """Every value that the shard's owners published before this time is known to be in the replica."""
         self.voucher = _NO_VOUCHER
@@ -97,11 +97,12 @@ class Catalog:
         *,
         owned_since: Callable[[int], int],
         views: int = 0,
+        prefixes: tuple[str, ...] = _ALL_VIEWS,
         lacking: Callable[[int], Collection[str]] = lambda views: _ALL_VIEWS,
         reloading: Callable[[int, Iterable[str]], None] = lambda shard, keys: None,
         reloaded: Callable[[Iterable[str]], None] = lambda keys: None,
     ) -> None:
-        """Create empty replicas. ``views`` is a hash of the names and versions of this program's views.
+        """Create empty replicas. ``views`` is a hash of this program's views, and ``prefixes`` has their key prefixes.
 
         ``owned_since(shard)`` returns the epoch at which this node acquired the shard. It returns 0 unless this node is
         certain that it still owns the shard. ``lacking(views)`` takes the hash of another program's views, and returns
@@ -112,7 +113,8 @@ class Catalog:
         """
         self._reloading = reloading
         self._reloaded = reloaded
-        self._shards = [_Shard() for _ in range(shards)]
+        self._prefixes = prefixes
+        self._shards = [_Shard(prefixes) for _ in range(shards)]
         self._written: dict[int, Document] = {}
         self.owned_since = owned_since
         self._views = views
@@ -144,6 +146,11 @@ class Catalog:
     def size_bytes(self) -> int:
         """The total size of the keys and values in all replicas."""
         return sum(shard.replica.size_bytes for shard in self._shards)
+
+    @property
+    def is_reloading(self) -> bool:
+        """Whether some shard is being read again, because its partition may have lost commits."""
+        return any(shard.doubted for shard in self._shards)
 
     def replica(self, shard: int) -> Replica:
         """Return the shard's replica, for reading."""
@@ -180,14 +187,14 @@ class Catalog:
             self._reloading(shard, known.replica.entries)
             known.doubted |= dict.fromkeys(known.replica.entries)
             known.fix_freshness(known.sure_s())
-            known.replica = Replica()
+            known.replica = Replica(self._prefixes)
             known.claim = None
             self._written.pop(shard, None)
             self.followed.discard(shard)
         known.generation, known.epoch = generation, epoch
 
     def _end_doubt(self, shard: _Shard) -> None:
-        if shard.doubted and shard.is_complete:
+        if shard.doubted and shard.is_complete and None not in shard.replica.lacking.values():
             doubted, shard.doubted = shard.doubted, {}
             self._reloaded(key for key in doubted if key not in shard.replica.entries)
 
@@ -205,10 +212,8 @@ class Catalog:
         document = self._written.get(shard)
         if position is None or document is None or document.epoch != epoch or not document.is_partial:
             return is_new
-        document.completed(position)
         known.fix_freshness(known.sure_s())
-        known.replica.position = position
-        known.replica.lacking = {}
+        known.replica.complete(document, position)
         self.followed.discard(shard)
         self._end_doubt(known)
         return True
@@ -226,10 +231,11 @@ class Catalog:
         lacking.update({view: position for view in lacking if view in views})
         if all(view in views for view in lacking):
             known.followed_s = fresh_s
+        self._end_doubt(known)
 
     def forget(self) -> None:
         """Drop the published values and CRDT documents of all shards."""
-        self._shards = [_Shard() for _ in self._shards]
+        self._shards = [_Shard(self._prefixes) for _ in self._shards]
         self._written.clear()
         self.followed.clear()
 

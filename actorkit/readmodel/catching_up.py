@@ -13,17 +13,17 @@ their values are replicated at once. A replayed value cannot overwrite a newer o
 **After an append in doubt.** An entity that does not know whether its last append was committed reads the journal, and
 publishes the result. If that read fails, the entity is passivated, and this module replays it instead.
 
-Entities with short histories share one read, as they do in an activation. The others are replayed one by one, and those
-whose events are in the archive come last. Each is retried until it succeeds, and only then has its shard caught up.
+Entities with short histories share one read, as they do in an activation. The others are replayed one by one. Each kind
+of work has tasks of its own, so that a long fill, a large entity or a slow archive delays no other shard. A read is
+retried until it succeeds, and only then has its shard caught up.
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
-from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
 import structlog
@@ -44,9 +44,9 @@ _PROGRESS_S: Final = 5.0
 _FROM_ARCHIVE_AT_ONCE: Final = 8
 _WHOLE_LOG_MAX: Final = 1_000
 """A longer log is not read from its beginning. Its entities are listed instead."""
-_NEWEST: Final = sys.maxsize
 
 _Way = Literal["in a group", "alone", "from the archive"]
+_Work = Literal["logs", "fill"] | _Way
 
 
 @dataclass(eq=False)
@@ -57,22 +57,24 @@ class Goal:
     begin: Callable[[], Mapping[str, int | None] | None]
     """Returns the key prefix of each view, with the position up to which it is complete. ``None`` means: wait."""
     reached: Callable[[], None]
-    is_listed: bool = False
-    """True once all entities that must be replayed are known."""
+    stage: Literal["logs", "fill", "replays"] = "logs"
+    unknown: set[str] = field(default_factory=set[str])
+    """The types whose entities must all be replayed."""
 
 
 @dataclass(eq=False)
 class _Unread:
     """A request to replay one entity. If it is replaced during the replay, the entity is replayed again."""
 
+    stream: str
     shard: int
     sequence: int
-    """The replay is needless once the views show this version."""
+    """The replay is needless once the views show this version. 0 asks for the newest."""
     way: _Way
 
 
 class CatchingUp:
-    """Brings the views up to date from one partition of the journal, in a background task."""
+    """Brings the views up to date from one partition of the journal, in background tasks."""
 
     def __init__(
         self, reader: JournalReader, *, shards: int, alone_max: int, fatal: Callable[[JournalFailed], None]
@@ -80,29 +82,28 @@ class CatchingUp:
         """Create an instance with nothing to read yet. ``alone_max`` entities are replayed one by one at a time."""
         self._reader = reader
         self._shards = shards
-        self._alone_max = alone_max
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self._goals: dict[int, Goal] = {}
         self._unread: dict[str, _Unread] = {}
         self._unread_counts: Counter[int] = Counter()
+        self._queues: dict[_Way, deque[_Unread]] = {
+            "in a group": deque(),
+            "alone": deque(),
+            "from the archive": deque(),
+        }
+        self._tasks: defaultdict[_Work, list[asyncio.Task[None]]] = defaultdict(list)
+        self._tasks_max: dict[_Work, int] = {"alone": alone_max, "from the archive": _FROM_ARCHIVE_AT_ONCE}
         self.entities_read = 0
         """The number of entities that were replayed since there was last nothing to read."""
         self.failure = ""
         """The reason why the last read failed; empty once everything has been read."""
-        self._has_failed = False
-        self._log_progress_s = 0.0
-        self._task: asyncio.Task[None] | None = None
+        self._log_progress_s = self._log_failure_s = 0.0
 
     @property
     def busy(self) -> bool:
         """Whether any shard or entity remains to be read."""
         return bool(self._goals or self._unread)
-
-    @property
-    def has_requests(self) -> bool:
-        """Whether an entity remains to be replayed that belongs to no shard that is being read."""
-        return not self._unread_counts.keys() <= self._goals.keys()
 
     @property
     def retried(self) -> int:
@@ -116,29 +117,11 @@ class CatchingUp:
     def read_shard(self, shard: int, goal: Goal) -> None:
         """Start reading a shard. An earlier goal of the shard is abandoned."""
         self._goals[shard] = goal
-        self._begin()
+        self._start("logs")
 
     def read_entity(self, stream: str, *, in_group: bool = False) -> None:
         """Schedule an entity to be replayed from the journal as soon as possible."""
-        self._request(stream, _NEWEST, "in a group" if in_group else "alone")
-        self._begin()
-
-    def forget(self, shard: int | None = None) -> None:
-        """Abandon one shard, or all, because the journal may have lost events that have already been read.
-
-        The reads of the other shards begin again.
-        """
-        if self._task is not None:
-            self._task.cancel()
-        self._task = None
-        if shard is None:
-            self.failure = ""
-            self._goals.clear()
-            self._unread.clear()
-            self._unread_counts.clear()
-        else:
-            self.abandon(shard)
-            self._begin()
+        self._request(stream, 0, "in a group" if in_group else "alone")
 
     def abandon(self, shard: int) -> None:
         """Read no more of a shard. Reads that are in flight may still publish their values."""
@@ -146,131 +129,174 @@ class CatchingUp:
         if self._unread_counts.pop(shard, 0):
             self._unread = {stream: each for stream, each in self._unread.items() if each.shard != shard}
 
+    def forget(self, shard: int | None = None) -> None:
+        """Abandon one shard, or all, because the journal may have lost events that have already been read.
+
+        The reads of the other shards begin again.
+        """
+        self._cancel()
+        for each in {*self._goals, *self._unread_counts} if shard is None else (shard,):
+            self.abandon(each)
+        for queue in self._queues.values():
+            queue.clear()
+        for request in self._unread.values():
+            self._queue(request, request.way)
+        self._start("logs")
+        self._start("fill")
+
     async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await asyncio.gather(*self._cancel(), return_exceptions=True)
 
-    def _begin(self) -> None:
-        if self._task is None:
-            self._task = start_task(self._read_all(), "catching-up", self._fatal)
+    # --------------------------------------------------------------------------------------------------------- tasks
 
-    async def _read_all(self) -> None:
-        failures, task = 0, asyncio.current_task()
-        self._log_progress_s = self._loop.time() + _PROGRESS_S
+    def _cancel(self) -> list[asyncio.Task[None]]:
+        cancelled = [task for tasks in self._tasks.values() for task in tasks]
+        for task in cancelled:
+            task.cancel()
+        self._tasks.clear()
+        return cancelled
+
+    def _start(self, work: _Work) -> None:
+        if not any(self._tasks.values()):
+            self._log_progress_s = self._loop.time() + _PROGRESS_S
+        if len(self._tasks[work]) < self._tasks_max.get(work, 1):
+            self._tasks[work].append(start_task(self._work_off(work), "catching-up", self._fatal))
+
+    async def _work_off(self, work: _Work) -> None:
+        failures, this = 0, asyncio.current_task(self._loop)
         try:
-            while self.busy:
-                self._has_failed = False
-                is_waiting = await self._list_entities()
-                await self._try(self._read_groups())
-                await self._read_each("alone", self._alone_max)
-                await self._read_each("from the archive", _FROM_ARCHIVE_AT_ONCE)
-                if self._has_failed:
+            # With eager tasks, the work must not begin before its task is recorded.
+            await asyncio.sleep(0)
+            while self._has(work):
+                try:
+                    await self._step(work)
+                except JournalFailed:
+                    raise
+                except JournalError as error:
                     failures += 1
-                    _log.warning("readmodel.not_read", why=self.failure)
+                    self._failed(error)
                     await asyncio.sleep(backoff_s(failures, _RETRY_FIRST_S, _RETRY_MAX_S))
                 else:
                     failures = 0
-                    await asyncio.sleep(_POLL_S if is_waiting else 0)
-            self.failure = ""
-            self.entities_read = 0
+            if not self.busy:
+                self.failure = ""
+                self.entities_read = 0
         finally:
-            # Clear the task here and not in a done callback. A request made in between would never be read.
-            if self._task is task:
-                self._task = None
+            # Do this here and not in a done callback. A request made in between would never be read.
+            self._tasks[work] = [task for task in self._tasks[work] if task is not this]
 
-    async def _try(self, reading: Awaitable[object]) -> bool:
-        """Await a journal read and return whether it succeeded. Record a temporary failure instead of raising it."""
-        try:
-            await reading
-        except JournalFailed:
-            raise
-        except JournalError as error:
-            self.failure, self._has_failed = str(error), True
-            return False
-        return True
+    def _has(self, work: _Work) -> bool:
+        if work == "logs" or work == "fill":
+            return any(goal.stage == work for goal in self._goals.values())
+        return bool(self._queues[work])
 
-    # ----------------------------------------------------------------------------------------------- which entities
+    async def _step(self, work: _Work) -> None:
+        if work == "logs":
+            await self._read_logs()
+        elif work == "fill":
+            await self._fill()
+        elif work == "in a group":
+            await self._read_groups()
+        else:
+            await self._read_alone(self._queues[work].popleft())
 
-    async def _list_entities(self) -> bool:
-        """Find the entities to replay for each goal. Return whether a goal is still waiting."""
+    def _failed(self, error: JournalError) -> None:
+        self.failure = str(error)
+        if self._loop.time() >= self._log_failure_s:
+            self._log_failure_s = self._loop.time() + _RETRY_MAX_S
+            _log.warning("readmodel.not_read", why=self.failure)
+
+    # ------------------------------------------------------------------------------------------------ which entities
+
+    async def _read_logs(self) -> None:
+        """Find the entities that have changed since each goal's known positions."""
         goals: dict[int, Goal] = {}
         ranges: dict[int, tuple[int, int]] = {}
-        unknown: dict[int, set[str]] = {}
-        is_waiting = False
         for shard, goal in list(self._goals.items()):
-            if goal.is_listed:
+            if goal.stage != "logs":
                 continue
             positions = goal.begin() if goal.head else {}
             if positions is None:
-                is_waiting = True
                 continue
             goals[shard] = goal
             for view, position in positions.items():
                 if position is None or (position == 0 and goal.head > _WHOLE_LOG_MAX):
-                    unknown.setdefault(shard, set()).add(view.partition("/")[0])
+                    goal.unknown.add(view.partition("/")[0])
                 elif position < ranges.get(shard, (goal.head,))[0]:
                     ranges[shard] = position, goal.head
-        self._mark_listed(
-            {shard: goal for shard, goal in goals.items() if shard not in ranges and shard not in unknown}
-        )
-        if ranges and not await self._try(self._list_missed(ranges, goals)):
-            return is_waiting
-        self._mark_listed({shard: goal for shard, goal in goals.items() if shard not in unknown})
-        if unknown and await self._try(self._fill(unknown, goals)):
-            self._mark_listed(goals)
-        return is_waiting
-
-    async def _list_missed(self, ranges: Mapping[int, tuple[int, int]], goals: Mapping[int, Goal]) -> None:
+            if shard not in ranges:
+                self._logs_read(shard, goal)
+        if not goals:
+            await asyncio.sleep(_POLL_S)
+        if not ranges:
+            return
         for stream, sequence in (await self._reader.newest_in_logs(ranges)).items():
             shard = shard_of(stream, self._shards)
             if self._goals.get(shard) is goals[shard] and not self._reader.is_shown(stream, sequence):
                 self._request(stream, sequence, "in a group")
+        for shard in ranges:
+            self._logs_read(shard, goals[shard])
 
-    async def _fill(self, unknown: Mapping[int, set[str]], goals: Mapping[int, Goal]) -> None:
-        """Replay each shard's entities of the types in ``unknown``. Only list those with long histories."""
+    def _logs_read(self, shard: int, goal: Goal) -> None:
+        if goal.unknown:
+            goal.stage = "fill"
+            self._start("fill")
+        else:
+            goal.stage = "replays"
+            self._finish(shard)
+
+    async def _fill(self) -> None:
+        """Replay the entities of each goal's unknown types. Only list those with long histories."""
+        goals = {shard: goal for shard, goal in self._goals.items() if goal.stage == "fill"}
 
         def is_wanted(type: str, shard: int) -> bool:
-            return type in unknown.get(shard, ()) and self._goals.get(shard) is goals[shard]
+            return shard in goals and self._goals.get(shard) is goals[shard] and type in goals[shard].unknown
 
         async def read(streams: Sequence[str]) -> None:
             left = await self._reader.read_together(streams)
             self._count(len(streams) - len(left))
             for stream in left:
                 if is_wanted(stream.partition("/")[0], shard_of(stream, self._shards)):
-                    self._request(stream, _NEWEST, "alone")
+                    self._request(stream, 0, "alone")
 
         listed = 0
-        for type in sorted({type for types in unknown.values() for type in types}):
+        for type in sorted({type for goal in goals.values() for type in goal.unknown}):
             listed += await self._reader.scan(type, is_wanted, read)
         if listed:
-            _log.info("readmodel.read", shards=len(unknown), entities=listed)
-
-    def _mark_listed(self, goals: Mapping[int, Goal]) -> None:
+            _log.info("readmodel.read", shards=len(goals), entities=listed)
         for shard, goal in goals.items():
-            goal.is_listed = True
+            goal.stage = "replays"
             self._finish(shard)
 
     def _finish(self, shard: int) -> None:
         goal = self._goals.get(shard)
-        if goal is not None and goal.is_listed and shard not in self._unread_counts:
+        if goal is not None and goal.stage == "replays" and shard not in self._unread_counts:
             del self._goals[shard]
             goal.reached()
 
-    # ------------------------------------------------------------------------------------------------- replaying
+    # ----------------------------------------------------------------------------------------------------- replaying
 
     def _request(self, stream: str, sequence: int, way: _Way) -> None:
         shard, known = shard_of(stream, self._shards), self._unread.get(stream)
         if known is None:
             self._unread_counts[shard] += 1
-        else:
-            sequence = max(sequence, known.sequence)
-        self._unread[stream] = _Unread(shard, sequence, way)
+        elif not known.sequence:
+            sequence = 0
+        self._unread[stream] = _Unread(stream, shard, sequence, way)
+        self._queue(self._unread[stream], way)
 
-    def _was_read(self, stream: str, request: _Unread) -> None:
+    def _queue(self, request: _Unread, way: _Way) -> None:
+        request.way = way
+        self._queues[way].append(request)
+        self._start(way)
+
+    def _is_open(self, request: _Unread) -> bool:
+        return self._unread.get(request.stream) is request
+
+    def _was_read(self, request: _Unread) -> None:
         self._count(1)
-        if self._unread.get(stream) is request:
-            del self._unread[stream]
+        if self._is_open(request):
+            del self._unread[request.stream]
             self._unread_counts[request.shard] -= 1
             if not self._unread_counts[request.shard]:
                 del self._unread_counts[request.shard]
@@ -283,35 +309,30 @@ class CatchingUp:
             _log.info("readmodel.reading", entities=self.entities_read, shards_left=len(self._goals))
 
     async def _read_groups(self) -> None:
-        requests = {stream: each for stream, each in self._unread.items() if each.way == "in a group"}
-        left = set(await self._reader.read_together(list(requests)))
-        for stream, request in requests.items():
-            if stream in left:
-                request.way = "alone"
+        queue = self._queues["in a group"]
+        requests = list(queue)
+        left = set(await self._reader.read_together([each.stream for each in requests if self._is_open(each)]))
+        for request in requests:
+            queue.popleft()
+            if request.stream in left:
+                self._queue(request, "alone")
             else:
-                self._was_read(stream, request)
+                self._was_read(request)
 
-    async def _read_each(self, way: _Way, at_once: int) -> None:
-        """Try once to replay each entity that must be read in this ``way``. Stop after ``at_once`` failures."""
-        requests = [(stream, each) for stream, each in self._unread.items() if each.way == way]
-        untried = iter(requests)
-        await asyncio.gather(*(self._read_until_failure(untried) for _ in range(min(at_once, len(requests)))))
-
-    async def _read_until_failure(self, untried: Iterator[tuple[str, _Unread]]) -> None:
-        for stream, request in untried:
-            if self._unread.get(stream) is request and not await self._try(self._read_alone(stream, request)):
-                if stream in self._unread:
-                    # The other entities get their turn first.
-                    self._unread[stream] = self._unread.pop(stream)
-                return
-
-    async def _read_alone(self, stream: str, request: _Unread) -> None:
+    async def _read_alone(self, request: _Unread) -> None:
+        if not self._is_open(request):
+            return
+        from_archive = request.way == "from the archive"
         try:
-            await self._reader.read_alone(stream, request.sequence, from_archive=request.way == "from the archive")
+            await self._reader.read_alone(request.stream, request.sequence, from_archive=from_archive)
         except NeedsArchive:
-            request.way = "from the archive"
+            self._queue(request, "from the archive")
+        except JournalError:
+            # The other entities get their turn first.
+            self._queues[request.way].append(request)
+            raise
         else:
-            self._was_read(stream, request)
+            self._was_read(request)
 
 
 def start_task(

@@ -57,8 +57,8 @@ class ReadViews(Protocol):
         """Take a computed value."""
         ...
 
-    def skip(self, pid: PersistenceId, view: str) -> None:
-        """Record that a value cannot be computed."""
+    def skip(self, pid: PersistenceId, view: str, sequence: int) -> None:
+        """Record that the value of this version of an entity cannot be computed. 0 means that it is unknown."""
         ...
 
 
@@ -187,7 +187,8 @@ class JournalReader:
     async def read_alone(self, stream: str, sequence: int, *, from_archive: bool) -> None:
         """Replay one entity, unless its views reflect the version ``sequence``, or it is active and has published.
 
-        Raises ``NeedsArchive`` if it needs the archive, and ``from_archive`` is false.
+        A ``sequence`` of 0 asks for the newest version. Raises ``NeedsArchive`` if the entity needs the archive, and
+        ``from_archive`` is false.
         """
         pid, views = PersistenceId.parse(stream), self._views
         # A large entity that is being activated should not be replayed twice.
@@ -195,11 +196,19 @@ class JournalReader:
             if views.is_active(pid) is not None:
                 break
             await asyncio.sleep(_POLL_S)
-        if not views.shows(pid, 1 if views.is_active(pid) else sequence):
-            await self.replay(pid, from_archive=from_archive)
+        enough = sequence or int(bool(views.is_active(pid)))
+        if not enough or not views.shows(pid, enough):
+            await self.replay(pid, sequence, from_archive=from_archive)
 
-    async def replay(self, pid: PersistenceId, *, from_archive: bool = True) -> None:
-        """Replay one entity, and publish its values."""
+    async def replay(
+        self,
+        pid: PersistenceId,
+        sequence: int = 0,
+        *,
+        from_archive: bool = True,
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Replay an entity that has at least the version ``sequence``. Publish its values if they are still wanted."""
         entity_type = self._types[pid.type]
         events = None if from_archive else without_archive(self._store)
         page_events = self._settings.recovery_page_events
@@ -208,13 +217,14 @@ class JournalReader:
         except (NeedsArchive, SegmentUnreadable):
             raise
         except (EventError, JournalCorrupt) as error:
-            self._skip(pid, entity_type.published, why=str(error))
+            self._skip(pid, entity_type.published, sequence, why=str(error))
         except JournalError:
             raise
         except Exception as error:  # noqa: BLE001 - the state's constructor may raise anything
-            self._skip(pid, entity_type.published, exc_info=error)
+            self._skip(pid, entity_type.published, sequence, exc_info=error)
         else:
-            self._publish(entity_type, pid, recovery)
+            if is_wanted():
+                self._publish(entity_type, pid, recovery)
 
     def _publish(self, entity_type: EntityType, pid: PersistenceId, recovery: Recovery) -> None:
         if recovery.sequence == 0:
@@ -223,18 +233,18 @@ class JournalReader:
         try:
             actor = actor_with(entity_type, pid, recovery)
         except Exception as error:  # noqa: BLE001 - the entity's constructor may raise anything
-            self._skip(pid, entity_type.published, exc_info=error)
+            self._skip(pid, entity_type.published, recovery.sequence, exc_info=error)
             return
         shard = shard_of(str(pid), self._store.shards)
         for name, view in entity_type.published.items():
             try:
                 shown = None if recovery.is_deleted else view.shown(actor)
             except Exception as error:  # noqa: BLE001 - the published method may raise anything
-                self._skip(pid, [name], view=name, exc_info=error)
+                self._skip(pid, [name], recovery.sequence, view=name, exc_info=error)
             else:
                 self._views.replayed(shard, pid, name, recovery.sequence, shown)
 
-    def _skip(self, pid: PersistenceId, views: Iterable[str], **cause: object) -> None:
+    def _skip(self, pid: PersistenceId, views: Iterable[str], sequence: int, **cause: object) -> None:
         _log.error("readmodel.stream_skipped", stream=str(pid), **cause)
         for view in views:
-            self._views.skip(pid, view)
+            self._views.skip(pid, view, sequence)

@@ -35,10 +35,11 @@ from actorkit.readmodel.catching_up import CatchingUp, Goal, start_task
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.following import Following
 from actorkit.readmodel.journal_reader import JournalReader
+from actorkit.readmodel.missing import Missing, placeholder
 from actorkit.readmodel.replicator import OwnedShards, Replicator
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import ReadModelCounters, Tables, ViewTable
-from actorkit.readmodel.value_versions import value_version_in, value_version_of, versioned, view_version_of
+from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.readmodel.view import View
 from actorkit.remoting.remoting import Remoting
 
@@ -46,8 +47,6 @@ __all__ = ["ReadModel"]
 
 _log = structlog.get_logger("actorkit.readmodel")
 _UNKNOWN: Final = float("inf")
-_NOT_COMPUTED: Final = versioned(0, b"\xc1")
-"""Stands for a value that the shard's owner could not compute. Any value replaces it, and no node can decode it."""
 
 
 class ReadModel:
@@ -82,17 +81,10 @@ class ReadModel:
         """The epoch at which this node acquired each of its shards."""
         self._awaiting_copy: set[int] = set()
         """The acquired shards whose document has not begun, because a peer may still send the previous one."""
-        self._undecodable: dict[int, set[str]] = {}
-        """By shard, the keys whose values this node must compute itself, because it cannot use those of the owner."""
+        self._missing = Missing(self.tables, store.shards)
         self._started = False
         self._was_ready = False
         self._is_reloading = False
-        self._skipped: dict[tuple[PersistenceId, str], int] = {}
-        """The values that could not be computed, by entity and view name.
-
-        Each key maps to the value version that the view held at the time of the failure. The dict has at most one item
-        for each entity and view.
-        """
         self._readers = PerPartition(
             store, lambda number: JournalReader(store, self._types, self, partition=number, settings=persistence)
         )
@@ -135,6 +127,7 @@ class ReadModel:
             settings=self._settings,
             counters=self.counters,
             views=self.tables.views,
+            prefixes=tuple(table.prefix for table in self.tables),
             lacking=self.tables.lacking,
             in_doubt=self._is_reading,
             reloading=self._begin_shard_reload,
@@ -182,7 +175,7 @@ class ReadModel:
             table.values,
             f"{entity_type.name}.{published.name}",
             partial(check_loop, self._loop),
-            incomplete=partial(self._why_incomplete, entity_type.name, published.name),
+            incomplete=partial(self._why_incomplete, table.prefix),
             look_up=partial(self._look_up, entity_type.name),
         )
 
@@ -192,13 +185,10 @@ class ReadModel:
         if not self._types or (self._is_reloading and self._was_ready):
             return None
         reason = self._why_not_loaded()
-        if reason is None and not self._was_ready and self._is_computing():
+        if reason is None and not self._was_ready and self._missing.needs_replays:
             reason = self._progress("its read model is replaying entities whose values it lacks")
         self._was_ready = self._was_ready or reason is None
         return reason
-
-    def _is_computing(self) -> bool:
-        return bool(self._undecodable) or any(each.has_requests for each in self._catching_up.all)
 
     def _why_not_loaded(self) -> str | None:
         if self.oldest_s < _UNKNOWN:
@@ -216,16 +206,17 @@ class ReadModel:
         """Return whether the views have the values of a shard, as of a known time."""
         return self.replicator.catalog.age_s(shard, self._clock.lease_s()) < _UNKNOWN
 
-    def _why_incomplete(self, type: str, view: str) -> str | None:
-        if self._is_reloading:
+    def _why_incomplete(self, prefix: str) -> str | None:
+        if self._is_reloading or self.replicator.catalog.is_reloading:
             return "The journal may have lost its newest events, and the view is being read again."
         if (reason := self.not_ready) is not None:
             return f"The node is not ready: {reason}"
-        skipped = [pid for pid, name in self._still_skipped() if (pid.type, name) == (type, view)]
-        if skipped:
+        if self._missing.needs_replays:
+            return "The node is replaying entities whose values it could not decode."
+        if skipped := self._missing.skipped(prefix):
             return (
-                f"The values of {len(skipped)} entities, such as {skipped[0]}, cannot be computed or decoded. See "
-                "readmodel.stream_skipped in the log."
+                f"The values of {len(skipped)} entities, such as {min(map(str, skipped))}, cannot be computed or "
+                "decoded. See readmodel.stream_skipped in the log."
             )
         return None
 
@@ -235,15 +226,7 @@ class ReadModel:
 
         Other threads may read it.
         """
-        missing = {pid for pid, _ in self._still_skipped()}
-        return len(missing) + sum(each.retried for each in self._catching_up.all)
-
-    def _still_skipped(self) -> list[tuple[PersistenceId, str]]:
-        return [key for key, known in self._skipped.copy().items() if self._value_version(*key) <= known]
-
-    def _value_version(self, pid: PersistenceId, view: str) -> int:
-        table = self.tables.get(pid.type, view)
-        return 0 if table is None else table.values.value_version(pid.id)
+        return len(self._missing.skipped()) + sum(each.retried for each in self._catching_up.all)
 
     @property
     def oldest_s(self) -> float:
@@ -253,10 +236,13 @@ class ReadModel:
     async def _look_up(self, type: str, id: str) -> None:
         """Replay an entity that the views do not know, to learn the version at which it was deleted."""
         pid = PersistenceId(type, id)
-        if self.has_loaded(shard_of(str(pid), self._store.shards)) and self.is_active(pid) is not None:
+        shard, catalog = shard_of(str(pid), self._store.shards), self.replicator.catalog
+        replica = catalog.replica(shard)
+        if self.has_loaded(shard) and self.is_active(pid) is not None:
             # The caller waits on, and its time-out reports that the version is not shown.
             with suppress(JournalError):
-                await self._readers.of_stream(str(pid)).replay(pid)
+                # A fail-over replaces the replica.
+                await self._readers.of_shard(shard).replay(pid, is_wanted=lambda: catalog.replica(shard) is replica)
 
     # -------------------------------------------------------------------------------------------------------- changing
 
@@ -275,31 +261,15 @@ class ReadModel:
 
     def _take(self, values: Mapping[str, bytes]) -> None:
         for key in self.tables.take(values):
-            self._not_decoded(key, values[key])
-        for key in [key for key, data in values.items() if data == REMOVED] if self._skipped else ():
-            type, view, id = key.split("/", 2)
-            self._skipped.pop((PersistenceId(type, id), view), None)
-
-    def _not_decoded(self, key: str, data: bytes) -> None:
-        type, view, id = key.split("/", 2)
-        pid = PersistenceId(type, id)
-        if view_version_of(value_version_in(data)) != self._types[type].published[view].version:
-            self._undecodable.setdefault(shard_of(str(pid), self._store.shards), set()).add(key)
-            return
-        if not any(name == view and known.type == type for known, name in self._skipped):
-            why = "Another node publishes a value of another type. Raise the version of the published method."
-            _log.error("readmodel.stream_skipped", stream=str(pid), view=view, why=why)
-        self._skipped[pid, view] = self._value_version(pid, view)
+            self._missing.not_decoded(key, values[key], self.replicator.catalog)
+        self._missing.removed(key for key, data in values.items() if data == REMOVED)
 
     def _tick(self) -> None:
         self._follow_generation()
         catalog = self.replicator.catalog
-        for shard in [shard for shard in self._undecodable if catalog.is_complete(shard)]:
-            followed = tuple(catalog.replica(shard).lacking)
-            for key in sorted(self._undecodable.pop(shard)):
-                if not key.startswith(followed):
-                    type, _, id = key.split("/", 2)
-                    self._catching_up.of_shard(shard).read_entity(f"{type}/{id}", in_group=True)
+        for shard, streams in self._missing.to_replay(catalog):
+            for stream in () if self._is_reading(shard) else streams:
+                self._catching_up.of_shard(shard).read_entity(stream, in_group=True)
         for following in self._following if catalog.followed else ():
             following.wake()
         for table in self.tables:
@@ -385,18 +355,17 @@ class ReadModel:
         if shown is None or is_source or prefix + pid.id in replica.entries:
             self.publish(shard, pid.type, view, pid.id, sequence, shown)
 
-    def skip(self, pid: PersistenceId, view: str) -> None:
-        self._skipped[pid, view] = self._value_version(pid, view)
-        shard = shard_of(str(pid), self._store.shards)
+    def skip(self, pid: PersistenceId, view: str, sequence: int) -> None:
+        key, shard = f"{pid.type}/{view}/{pid.id}", shard_of(str(pid), self._store.shards)
+        self._missing.skip(key)
         if shard in self._owned:
-            self.replicator.published(shard, f"{pid.type}/{view}/{pid.id}", _NOT_COMPUTED)
+            self.replicator.published(shard, key, placeholder(sequence))
 
     # ------------------------------------------------------------------------------------------------------ fail-overs
 
     def _begin_shard_reload(self, shard: int, keys: Iterable[str]) -> None:
         self._catching_up.of_shard(shard).forget(shard)
-        shards = self._store.shards
-        self._skipped = {key: at for key, at in self._skipped.items() if shard_of(str(key[0]), shards) != shard}
+        self._missing.forget(shard)
         for values, id in self.tables.located(keys):
             values.doubt(id)
 
@@ -413,8 +382,7 @@ class ReadModel:
         self._was_ready, self._is_reloading = self.not_ready is None, True
         for each in self._catching_up.all:
             each.forget()
-        self._skipped.clear()
-        self._undecodable.clear()
+        self._missing.forget()
         self.replicator.forget()
         for table in self.tables:
             table.values.begin_reload()

@@ -9,7 +9,8 @@ If it receives a complete document without a key of its own, it removes the key.
 partial document still has the old value, so nodes that know a later log position withhold the keys that they lack.
 
 **Other views.** During a deploy, the document's writer may lack some of this program's views. This node then computes
-those from the journal, and the document neither adds nor removes their keys.
+those from the journal, and the document neither adds nor removes their keys. The writer lets such keys expire, as it
+does deletions.
 
 This module does no I/O.
 """
@@ -17,17 +18,23 @@ This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from actorkit.readmodel.documents import REMOVED, Copy, Document
 from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES
 
 __all__ = ["Replica"]
 
+_BEHIND_ALL: Final = 1
+"""The position of a partial document that may hold values of entities that were deleted at any time."""
+
 
 class Replica:
     """The values of one shard on this node, and the log positions up to which they are complete."""
 
-    def __init__(self) -> None:
+    def __init__(self, views: tuple[str, ...] = ("",)) -> None:
+        """``views`` has the key prefixes of this program's views."""
+        self._views = views
         self.entries: dict[str, bytes] = {}
         """The newest encoded value or deletion of each key, from any node. Each one starts with its version."""
         self.size_bytes = 0
@@ -37,11 +44,12 @@ class Replica:
         self.lacking: dict[str, int | None] = {}
         """The key prefix of each view that the document's writer lacks, with the position up to which it is read."""
         self._differing: dict[str, bool] = {}
-        """The keys in which the entries differ from another node's document. True means that the document has it."""
+        """The keys in which the entries differ from the document. True means that the document has it."""
         self._withheld: dict[str, bytes] = {}
+        """The document's values that are not in the entries, because they may belong to deleted entities."""
         self._was_partial = False
         self._deletions: dict[str, float | None] = {}
-        """The keys whose value is a deletion, each with the time at which ``expire`` first saw it."""
+        """The keys of deletions and of other programs' views, each with the time at which ``expire`` first saw it."""
 
     def put(self, key: str, data: bytes) -> bool:
         """Store a locally computed value. Return True if it is new, and this node writes the document."""
@@ -50,27 +58,38 @@ class Replica:
             return False
         if isinstance(self.document, Document):
             self.document.changed(key)
+            if self._withheld.pop(key, None) is not None:
+                del self._differing[key]
             return True
         self._differing.setdefault(key, was_known)
         return False
 
     def begin(self, shard: int, epoch: int, *, views: int) -> Document:
         """Start a partial document that this node writes, as a continuation of the present one."""
+        is_of_unknown_age = self._withheld or (self.entries and not self.position)
         document = Document(
             shard,
             epoch,
             self.entries,
-            # Values without a position are of unknown age, so the document counts as behind all others.
-            position=self.position or int(bool(self.entries)),
+            position=_BEHIND_ALL if is_of_unknown_age else self.position or 0,
             views=views,
             before=self.document,
-            differing=self._differing,
+            differing=[key for key in self._differing if key not in self._withheld],
         )
         document.is_partial = True
         self.document = document
+        self._differing = dict.fromkeys(self._withheld, True)
+        self._was_partial = True
+        return document
+
+    def complete(self, document: Document, position: int) -> None:
+        """Record that the entries reflect the log up to ``position``. Values that are still withheld are outdated."""
+        document.completed(position)
+        document.removed(self._withheld)
+        self.position = position
+        self.lacking = {}
         self._differing = {}
         self._withheld = {}
-        return document
 
     def merge(
         self, document: Copy, values: dict[str, bytes], *, is_whole: bool, lacking: Collection[str]
@@ -88,6 +107,7 @@ class Replica:
             self._differing = {key: False for key in self.entries if key not in values}
             self._withheld = {}
         if not document.is_partial:
+            is_unsettled = is_unsettled or any(view not in lacking for view in self.lacking)
             self.lacking = {view: self.lacking.get(view, self.position) for view in lacking}
             self.position = document.position
         own = tuple(self.lacking)
@@ -141,6 +161,8 @@ class Replica:
         A key that has come from another node's document stays, until that node removes it.
         """
         document = self.document
+        if not self._differing and not isinstance(document, Document):
+            return []
         expired: list[str] = []
         for key, seen_s in self._deletions.items():
             if seen_s is None:
@@ -164,7 +186,7 @@ class Replica:
         else:
             return False
         self.entries[key] = data
-        if len(data) == VALUE_VERSION_BYTES:
+        if len(data) == VALUE_VERSION_BYTES or not key.startswith(self._views):
             self._deletions[key] = None
         elif self._deletions:
             self._deletions.pop(key, None)

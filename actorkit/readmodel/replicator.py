@@ -75,6 +75,7 @@ class Replicator:
         settings: ReadModelSettings,
         counters: ReadModelCounters,
         views: int,
+        prefixes: tuple[str, ...],
         lacking: Callable[[int], Collection[str]],
         in_doubt: Callable[[int], bool],
         reloading: Callable[[int, Iterable[str]], None],
@@ -88,7 +89,7 @@ class Replicator:
 
         ``views`` is a hash of this program's set of views. ``in_doubt(shard)`` returns whether an entity may have an
         unpublished commit. ``changed(values)`` receives values from peers. ``tick()`` runs before each comparison.
-        ``lacking``, ``reloading`` and ``reloaded`` are passed to the ``Catalog``.
+        ``prefixes``, ``lacking``, ``reloading`` and ``reloaded`` are passed to the ``Catalog``.
         """
         self.generation = home_of(store).generation
         """The generation of the journal, or of its home partition, from which the replicated values come.
@@ -107,6 +108,7 @@ class Replicator:
             store.shards,
             owned_since=lambda shard: 0 if in_doubt(shard) else ownership.owned_since(shard),
             views=views,
+            prefixes=prefixes,
             lacking=lacking,
             reloading=reloading,
             reloaded=reloaded,

@@ -15,6 +15,9 @@ from actorkit.testing.simulation.store import StoreConnection
 from actorkit.wire import Codec
 from tests.support.waiting import until
 
+IDS = [f"i{number}" for number in range(30)]
+FORGOTTEN_S = 16
+"""After this time, no node knows a deleted entity."""
 UNLUCKY = set()
 """The ids whose values cannot be computed."""
 
@@ -133,6 +136,13 @@ async def for_each(cluster, ids, call):
 
 async def stock_all(cluster, ids):
     await for_each(cluster, ids, lambda item: item.stock(1))
+
+
+async def stocked(simulated_cluster, nodes):
+    cluster = await simulated_cluster(Item, nodes=nodes, shards=4)
+    await settled(cluster)
+    await stock_all(cluster, IDS)
+    return cluster
 
 
 def _records(result):

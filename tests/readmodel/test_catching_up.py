@@ -120,9 +120,11 @@ async def test_reading_that_fails_is_tried_again() -> None:
 
 async def test_a_shard_that_changes_hands_while_it_is_read_is_read_again() -> None:
     reading = Reading({1: 5})
+    reading.journal.go.clear()
     reading.taken_over(1, 3, 8)
-    await asyncio.sleep(0)
+    await asyncio.sleep(0.1)
     reading.taken_over(1, 5, 12)
+    reading.journal.go.set()
     await reading.ended()
     assert reading.caught_up == [(1, 5, 12)]
     assert reading.journal.logs == [(1, 5), (1, 5)]

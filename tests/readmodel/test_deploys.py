@@ -10,6 +10,8 @@ import pytest
 from actorkit.readmodel.journal_reader import JournalReader
 from tests.readmodel import shop
 from tests.readmodel.shop import (
+    FORGOTTEN_S,
+    IDS,
     Item,
     ItemInWords,
     ItemWithDouble,
@@ -20,20 +22,10 @@ from tests.readmodel.shop import (
     shown,
     start,
     stock_all,
+    stocked,
     stop,
 )
 from tests.support.tiers import slow_after
-
-IDS = [f"i{number}" for number in range(30)]
-FORGOTTEN_S = 16
-"""After this time, no node knows a deleted entity."""
-
-
-async def stocked(simulated_cluster, nodes):
-    cluster = await simulated_cluster(Item, nodes=nodes, shards=4)
-    await settled(cluster)
-    await stock_all(cluster, IDS)
-    return cluster
 
 
 async def restart_all(cluster):
