@@ -208,7 +208,8 @@ async def test_one_slow_replay_does_not_hold_up_the_take_over_of_other_shards(si
             }
 
         found = await on(node, ages())
-    assert found and max(found.values()) < 1, found
+    assert found
+    assert max(found.values()) < 1, found
 
 
 async def test_other_nodes_say_that_a_value_is_stale_which_its_owner_cannot_compute(simulated_cluster):
