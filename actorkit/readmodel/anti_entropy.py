@@ -42,7 +42,7 @@ _DIGEST_SHARDS: Final = 8_192
 _PUSH_WAIT_S: Final = 2.0
 _LATE_S: Final = 1.0
 """How much older than usual the views may get before a node asks for digests of all shards."""
-_ASK_AGAIN_S: Final = 0.05
+_ASK_AGAIN_S: Final = 0.1
 _UPDATES_MAX_BYTES: Final = 1 << 28
 """The maximum size of one encoded list of updates from a peer, which may arrive in several ``Updates`` messages.
 
@@ -95,6 +95,8 @@ class _PeerProgress:
         """The versions that the peer has reported of its own shards, and that have not arrived here yet."""
         self.copies: set[int] = set()
         """The shards of which the peer has reported a complete copy."""
+        self.is_copying = True
+        """False once the peer has had a copy of every shard of which this node has one."""
         self.reported = 0
         """The number of the last ``Digest`` for the peer."""
         self.reported_versions: dict[int, Version] = {}
@@ -151,9 +153,10 @@ class AntiEntropy:
         """
         return shard in self._wanted or not all(peer.has_answered for peer in self._peers.values())
 
-    def lacks_copy(self, address: str, shard: int) -> bool:
-        """Return whether the node at ``address`` is a peer that has not yet reported a complete copy of the shard."""
-        return address in self._peers and shard not in self._peers[address].copies
+    def copied(self, address: str) -> int | None:
+        """Return how many shards the peer at ``address`` has copied, or ``None`` if it is not copying any more."""
+        peer = self._peers.get(address)
+        return len(peer.copies) if peer is not None and peer.is_copying else None
 
     def ask_for_copies(self, address: str, now_s: float) -> list[Effect]:
         """Ask a peer which shards it has, unless it has just been asked."""
@@ -361,6 +364,9 @@ class AntiEntropy:
         known = self._want(address, behind, now_s)
         if not digest.more:
             peer.voucher.fresh_s = digest.asked_s
+            peer.is_copying = peer.is_copying and any(
+                shard not in peer.copies and catalog.has_values(shard) for shard in range(catalog.shards)
+            )
             peer.has_answered, peer.asked_s = True, None
         return [Send(address, Want(self._generation(), 0, known))] if known else []
 

@@ -164,6 +164,11 @@ class Catalog:
         """Return whether this node has a CRDT document of the shard whose writer has caught up."""
         return self._shards[shard].is_complete
 
+    def has_values(self, shard: int) -> bool:
+        """Return whether this node has values of the shard that spare another node from reading the journal."""
+        known = self._shards[shard]
+        return known.is_complete and bool(known.replica.entries) and known.sure_s() > _NEVER
+
     def written_here(self, shard: int) -> Document | None:
         """Return the shard's CRDT document if this node is its writer, and otherwise ``None``."""
         return self._written.get(shard)

@@ -316,7 +316,7 @@ class ReadModel:
         self._owned.pop(shard, None)
         self._awaiting_copy.discard(shard)
         self._catching_up.of_shard(shard).abandon(shard)
-        self.replicator.released(shard)
+        self.replicator.released()
 
     def unread(self, pid: PersistenceId) -> None:
         """Replay an entity whose recovery failed, because the views may lack its last commit."""

@@ -126,8 +126,8 @@ class Replicator:
             changed=self._flush_later,
             removed=lambda keys: changed(dict.fromkeys(keys, REMOVED)),
         )
-        self._delayed: dict[int, tuple[str, float]] = {}
-        """The shards whose hand-off waits for a copy, each with the next owner and the start of the wait."""
+        self._copying: dict[str, tuple[int, float]] = {}
+        """The peers for which hand-offs wait, each with the number of shards that it has copied, and since when."""
         self._flush_timer: asyncio.Handle | None = None
         self._flushed_s = float("-inf")
         self._oldest = (float("-inf"), float("inf"))
@@ -164,6 +164,7 @@ class Replicator:
         """Set the addresses of the other nodes that are reachable, and of all members of earlier releases."""
         self._core.older = older
         self._carry_out(self._core.set_peers(addresses, self._clock.lease_s()))
+        self._copying = {address: each for address, each in self._copying.items() if address in self._core.peers}
 
     def connected(self, address: str) -> None:
         self._carry_out(self._core.connected(address, self._clock.lease_s()))
@@ -188,20 +189,20 @@ class Replicator:
             self._flush_later(shard)
 
     def may_hand_off(self, shard: int, address: str) -> bool:
-        """Return False while the shard's next owner is still copying its values, and so would have to replay them."""
-        catalog, now_s = self.catalog, self._clock.lease_s()
-        if not (
-            catalog.is_complete(shard) and catalog.replica(shard).entries and self._core.lacks_copy(address, shard)
-        ):
-            return True
-        if shard not in self._delayed or self._delayed[shard][0] != address:
-            self._delayed[shard] = address, now_s
-        self._carry_out(self._core.ask_for_copies(address, now_s))
-        return now_s >= self._delayed[shard][1] + _HAND_OFF_DELAY_MAX_S
+        """Return False while the shard's next owner is copying the views, unless it has made no progress for long.
 
-    def released(self, shard: int) -> None:
-        """Send the last values of a shard that this node has given up, so that they arrive before its next owner's."""
-        self._delayed.pop(shard, None)
+        That node would have to replay the shard, and would be too busy to serve it well.
+        """
+        copied, now_s = self._core.copied(address), self._clock.lease_s()
+        if copied is None or not (self.catalog.is_complete(shard) and self.catalog.replica(shard).entries):
+            return True
+        if address not in self._copying or self._copying[address][0] < copied:
+            self._copying[address] = copied, now_s
+        self._carry_out(self._core.ask_for_copies(address, now_s))
+        return now_s >= self._copying[address][1] + _HAND_OFF_DELAY_MAX_S
+
+    def released(self) -> None:
+        """Send the last values of shards that this node has given up, so that they arrive before the next owner's."""
         if self._flush_timer is not None:
             self._flush_now()
 

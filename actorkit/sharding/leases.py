@@ -246,7 +246,8 @@ class Leases:
     async def _acquire(self, numbers: Sequence[int], owner: str) -> list[Acquired | Held]:
         """Acquire shards, advance the hybrid logical clock past their last records, and store their promises."""
         answers = await self._store.acquire(numbers, owner=owner)
-        heads = {each.shard: each.head for each in answers if isinstance(each, Acquired)}
+        # Only another node's records can be ahead of this clock. On a busy node, the read may wait for long.
+        heads = {each.shard: each.head for each in answers if isinstance(each, Acquired) and not self._continues(each)}
         # A damaged record must not keep the shards from being served.
         with suppress(JournalCorrupt):
             for record in await last_records(self._store, heads):
@@ -256,6 +257,10 @@ class Leases:
         return [
             Acquired(each.shard, each.epoch, moved[each.shard]) if each.shard in moved else each for each in answers
         ]
+
+    def _continues(self, acquired: Acquired) -> bool:
+        epoch = self.shards[acquired.shard].epoch
+        return epoch != 0 and acquired.epoch == epoch + 1
 
     async def _apply_answers(self, answers: Sequence[Acquired | Held], owner: str, partition: int) -> None:
         unwanted: dict[int, int] = {}

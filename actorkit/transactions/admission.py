@@ -1,7 +1,8 @@
 """Limits the transactions that one node runs at a time. The others wait their turn, and hold nothing meanwhile.
 
 Without a limit, a burst would make every hold last as long as the whole burst. The holds would time out, and their
-retries would leave no room for any transaction to commit.
+retries would leave no room for any transaction to commit. What is too many depends on the machine and its other work,
+so the limit falls while many attempts are slow, and rises again afterwards.
 
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
@@ -14,6 +15,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
+from actorkit.transactions.hops import HOLD_S
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -25,6 +28,10 @@ Bottleneck: TypeAlias = frozenset[str]
 """The two busiest entities of a transaction, if both are busy. Otherwise it is empty."""
 
 _RUNNING_MAX: Final = 256
+_RUNNING_MIN: Final = 8
+_SLOW_S: Final = HOLD_S / 2
+_SLOW_SHARE: Final = 0.25
+"""If this share of the attempts that have ended in one tick were slow, the limit is halved."""
 _AT_BOTTLENECK_MAX: Final = 4
 _TICK_S: Final = 0.5
 """An attempt stops counting after one or two ticks, so that those that wait for a failed node block no others."""
@@ -73,6 +80,9 @@ class Admission:
         self._loop = loop
         # Held entities cannot be passivated.
         self._running_max = max(min(_RUNNING_MAX, entities_max // 4), 1)
+        self._limit = self._running_max
+        self._ended = self._slow = 0
+        self._adapt_s = float("-inf")
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
         self._outages = outages
         self._is_ticking = self._is_watching = self._has_moved = False
@@ -93,15 +103,26 @@ class Admission:
         self.waiting += 1
         self._keep_ticking()
 
-    def ended(self, applicant: Applicant, turn: Bottleneck) -> None:
+    def ended(self, applicant: Applicant, turn: Bottleneck, lasted_s: float) -> None:
         self._has_moved = True
+        if not turn:
+            self._ended += 1
+            self._slow += lasted_s > _SLOW_S
+            if (now_s := self._loop.time()) >= self._adapt_s:
+                self._adapt(now_s)
         if (queue := self._queues.get(turn)) is not None:
             queue.new.discard(applicant)
             queue.old.discard(applicant)
             self._admit(turn, queue)
 
+    def _adapt(self, now_s: float) -> None:
+        limit = self._limit // 2 if self._slow > _SLOW_SHARE * self._ended else self._limit * 3 // 2
+        self._limit = min(max(limit, _RUNNING_MIN), self._running_max)
+        self._ended = self._slow = 0
+        self._adapt_s = now_s + _TICK_S
+
     def _has_room(self, turn: Bottleneck, queue: _Queue) -> bool:
-        return len(queue.new) + len(queue.old) < (_AT_BOTTLENECK_MAX if turn else self._running_max)
+        return len(queue.new) + len(queue.old) < (_AT_BOTTLENECK_MAX if turn else self._limit)
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
         while queue.waiting and self._has_room(turn, queue):

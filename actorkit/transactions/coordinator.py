@@ -222,7 +222,8 @@ class _Transaction:
                 self._await_appends(verdict.record)
             else:
                 self._aborted(verdict, had_s)
-        self._coordinator.admission.ended(self, turn)
+        left_s = self._call.deadline - self._coordinator.services.loop.time()
+        self._coordinator.admission.ended(self, turn, had_s - left_s)
 
     def _note_order(self, ranks: list[Rank], error: BaseException | None) -> None:
         """Keep an attempt's order from an unknown outcome until a retry in that order gets a verdict."""
