@@ -103,6 +103,8 @@ class _PeerProgress:
         """The versions of this node's own shards, as of that digest."""
         self.pending: dict[int, Version] = {}
         """The shards for which the peer needs an update, each with the version that the peer has."""
+        self.bulk: dict[int, None] = {}
+        """The shards that the peer has requested in full. They wait, so that its other shards stay fresh."""
         self.number = 0
         """The number of the ``Updates`` message that the peer has not acknowledged yet, or 0 if there is none."""
         self.sent_s = 0.0
@@ -244,7 +246,8 @@ class AntiEntropy:
                 before = document.base
             self._flushed[shard] = document.version
             for peer in self._peers.values():
-                peer.pending.setdefault(shard, before)
+                if shard not in peer.bulk:
+                    peer.pending.setdefault(shard, before)
         self._changed.clear()
         return [effect for address, peer in self._peers.items() for effect in self._send_to(address, peer, now_s)]
 
@@ -267,21 +270,28 @@ class AntiEntropy:
     def _missing(self, address: str, peer: _PeerProgress, size_max: int) -> bytes:
         """Encode the next updates that the peer lacks, up to ``size_max`` bytes in total.
 
-        An update that is larger than ``size_max`` is encoded alone.
+        The last update may exceed that size. Whole documents get the room that changes leave, but at least one turn.
         """
         updates: list[Update] = []
         size = 0
-        while peer.pending:
-            shard, known = next(iter(peer.pending.items()))
+
+        def add(shard: int, known: Version) -> int:
             if address in self.older and known.epoch < self._catalog.version(shard).epoch:
                 known = NOTHING
             update = self._catalog.missing(shard, known)
-            if update is not None:
-                size += len(update.data) + _OVERHEAD_BYTES
-                if updates and size > size_max:
-                    break
-                updates.append(update)
-            del peer.pending[shard]
+            if update is None:
+                return 0
+            updates.append(update)
+            return len(update.data) + _OVERHEAD_BYTES
+
+        while peer.pending and size < size_max:
+            shard = next(iter(peer.pending))
+            size += add(shard, peer.pending.pop(shard))
+        size = min(size, size_max - 1)
+        while peer.bulk and size < size_max:
+            shard = next(iter(peer.bulk))
+            del peer.bulk[shard]
+            size += add(shard, NOTHING)
         if not updates:
             return b""
         data = _encode(updates)
@@ -312,7 +322,13 @@ class AntiEntropy:
             return self._take_updates(address, peer, message, now_s)
         if message.heard == peer.number:
             peer.number = 0
-        peer.pending.update(message.known)
+        for shard, known in message.known.items():
+            peer.pending.pop(shard, None)
+            peer.bulk.pop(shard, None)
+            if known == NOTHING:
+                peer.bulk[shard] = None
+            else:
+                peer.pending[shard] = known
         return self._send_to(address, peer, now_s)
 
     def _answer(self, address: str, peer: _PeerProgress, request: DigestRequest, now_s: float) -> list[Effect]:

@@ -266,6 +266,19 @@ def test_a_peer_that_does_not_answer_is_sent_something_again_after_a_time() -> N
     sent(node.core.take("peer", Want(GENERATION, 0, {0: NOTHING}), 100.0))
 
 
+def test_the_shards_that_a_joining_node_has_copied_stay_fresh_while_it_copies_the_others() -> None:
+    village = started(Village(14, nodes=1, shards=20, settings=ReadModelSettings(batch_bytes=500)))
+    village.delay_s, village.publish_s = (0.02, 0.02), (0.0, 0.0)
+    for number in range(400):
+        village.commit(number % 20, f"pool/availability/p{number}")
+    village.run(1.0)
+    newcomer = village.join()
+    village.run(1.0, until=lambda: "pool/availability/p0" in newcomer.shown)
+    value_version = village.commit(0, "pool/availability/p0")
+    village.run(5.0, until=lambda: newcomer.shown["pool/availability/p0"] == value_version)
+    assert newcomer.catalog.uncovered > 15
+
+
 def test_who_joins_is_sent_everything_once_whoever_has_it() -> None:
     village = started(Village(13, nodes=5, shards=4))
     for number in range(400):

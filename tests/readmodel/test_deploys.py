@@ -7,7 +7,9 @@ from unittest.mock import patch
 
 import pytest
 
+from actorkit import SystemSettings
 from actorkit.readmodel.journal_reader import JournalReader
+from actorkit.readmodel.settings import ReadModelSettings
 from tests.readmodel import shop
 from tests.readmodel.shop import (
     FORGOTTEN_S,
@@ -191,3 +193,16 @@ async def test_no_deleted_entity_comes_back_whatever_a_node_has_missed(simulated
             assert shown(node).keys() == set(IDS) - deleted
     assert not watching.done(), watching.exception()
     watching.cancel()
+
+
+async def test_a_joining_node_gets_no_shard_before_it_has_copied_the_views(simulated_cluster):
+    slow_copies = SystemSettings(readmodel=ReadModelSettings(batch_bytes=8))
+    cluster = await simulated_cluster(Item, nodes=2, shards=4, settings=slow_copies)
+    await stop(cluster, "node-2")
+    await stock_all(cluster, IDS)
+    node = await start(cluster, "node-2")
+    with shop.metered() as counts:
+        await every(lambda: node.system.region.served_shards, 0.002)
+        assert shown(node) == dict.fromkeys(IDS, 1)
+        await settled(cluster)
+    assert counts["replayed"] == 0

@@ -1,0 +1,59 @@
+"""The limit on running transactions follows their speed."""
+
+from types import SimpleNamespace
+
+from actorkit.transactions.admission import Admission
+
+FAST_S, SLOW_S = 0.01, 1.5
+
+
+class Node:
+    """Stands in for the loop and for all applicants. More transactions wait than may run."""
+
+    def __init__(self):
+        self.now_s = 0.0
+        self.running = []
+        self.admission = Admission(self, SimpleNamespace(are_possible=False), entities_max=100_000)
+        for _ in range(10_000):
+            self.admission.enter(Waiting(self.running))
+
+    def time(self):
+        return self.now_s
+
+    def call_later(self, delay_s, callback):
+        pass
+
+    def end_all(self, *lasted_s):
+        """End the running attempts, which have lasted for these times in turn. Return the number of the next ones."""
+        self.now_s += 0.5
+        ending = self.running.copy()
+        self.running.clear()
+        for number, each in enumerate(ending):
+            self.admission.ended(each, frozenset(), lasted_s[number % len(lasted_s)])
+        return len(self.running)
+
+
+class Waiting:
+    def __init__(self, running):
+        self._running = running
+
+    def bottleneck(self):
+        return frozenset()
+
+    def gives_up(self):
+        return False
+
+    def attempt(self, turn):
+        self._running.append(self)
+
+
+def test_fewer_transactions_run_while_they_are_slow_and_more_afterwards():
+    node = Node()
+    assert len(node.running) == 256
+    assert [node.end_all(SLOW_S) for _ in range(6)] == [128, 64, 32, 16, 8, 8]
+    assert [node.end_all(FAST_S) for _ in range(11)][-1] == 256
+
+
+def test_a_few_slow_transactions_change_nothing():
+    node = Node()
+    assert {node.end_all(*[FAST_S] * 9, SLOW_S) for _ in range(5)} == {256}
