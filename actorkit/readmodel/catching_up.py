@@ -215,7 +215,7 @@ class CatchingUp:
         for shard, goal in list(self._goals.items()):
             if goal.stage != "logs":
                 continue
-            positions = goal.begin() if goal.head else {}
+            positions: Mapping[str, int | None] | None = goal.begin() if goal.head else {}
             if positions is None:
                 continue
             goals[shard] = goal
