@@ -213,3 +213,29 @@ def test_idle_shards_send_nothing():
         return counts
 
     assert_no_growth(*at_two_sizes(scenario, 12), "gossip_bytes", "reads")
+
+
+@pytest.mark.parametrize("others", ["living", "deleted"])
+def test_a_command_and_a_transaction_cost_no_more_beside_more_entities(others):
+    async def twenty(call):
+        with metered() as counts, counted_calls() as calls:
+            for _ in range(20):
+                await call()
+            # The values are replicated meanwhile.
+            await asyncio.sleep(0.05)
+        counts["calls"] = calls.total()
+        return counts
+
+    async def scenario(clusters, items):
+        cluster = await shop(clusters, 2)
+        await stock_all(cluster, ids(items, "other"))
+        if others == "deleted":
+            await for_each(cluster, ids(items, "other"), lambda item: item.discard())
+        await asyncio.sleep(0.1)
+        one, other = (cluster.get(Item, id) for id in ids(2))
+        command = await twenty(lambda: one.stock(1))
+        transaction = await twenty(lambda: cluster.atomically(one.stock(1), other.stock(1)))
+        return command, transaction
+
+    for small, large in zip(*at_two_sizes(scenario, 30), strict=True):
+        assert_no_growth(small, large, "calls", "reads", "records")
