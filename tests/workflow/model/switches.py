@@ -131,7 +131,7 @@ SWITCHES = [
     Switch(
         "a signal after its deadline wins",
         Scenario(program(Catch(Timeout(1, Wait()))), (LateSignal(0),)),
-        edited(Signals.next_outcome, "(signal is None or timer_us + _WAKE_US <= signal.at_us)", "signal is None"),
+        edited(Signals.next_outcome, "(signal is None or due_us + _WAKE_US <= signal.at_us)", "signal is None"),
     ),
     Switch(
         "a repeated signal counts twice",
