@@ -29,6 +29,7 @@ from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, JournalFailed
 from actorkit.journal.features import check_supported
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.partitioned.upkeep import keep_probing, keep_sweeping
 from actorkit.journal.partitioned.writers import Writer, writer_for
 from actorkit.journal.parts import parts_of
@@ -332,7 +333,7 @@ def _start_partition_upkeep(region: Region, store: Store, clock: Clock) -> None:
     def served() -> list[int]:
         return [shard.number for shard in region.served_shards]
 
-    if (router := parts_of(store).router) is not None:
+    if (router := router_of(store)) is not None:
         for partition in router.partitions.all:
             region.begin_task(keep_probing(partition, region.services.fatal), "actorkit.probe")
         region.begin_task(keep_sweeping(router, served, clock.wall_us), "actorkit.sweep")

@@ -32,6 +32,7 @@ from actorkit.cluster.member import Member
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed
 from actorkit.ids import NodeId, PersistenceId
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.persistence.actor import PersistentActor
@@ -475,7 +476,7 @@ class ActorSystem:
 
         It is always empty for a journal of one database.
         """
-        if self._state is not _State.RUNNING or parts_of(self.store).router is None:
+        if self._state is not _State.RUNNING or router_of(self.store) is None:
             return {}
         from actorkit.operations.partitions import known_health
 

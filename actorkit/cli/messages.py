@@ -9,7 +9,7 @@ import click
 
 from actorkit._util.terminal import printable_json
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
-from actorkit.journal.parts import parts_of
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.protocols import Store
 from actorkit.queries.messages import RejectedMessage, rejected_messages, resolve_rejected
 
@@ -36,7 +36,7 @@ def list_messages(journal: str, as_json: bool) -> None:
 
     async def read(store: Store) -> None:
         found = [message async for message in rejected_messages(store)]
-        if parts_of(store).router is not None:  # Each partition numbers its own.
+        if router_of(store) is not None:  # Each partition numbers its own.
             found.sort(key=lambda message: message.time)
         if as_json:
             click.echo(printable_json(found))

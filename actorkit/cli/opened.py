@@ -20,6 +20,7 @@ from actorkit import logs
 from actorkit._util.redaction import redact
 from actorkit._util.terminal import printable
 from actorkit.call_context import context
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
@@ -127,7 +128,7 @@ def with_listing(url: str, read: Callable[[KeptStore], Awaitable[None]], *, of_o
                 raise click.ClickException(f"The output is incomplete: it leaves out {names}.\n{problems}")
             click.echo(f"Any details from {names} are left out.\n{problems}", err=True)
 
-    with_journal(url, lambda store: read(store) if parts_of(store).router is None else read_available(store))
+    with_journal(url, lambda store: read(store) if router_of(store) is None else read_available(store))
 
 
 async def migrate_sqlite(store: object) -> None:

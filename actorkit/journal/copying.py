@@ -20,7 +20,7 @@ from actorkit.journal.copy_logs import LogCopy
 from actorkit.journal.copy_outbox import AdaptedOutbox, last_id_in_use
 from actorkit.journal.copy_tables import Read, compare_table, maintenance_of, pages, rows_of, update_table
 from actorkit.journal.identity import identity_of
-from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.groups import partition_count, router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Row, ShardStatus, Store
 from actorkit.journal.removed_ids import removal_counts
@@ -79,7 +79,7 @@ async def copy_journal(
             "--in-use, and the rest after they have stopped."
         )
     shards = await source.status()
-    if not users and (router := parts_of(source).router) is not None:
+    if not users and (router := router_of(source)) is not None:
         # Receipts are not copied, so a handled message that still had its row would be delivered again.
         await router.sweep()
     await _begin(source, target)

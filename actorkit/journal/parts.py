@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 
 from actorkit.journal.notes import FoundNotes, Note, NoteKey
 from actorkit.journal.records import (
@@ -57,10 +57,6 @@ from actorkit.journal.records import (
     StreamStart,
     Taken,
 )
-
-if TYPE_CHECKING:
-    from actorkit.journal.archive.reader import ArchiveReader
-    from actorkit.journal.partitioned.store import PartitionedStore
 
 __all__ = [
     "FLAT_NAMES",
@@ -864,11 +860,11 @@ class OwnParts:
     standby: Standby | None = None
     maintenance: Maintenance | None = None
     local_file: LocalFile | None = None
-    archive: ArchiveReader | None = None
+    archive: Any = None
     browser: Browser | None = None
     row_deletion: RowDeletion | None = None
     crossings: Crossings | None = None
-    router: PartitionedStore | None = None
+    router: Any = None
 
 
 def parts_of(store: object) -> StoreParts:
@@ -973,10 +969,9 @@ class StoreParts:
         return part
 
     @property
-    def router(self) -> PartitionedStore | None:
-        """The router of a journal that has several partitions. Known once the store is open."""
-        part: PartitionedStore | None = _own(self._store, "router")
-        return part
+    def router(self) -> Any:
+        """The router of a journal that has several partitions. Known once the store is open. ``router_of`` types it."""
+        return _own(self._store, "router")
 
     @property
     def gap_tables(self) -> GapTables | None:
@@ -1021,12 +1016,11 @@ class StoreParts:
         return part
 
     @property
-    def archive(self) -> ArchiveReader | None:
-        """The reader of archived records, with its index. Each ``open`` may create a new one."""
+    def archive(self) -> Any:
+        """The reader of archived records. Each ``open`` may create a new one. ``find_archive`` types it."""
         flat: Any = getattr(self._store, "archive", None)
         # A user's store may use the name for something else.
-        part: ArchiveReader | None = flat if hasattr(flat, "loader") else _own(self._store, "archive")
-        return part
+        return flat if hasattr(flat, "loader") else _own(self._store, "archive")
 
     @property
     def browser(self) -> Browser | None:

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 import structlog
 
 from actorkit.errors import ConfigurationError, JournalError
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import StoreParts, parts_of
 from actorkit.journal.records import StandbyState
 
@@ -42,12 +43,13 @@ class StandbyWatch:
     async def start(self, store: object) -> None:
         """Read ``state`` once, and start polling. Does nothing for a store that cannot have standbys."""
         parts, reads = parts_of(store), list[_Read]()
-        if parts.router is None:
+        router = router_of(store)
+        if router is None:
             reads = [] if parts.standby is None else [parts.standby.standby_state]
-        elif parts.router.partitions.home.parts.standby is not None:
-            reads = [partial(each.call, _read_partition) for each in parts.router.partitions.all]
+        elif router.partitions.home.parts.standby is not None:
+            reads = [partial(each.call, _read_partition) for each in router.partitions.all]
         for number, read in enumerate(reads):
-            fields = {} if parts.router is None else {"partition": number}
+            fields = {} if router is None else {"partition": number}
             if number == 0:
                 await self._read(number, read, fields)
             self._tasks.append(asyncio.create_task(self._poll(number, read, fields), name="actorkit.standby"))

@@ -24,6 +24,7 @@ import msgspec
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalUnavailable
+from actorkit.journal.archive.reader import find_archive
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Row, ShardStatus, Store
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
@@ -78,7 +79,7 @@ async def survey(
                     on_page(page)
                 progress("read", done + position, total)
             await _check_head(store, shard, found)
-            if (archive := parts_of(store).archive) is not None:
+            if (archive := find_archive(store)) is not None:
                 await retried(partial(archive.check_segments, shard.shard))
         except JournalCorrupt as error:
             _add(found, f"shard {shard.shard}: {error}")

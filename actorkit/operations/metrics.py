@@ -16,8 +16,8 @@ from actorkit._util.histogram import Histogram
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.clustering import Clustering
+from actorkit.journal.archive.reader import find_archive
 from actorkit.journal.partitioned.writers import Writer
-from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
@@ -200,7 +200,7 @@ def _counters(prefix: str, source: object, names: Mapping[str, tuple[str, str]])
 
 
 def _of_the_node(node: Measured) -> Iterator[Metric]:
-    archive = parts_of(node.store).archive
+    archive = find_archive(node.store)
     retention = "Workflows and built-in entity types whose retention fails on this node."
     yield _gauge("uptime_seconds", "Time since this node started, in seconds.", node.loop.time() - node.started_s)
     yield _gauge("ready", "1 while the readiness check succeeds; otherwise 0.", node.ready is None)

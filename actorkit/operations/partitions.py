@@ -6,10 +6,10 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Literal, NamedTuple
 
-from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.groups import partition_count, router_of
 from actorkit.journal.partitioned.partition import MISSING, Partition, crossings_of
 from actorkit.journal.partitioned.partitions import partial_reads
-from actorkit.journal.parts import StoreParts, parts_of
+from actorkit.journal.parts import StoreParts
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
@@ -48,7 +48,7 @@ class Survey(NamedTuple):
 
 def known_health(store: Store, watch: StandbyWatch) -> list[PartitionHealth]:
     """Return what a node's background checks have last found. Any thread may call this."""
-    router = parts_of(store).router
+    router = router_of(store)
     partitions = () if router is None else router.partitions.all
     return [_health(each, each.problem, watch.state_of(each.number)) for each in partitions]
 
@@ -66,7 +66,7 @@ def missing_partitions() -> set[int]:
 
 def is_missing(store: Store, stream: str) -> bool:
     """Return True if the stream would lie in one of the ``missing_partitions``."""
-    router = parts_of(store).router
+    router = router_of(store)
     return router is not None and router.partitions.of_stream(stream).number in missing_partitions()
 
 
@@ -76,7 +76,7 @@ async def surveyed(store: Store) -> AsyncGenerator[Survey]:
 
     Start no node and call no entity in the block, because their tasks would inherit this mode.
     """
-    if (router := parts_of(store).router) is None:
+    if (router := router_of(store)) is None:
         yield Survey([], {})
         return
     with partial_reads() as missing:

@@ -39,7 +39,7 @@ from actorkit._util.stalls import stall_watch
 from actorkit.errors import ActorkitError, HandlerFailed, JournalError, JournalUnavailable, Overloaded, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.journal.checks import NUMBER_BITS
-from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.groups import partition_count, router_of
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import ANY, Append, Appended, Due, Lane, Reminder, Sending, Settlement, Store
@@ -101,7 +101,7 @@ class Relay:
     ) -> None:
         self._region = region
         self._store = store
-        self._router = parts_of(store).router
+        self._router = router_of(store)
         self._partition = partition
         self._shards = region.shards[partition :: partition_count(store)]
         self._writer = writer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from actorkit._util.clock import Clock
-from actorkit.journal.parts import parts_of
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.records import Append, Appended
 from actorkit.outbox.relay import Relay
 from actorkit.sharding.region import Region
@@ -66,7 +66,7 @@ AnyRelay: TypeAlias = Relay | PartitionRelays
 
 def relay_for(region: Region, *, clock: Clock, settings: ShardingSettings) -> AnyRelay:
     store, writers = region.services.store, region.services.writers
-    if (router := parts_of(store).router) is None:
+    if (router := router_of(store)) is None:
         return Relay(region, store, writers[0], clock=clock, settings=settings)
     partitions = router.partitions.all
     each = [

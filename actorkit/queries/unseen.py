@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
+from actorkit.journal.archive.reader import find_archive
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import gaps_in
@@ -17,7 +18,7 @@ _FIRST_WINDOW: Final = 64
 
 async def has_archived(store: Store, *, since_us: int) -> bool:
     """False if the archive has no record from this time on. True if it has one, or if that cannot be ruled out."""
-    archive = parts_of(store).archive
+    archive = find_archive(store)
     if archive is None or not await archive.index.is_used():
         return False
     unknown: dict[int, tuple[int, int]] = {}
@@ -63,5 +64,5 @@ async def _has_gap(store: Store, shard: int, head: int, since_us: int) -> bool:
 
 async def _in_database(store: Store, shard: int, *, after: int) -> Recorded | None:
     """The shard's next record that can be read without the archive."""
-    archive = parts_of(store).archive
+    archive = find_archive(store)
     return next(iter(await (store if archive is None else archive.index).read_log(shard, after=after, limit=1)), None)

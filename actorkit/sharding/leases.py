@@ -29,8 +29,7 @@ import structlog
 from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
-from actorkit.journal.partitioned.groups import generations
-from actorkit.journal.parts import parts_of
+from actorkit.journal.partitioned.groups import generations, router_of
 from actorkit.journal.protocols import Acquired, Held, Store
 from actorkit.journal.removal import last_records
 from actorkit.persistence.records import stamp_of
@@ -103,7 +102,7 @@ class Leases:
         self._up: dict[str, str] = {}
         """The members that were up when the placement was last computed. Maps each name to its address."""
         self._placed = asyncio.Event()
-        self._router = parts_of(store).router
+        self._router = router_of(store)
         self._generations = [] if self._router is None else generations(store)
         self.partitions = len(self._generations) or 1
         self._may_acquire = [asyncio.Event() for _ in range(self.partitions)]

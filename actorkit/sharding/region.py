@@ -20,8 +20,8 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
 from actorkit.ids import NodeId, PersistenceId, shard_of
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.partitioned.writers import Writer, writers_by_shard
-from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.logs import here
 from actorkit.persistence.actor import PersistentActor
@@ -149,9 +149,7 @@ class Region:
         self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
         self._coordinator = Coordinator(services, self._deadlines, begin=self.begin, entities_max=settings.entities_max)
-        self._holds = Holds(
-            self._loop, begin=self.begin, is_reachable=self._is_reachable, router=parts_of(store).router
-        )
+        self._holds = Holds(self._loop, begin=self.begin, is_reachable=self._is_reachable, router=router_of(store))
         self._promises = PromiseKeeper(services)
         self.provide(self._holds)
         self.leases = Leases(

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalError, JournalUnavailable
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append, Appended, AppendResult, Conflict, Fenced, Promise, Refused
@@ -102,7 +103,8 @@ class PromiseKeeper:
         Return the new last position of each shard whose log has grown.
         """
         parts, heads, after = parts_of(self._services.store), dict[int, int](), (-1, "")
-        part, router = parts.promises, parts.router
+        part = parts.promises
+        router = router_of(self._services.store)
         for shard in epochs:
             self._found.pop(shard, None)
             self._deciding.pop(shard, None)

@@ -4,28 +4,35 @@ from __future__ import annotations
 
 from asyncio import CancelledError
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
-from actorkit.persistence.calls import Call
+from actorkit.persistence.calls import Call, CallTarget
 from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.calls import run_call, run_entity
+from actorkit.workflow.deterministic_loop import DeterministicLoop
 from actorkit.workflow.outcomes import decode_rejection
-
-if TYPE_CHECKING:
-    from actorkit.workflow.execution import FunctionExecution
-    from actorkit.workflow.work import Step
+from actorkit.workflow.work import Step
 
 __all__ = ["Child"]
+
+
+class Parent(CallTarget, Protocol):
+    """The members of the parent's ``FunctionExecution`` that a wait for a child uses."""
+
+    loop: DeterministicLoop
+    started: dict[PersistenceId, Step[Any]]
+    is_closed: bool
+    is_forked: bool
+
+    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]: ...
 
 
 class Child:
     """Waits for a child run. If the wait is cancelled and this parent started the child, the child is cancelled too."""
 
-    def __init__(
-        self, execution: FunctionExecution, pid: PersistenceId, reply: Encoding, *, is_compensated: bool
-    ) -> None:
+    def __init__(self, execution: Parent, pid: PersistenceId, reply: Encoding, *, is_compensated: bool) -> None:
         self._execution = execution
         self._pid = pid
         self._reply = reply

@@ -22,10 +22,9 @@ from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailab
 from actorkit.journal.archive.cleaning import Cleaner, Cleanup
 from actorkit.journal.archive.files import ArchiveFiles
 from actorkit.journal.archive.index import ArchiveIndex, Segment
-from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.archive.reader import ArchiveReader, find_archive
 from actorkit.journal.archive.segments import encode_segment, record_bytes
 from actorkit.journal.packed_gaps import pack_gaps
-from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import gaps_in
 from actorkit.logs import get_logger
@@ -106,7 +105,7 @@ class Cutoff:
 
 def archive_of(store: Store) -> ArchiveReader:
     """Return the store's archive. Raises ``ConfigurationError`` for a store that cannot have one."""
-    archive = parts_of(store).archive
+    archive = find_archive(store)
     if archive is None:
         raise ConfigurationError(f"{type(store).__name__} cannot have an archive. Use SQLite or PostgreSQL.")
     return archive

@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import Final, Protocol
 
 from actorkit.journal.archive.index import Block
-from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.archive.reader import ArchiveReader, find_archive
 from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.parts import EventReader, parts_of
 from actorkit.journal.positions import POSITION_MASK
@@ -189,7 +189,7 @@ class ArchivedLog:
 def without_archive(store: object) -> EventReader:
     """Return a reader of the store's streams. It raises ``NeedsArchive`` instead of loading archived events."""
     parts = parts_of(store)
-    archive = parts.archive
+    archive = find_archive(store)
     return parts.log if archive is None else _WithoutArchive(parts.recent, archive)
 
 

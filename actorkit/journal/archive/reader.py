@@ -15,13 +15,20 @@ from typing import Final
 from actorkit.journal.archive.index import ArchiveIndex, Block
 from actorkit.journal.archive.loading import Loader, Substitute
 from actorkit.journal.archive.segments import SegmentName
+from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import gaps_in
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = ["ArchiveReader"]
+__all__ = ["ArchiveReader", "find_archive"]
 
 _BLOCKS_AT_ONCE_MAX: Final = 8
+
+
+def find_archive(store: object) -> ArchiveReader | None:
+    """Return the archive of an open store, or ``None`` if the store cannot have one."""
+    archive: ArchiveReader | None = parts_of(store).archive
+    return archive
 
 
 class ArchiveReader:

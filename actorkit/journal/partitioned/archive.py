@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.index import ArchiveIndex, Block, Segment, StreamEntry, TableSize
+from actorkit.journal.archive.reader import find_archive
 from actorkit.journal.partitioned.partition import Partition, required
 from actorkit.journal.partitioned.partitions import together
 from actorkit.journal.partitioned.rows import next_gaps
@@ -29,7 +30,7 @@ _T = TypeVar("_T")
 
 
 async def _ask(partition: Partition, call: Callable[[ArchiveIndex], Awaitable[_T]]) -> _T:
-    return await partition.call(lambda parts: call(required(parts.archive).index))
+    return await partition.call(lambda _: call(required(find_archive(partition.store)).index))
 
 
 class PartitionedArchiveIndex:

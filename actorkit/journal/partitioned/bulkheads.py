@@ -13,8 +13,8 @@ from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 from actorkit.ids import shard_of
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.partitioned.partition import Partition, crossings_of
-from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 
 __all__ = ["Outages", "PerPartition", "home_of", "in_partition", "own_generation"]
@@ -128,5 +128,5 @@ def own_generation(store: Store, shard: int) -> int:
 
 
 def _partitions(store: object) -> Sequence[Partition]:
-    router = parts_of(store).router
+    router = router_of(store)
     return () if router is None else router.partitions.all

@@ -3,18 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 
-__all__ = ["by_partition", "generations", "partition_count"]
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.store import PartitionedStore
+
+__all__ = ["by_partition", "generations", "partition_count", "router_of"]
 
 _T = TypeVar("_T")
 
 
+def router_of(store: object) -> PartitionedStore | None:
+    """Return the router of an open journal, or ``None`` if the journal has only one database."""
+    router: PartitionedStore | None = parts_of(store).router
+    return router
+
+
 def partition_count(store: object) -> int:
-    router = parts_of(store).router
+    router = router_of(store)
     return 1 if router is None else len(router.partitions.all)
 
 
@@ -31,7 +40,7 @@ def by_partition(store: object, items: Iterable[_T], shard_of: Callable[[Any], i
 
 def generations(store: Store) -> list[int]:
     """Return each partition's own ``Store.generation``, or 0 for one that has not been reached yet."""
-    router = parts_of(store).router
+    router = router_of(store)
     if router is None:
         return [store.generation]
     return [each.store.generation if each.is_open else 0 for each in router.partitions.all]
