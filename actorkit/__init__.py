@@ -53,17 +53,17 @@ from actorkit.readmodel.view import View
 from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import atomically
-from actorkit.workflow.asking import Received, Request
-from actorkit.workflow.compensations import compensation_reason
+from actorkit.workflow.attempt.dependencies import Dependency, Override, dependency, inject
+from actorkit.workflow.attempt.hooks import StepAttempt, StepHook, step_attempt, step_hook
+from actorkit.workflow.attempt.retries import Retry
+from actorkit.workflow.attempt.step_progress import last_progress, progress
 from actorkit.workflow.declaration import Workflow, workflow
-from actorkit.workflow.dependencies import Dependency, Override, dependency, inject
-from actorkit.workflow.hooks import StepAttempt, StepHook, step_attempt, step_hook
+from actorkit.workflow.function.asking import Received, Request
+from actorkit.workflow.function.compensations import compensation_reason
 from actorkit.workflow.names import workflow_named
-from actorkit.workflow.parts import Part
+from actorkit.workflow.output import Part
 from actorkit.workflow.reference import RunReference
-from actorkit.workflow.retries import Retry
 from actorkit.workflow.run_context import Run, current_run, in_workflow
-from actorkit.workflow.step_progress import last_progress, progress
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
 
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, JournalFailed
-from actorkit.journal.features import check_supported
+from actorkit.journal.engine.features import check_supported
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.partitioned.upkeep import keep_probing, keep_sweeping
 from actorkit.journal.partitioned.writers import Writer, writer_for
@@ -48,9 +48,9 @@ from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.sharding.following import Following
 from actorkit.sharding.region import Region, declared_types
-from actorkit.workflow.dependencies import Dependency
-from actorkit.workflow.host import RunHost
-from actorkit.workflow.retention import Retention
+from actorkit.workflow.attempt.dependencies import Dependency
+from actorkit.workflow.cleanup.retention import Retention
+from actorkit.workflow.runner.host import RunHost
 
 if TYPE_CHECKING:
     from actorkit.operations.activity import ActivityRecorder

@@ -32,7 +32,7 @@ def _limit() -> type[Any]:
 
 
 def _pauses() -> type[Any]:
-    from actorkit.workflow.pause_list import PauseList
+    from actorkit.workflow.storage.pause_list import PauseList
 
     return PauseList
 

@@ -48,10 +48,10 @@ from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import ATOMICALLY_METHOD
+from actorkit.workflow.attempt.dependencies import Override, overrides_by_dependency
 from actorkit.workflow.declaration import Workflow, name_of
-from actorkit.workflow.dependencies import Override, overrides_by_dependency
-from actorkit.workflow.listing import ListedStep, RunListing
 from actorkit.workflow.reference import RunReference
+from actorkit.workflow.storage.listing import ListedStep, RunListing
 
 if TYPE_CHECKING:
     from actorkit.assembly import NodeParts
@@ -67,8 +67,8 @@ if TYPE_CHECKING:
     from actorkit.schedules.declared import Declarations
     from actorkit.sharding.following import Following
     from actorkit.sharding.region import Region
-    from actorkit.workflow.host import RunHost
-    from actorkit.workflow.retention import Retention
+    from actorkit.workflow.cleanup.retention import Retention
+    from actorkit.workflow.runner.host import RunHost
 
 __all__ = ["ActorSystem"]
 

@@ -18,9 +18,9 @@ from pathlib import Path
 
 from actorkit._postgres.driver import Connection, asyncpg
 from actorkit.ids import shard_of
-from actorkit.journal.copying import copy_journal
-from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.postgres import PostgresJournal
+from actorkit.journal.tools.copying import copy_journal
 from tests.support.partitions import create_journal
 from tests.support.postgres import PostgresServer
 

@@ -29,7 +29,7 @@ from actorkit.transactions.history import (
     entry_as_json,
 )
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, decode_rejection
+from actorkit.workflow.model.outcomes import StepOutcome, decode_outcomes, decode_rejection
 
 __all__ = ["entities", "history"]
 

@@ -35,13 +35,13 @@ from actorkit.cli.partitions import (
 from actorkit.cli.replication import check_standby, diff, lag, require
 from actorkit.cli.storage import archive, check_archive, compact, move_archive, stats
 from actorkit.journal.archive.archiver import archive_of
-from actorkit.journal.copying import copy_journal
-from actorkit.journal.packed_gaps import pack_gaps
+from actorkit.journal.engine.packed_gaps import pack_gaps
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite.backup import archive_location, back_up, damage_in
 from actorkit.journal.sqlite.backup import restore as restore_file
-from actorkit.journal.survey import FAULTS_MAX
+from actorkit.journal.tools.copying import copy_journal
+from actorkit.journal.tools.survey import FAULTS_MAX
 from actorkit.journal.urls import journal_from_url, redact
 from actorkit.operations.access import operator_token
 from actorkit.persistence.known_schemas import MODULE

@@ -20,7 +20,7 @@ from actorkit.limits import LimitStatus, PermitStatus, list_limits, read_limit
 from actorkit.limits.control import LimitControl
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.node import ActorSystem
-from actorkit.workflow.state import Phase
+from actorkit.workflow.model.state import Phase
 
 __all__ = ["limits"]
 

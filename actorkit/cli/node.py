@@ -33,7 +33,7 @@ from actorkit.process import run
 from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
 from actorkit.workers import Worker
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["import_modules", "module_name", "node"]
 

@@ -12,9 +12,9 @@ import msgspec
 from actorkit._util.unix_time import from_unix_us
 from actorkit.cli.opened import as_json, store_of, with_journal, with_store
 from actorkit.cli.options import JournalCommand
-from actorkit.journal.comparing import lag_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import KeptStore, Recorded, Store
+from actorkit.journal.tools.comparing import lag_of
 from actorkit.persistence.history import plain
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE

@@ -27,9 +27,9 @@ from actorkit.queries.run_activity import SLOT_WANTED, shown_phases, stored_acti
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import RunFilter, matching_runs, newest_runs
 from actorkit.workers import PoolStatus, list_pools
-from actorkit.workflow.attributes import FORK_OF, PARENT, without_links
-from actorkit.workflow.listing import PHASES, ListedRun
-from actorkit.workflow.state import OPEN_PHASES, Phase
+from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
+from actorkit.workflow.model.state import OPEN_PHASES, Phase
+from actorkit.workflow.storage.listing import PHASES, ListedRun
 
 __all__ = ["runs"]
 

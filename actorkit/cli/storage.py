@@ -14,8 +14,8 @@ from actorkit.cli.options import Duration, only_journal_url
 from actorkit.journal import archive as archiving
 from actorkit.journal.archive.archiver import AGE_MIN, KEEP_REPLACED, archive_of
 from actorkit.journal.protocols import Store
-from actorkit.journal.usage import Usage, measure_usage
-from actorkit.workflow.state import Phase
+from actorkit.journal.tools.usage import Usage, measure_usage
+from actorkit.workflow.model.state import Phase
 
 __all__ = ["archive", "check_archive", "compact", "move_archive", "stats"]
 

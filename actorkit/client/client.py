@@ -27,9 +27,9 @@ from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import Of, atomically
-from actorkit.workflow.answers import Receipt
-from actorkit.workflow.execution import Follower
-from actorkit.workflow.parts import Part
+from actorkit.workflow.function.execution import Follower
+from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.output import Part
 
 __all__ = ["Client"]
 

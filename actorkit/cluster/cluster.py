@@ -28,7 +28,7 @@ from actorkit.cluster.retired import MEMBERSHIP_ADVICE
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import NodeId
-from actorkit.journal.features import lacks_of
+from actorkit.journal.engine.features import lacks_of
 from actorkit.journal.partitioned.groups import generations
 from actorkit.journal.parts import parts_of
 from actorkit.logs import get_logger

@@ -12,8 +12,8 @@ from actorkit.cluster.member import Member
 from actorkit.console.caching import Cached
 from actorkit.console.lag import LagWatch
 from actorkit.errors import EventError, JournalError
-from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.browsing import browser_of
 from actorkit.limits import list_limits
 from actorkit.operations.activity import Sample
 from actorkit.operations.members import members_of
@@ -27,7 +27,7 @@ from actorkit.queries.runs import count_runs
 from actorkit.schedules import list_schedules
 from actorkit.workers import list_pools
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.host import RunHost
+from actorkit.workflow.runner.host import RunHost
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine

@@ -17,17 +17,17 @@ import msgspec
 from actorkit.diff.messages import Fold, Folded, Replay
 from actorkit.diff.revision import Revision
 from actorkit.errors import ConfigurationError
-from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.browsing import browser_of
 from actorkit.journal.records import RunSearch
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovery import recover
 from actorkit.queries.changes import changes
 from actorkit.serialization.sealed import with_sealed_hidden
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.messages import HistorySummary, summary_of
-from actorkit.workflow.state import OPEN_PHASES
+from actorkit.workflow.model.messages import HistorySummary, summary_of
+from actorkit.workflow.model.state import OPEN_PHASES
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["Comparison", "EntityDifference", "HeldRun", "Report"]
 

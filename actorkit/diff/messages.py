@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from actorkit.workflow.messages import HistorySummary
+from actorkit.workflow.model.messages import HistorySummary
 
 __all__ = ["LENGTH_BYTES", "Fold", "Folded", "Load", "Loaded", "Replay", "Request", "framed"]
 

@@ -35,12 +35,12 @@ from actorkit.serialization import models
 from actorkit.serialization.model_types import name_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.events import Began
-from actorkit.workflow.execution import Failed, FunctionExecution, NonDeterminismError
-from actorkit.workflow.messages import HistorySummary
-from actorkit.workflow.replay import HistoryReader, prepare, replay
-from actorkit.workflow.texts import located_error_text, storable
+from actorkit.workflow.function.execution import Failed, FunctionExecution, NonDeterminismError
+from actorkit.workflow.model.messages import HistorySummary
+from actorkit.workflow.model.texts import located_error_text, storable
+from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["main"]
 

@@ -1,40 +1,27 @@
 """The journal: the durable log of events, with snapshots, the outbox, workflow runs and cluster members beside it.
 
 Start with ``protocols``, which explains the model and lists what a store must do. Then read ``parts``, and ``memory``,
-the shortest store.
+the shortest store. Each of the four layers imports only the layers that are listed before it.
 
 The interface:
 
-- ``records``: the data that passes between the runtime and a store.
+- ``records``: the data that passes between the runtime and a store. ``notes``: the rows that partitions need.
 - ``parts``: one protocol for each subject, and ``parts_of``, the only place that finds out which parts a store has.
 - ``protocols``: the public protocols, such as ``Store``, which combine the methods of several parts.
-- ``settings``: the limits and timeouts. ``urls``: creates the store that a URL names.
-- ``writer``: the group commit through which a node appends.
+- ``removal``: stream starts and gaps. ``settings``: the limits and timeouts.
 
-The stores:
+Logic for all stores: ``engine`` has the code that the stores share, and ``reading`` has searches on top of their parts.
+
+The stores, and a node's use of them:
 
 - ``memory``: the flat reference implementation.
 - ``sqlite``, ``postgres``: the SQL engines, with one class for each part. ``store`` has their flat methods.
-- ``partitioned``: one store over several others. ``notes`` has the rows that it needs in them.
+- ``partitioned``: one store over several others.
 - ``archive``: moves old records to files or S3, and reads them back for both engines.
+- ``urls``: creates the store that a URL names.
+- ``writer``: the group commit through which a node appends. ``standby``: watches the standby requirement.
 
-Code that the stores share:
-
-- ``checks``: the limits on appends. ``positions``: packs a shard and a position into one column.
-- ``remembered``: an appender's cache between batches.
-- ``member_files``, ``sealed_files``: the lock files that show which members on this host have died.
-- ``features``: the marks that keep earlier releases away from data that they would misread.
-
-Logic on top of a store's parts:
-
-- ``removal``: stream starts and gaps. ``packed_gaps``: packs gaps into bitmaps. ``removed_ids``: counts removed runs.
-- ``run_attributes``: the table of runs' attributes. ``run_search``: finds runs by them.
-- ``listing``: lists streams with or without the deleted ones. ``browsing``: searches for the console.
-- ``identity``: tells journals apart. ``standby``: watches the standby requirement.
-
-The work behind the ``actorkit journal`` commands:
-
-- ``copying`` (copy), ``comparing`` (lag, diff), ``survey`` (verify) and ``usage`` (stats).
+``tools`` does the work behind the ``actorkit journal`` commands.
 """
 
 from importlib import import_module

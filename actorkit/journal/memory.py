@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
-from actorkit.journal.checks import (
+from actorkit.journal.engine.checks import (
     INT64_MAX,
     NUMBER_BITS,
     STARTS_MAX_BYTES,
@@ -23,7 +23,6 @@ from actorkit.journal.checks import (
     refusals,
     shards_of_new,
 )
-from actorkit.journal.listing import live_streams
 from actorkit.journal.notes import (
     DECISION,
     INTENT,
@@ -35,6 +34,8 @@ from actorkit.journal.notes import (
     receipt_of,
     retry_number,
 )
+from actorkit.journal.reading.listing import live_streams
+from actorkit.journal.reading.removed_ids import MemoryIdPages
 from actorkit.journal.records import (
     ANY,
     DELETED_TYPE,
@@ -80,7 +81,6 @@ from actorkit.journal.records import (
     StreamStart,
 )
 from actorkit.journal.removal import Gaps
-from actorkit.journal.removed_ids import MemoryIdPages
 
 __all__ = ["MemoryJournal"]
 

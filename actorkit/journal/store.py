@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from actorkit.journal.listing import live_streams
 from actorkit.journal.parts import OwnParts
+from actorkit.journal.reading.listing import live_streams
 from actorkit.journal.records import (
     Acquired,
     DuePage,

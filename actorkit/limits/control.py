@@ -14,10 +14,10 @@ from actorkit.limits.rules import Rule
 from actorkit.limits.tickets import LIMIT_TYPE
 from actorkit.persistence.commands import EntityReference
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.workflow.dependencies import step_dependencies
-from actorkit.workflow.queueing import check_turn
-from actorkit.workflow.step_region import step_region
-from actorkit.workflow.texts import storable
+from actorkit.workflow.attempt.dependencies import step_dependencies
+from actorkit.workflow.attempt.step_region import step_region
+from actorkit.workflow.model.queueing import check_turn
+from actorkit.workflow.model.texts import storable
 
 __all__ = ["LimitControl"]
 

@@ -47,9 +47,9 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.entity import entity_of
-from actorkit.workflow.calls import run_message
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.steering import require_steering
+from actorkit.workflow.storage.calls import run_message
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.steering import require_steering
 
 __all__ = ["Answer", "LimitEntity", "batches", "is_full"]
 

@@ -11,8 +11,8 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits.control import LimitControl
 from actorkit.limits.permit import Permit
 from actorkit.limits.rules import DECLARED, Rule, Rules
-from actorkit.workflow.execution import current_execution
-from actorkit.workflow.queueing import check_name, check_turn
+from actorkit.workflow.function.execution import current_execution
+from actorkit.workflow.model.queueing import check_name, check_turn
 from actorkit.workflow.run_context import Run
 
 __all__ = ["Limit"]

@@ -17,9 +17,9 @@ from actorkit.limits.entity import LimitEntity
 from actorkit.limits.overrides import EACH_KEY, KEY, TOTAL, rule_in_force
 from actorkit.limits.rules import Rule, Rules
 from actorkit.limits.tickets import LIMIT_TYPE, LimitState, Ticket
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.state import Phase
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 
 __all__ = [
     "ExpiredPermit",

@@ -18,8 +18,8 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import Encoding
-from actorkit.workflow.execution import FunctionExecution, current_execution
-from actorkit.workflow.work import Step, Wait, scopes
+from actorkit.workflow.attempt.work import Step, Wait, scopes
+from actorkit.workflow.function.execution import FunctionExecution, current_execution
 
 __all__ = ["Permit"]
 

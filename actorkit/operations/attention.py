@@ -16,12 +16,12 @@ import structlog
 from actorkit._util.clock import Clock
 from actorkit._util.loops import running_loop
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.browsing import browser_of
 from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.browsing import browser_of
 from actorkit.journal.records import RunSearch
 from actorkit.sharding.region import Region
-from actorkit.workflow.state import Phase
+from actorkit.workflow.model.state import Phase
 
 __all__ = ["Attention", "Waiting"]
 

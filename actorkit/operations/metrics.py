@@ -28,9 +28,9 @@ from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.host import RunHost
-from actorkit.workflow.retention import Retention
-from actorkit.workflow.worker_links import PoolFigures
+from actorkit.workflow.cleanup.retention import Retention
+from actorkit.workflow.per_node.worker_links import PoolFigures
+from actorkit.workflow.runner.host import RunHost
 
 __all__ = ["Measured", "NodeMetrics"]
 

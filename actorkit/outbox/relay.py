@@ -38,7 +38,7 @@ from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
 from actorkit._util.stalls import stall_watch
 from actorkit.errors import ActorkitError, HandlerFailed, JournalError, JournalUnavailable, Overloaded, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId
-from actorkit.journal.checks import NUMBER_BITS
+from actorkit.journal.engine.checks import NUMBER_BITS
 from actorkit.journal.partitioned.groups import partition_count, router_of
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of

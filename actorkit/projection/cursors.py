@@ -16,8 +16,8 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from actorkit.journal.identity import has_lost_nothing
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.reading.identity import has_lost_nothing
 from actorkit.journal.removal import Gap, last_records
 from actorkit.persistence.records import stamp_of
 

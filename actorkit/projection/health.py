@@ -12,11 +12,11 @@ import structlog
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.journal.identity import is_journal, journal_id
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.identity import is_journal, journal_id
 from actorkit.projection.gauges import Gauges
 from actorkit.projection.kept import LETTER, STATE, WAITING, Followed, exclusive, storable
 from actorkit.projection.letters import DeadLetters, Letter

@@ -13,8 +13,8 @@ import sqlalchemy as sa
 import structlog
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.identity import journal_id
 from actorkit.projection.json_columns import decoded
 from actorkit.projection.kept import STATE, Followed, exclusive
 from actorkit.projection.names import folded, quoted

@@ -9,8 +9,8 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.identity import journal_id
 from actorkit.persistence.records import stamp_of
 from actorkit.projection.admin import locked, rows_of
 from actorkit.projection.cursors import Cursor

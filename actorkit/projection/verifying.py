@@ -19,8 +19,8 @@ from prometheus_client import Gauge
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.ids import shard_of
-from actorkit.journal.listing import all_streams
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.listing import all_streams
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event

@@ -15,8 +15,17 @@ import msgspec
 from actorkit.errors import HoldRun
 from actorkit.pydantic_ai.values import UNREADABLE, UNWRITABLE, Reader, Writer
 from actorkit.serialization.untyped import restored
-from actorkit.workflow.memory import ATOMS, Memory, Place, Snapshot, all_contents, class_of, is_same, overwrite
-from actorkit.workflow.requests import fingerprint
+from actorkit.workflow.function.step_inputs import fingerprint
+from actorkit.workflow.function.variables import (
+    ATOMS,
+    Memory,
+    Place,
+    Snapshot,
+    all_contents,
+    class_of,
+    is_same,
+    overwrite,
+)
 
 __all__ = ["apply_changes", "stored_changes"]
 

@@ -14,8 +14,8 @@ from typing import Any, cast
 from pydantic_ai import RunContext
 
 from actorkit.pydantic_ai.changes import stored_changes
-from actorkit.workflow.execution import FunctionExecution
-from actorkit.workflow.memory import Snapshot
+from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.function.variables import Snapshot
 
 __all__ = ["Watch", "shared_variables", "take_changes", "watching"]
 

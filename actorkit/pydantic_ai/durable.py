@@ -36,8 +36,8 @@ from actorkit.pydantic_ai.steps import run_operation, run_step, this_execution
 from actorkit.pydantic_ai.streaming import publish_text
 from actorkit.pydantic_ai.usage import ToolCallWithUsage
 from actorkit.pydantic_ai.waiting import SignalWaiter
+from actorkit.workflow.attempt.scope import current_attempt
 from actorkit.workflow.run_context import in_workflow
-from actorkit.workflow.scope import current_attempt
 
 __all__ = ["Durable", "record_messages"]
 

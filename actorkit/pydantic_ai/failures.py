@@ -17,8 +17,8 @@ from pydantic_ai.exceptions import (
 from pydantic_core import to_json, to_jsonable_python
 
 from actorkit.errors import StepFailed
-from actorkit.workflow.rejections import treat_as_rejection
-from actorkit.workflow.texts import error_text, storable
+from actorkit.workflow.model.rejections import treat_as_rejection
+from actorkit.workflow.model.texts import error_text, storable
 
 __all__ = ["AgentFailed", "OperationFailed", "is_permanent", "stored_failure"]
 

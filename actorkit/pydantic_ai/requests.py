@@ -37,9 +37,9 @@ from pydantic_ai.durable_exec import (
 )
 
 from actorkit.pydantic_ai.results import as_sent
-from actorkit.workflow.memory import Memory, class_of
-from actorkit.workflow.outcomes import Request
-from actorkit.workflow.requests import request_of
+from actorkit.workflow.function.step_inputs import request_of
+from actorkit.workflow.function.variables import Memory, class_of
+from actorkit.workflow.model.outcomes import Request
 
 __all__ = ["request_about", "request_for"]
 

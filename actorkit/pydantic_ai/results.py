@@ -19,7 +19,7 @@ from pydantic_ai.durable_exec import DurabilityCodec
 
 from actorkit.pydantic_ai.values import UNREADABLE, Reader, Writer
 from actorkit.serialization.untyped import restored
-from actorkit.workflow.memory import Memory, class_of
+from actorkit.workflow.function.variables import Memory, class_of
 
 __all__ = ["Codec", "as_sent", "originals_of", "unstorable", "with_originals"]
 

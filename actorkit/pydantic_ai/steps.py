@@ -18,13 +18,13 @@ from actorkit.errors import HoldRun, Rejected
 from actorkit.pydantic_ai.changes import apply_changes
 from actorkit.pydantic_ai.deps import Watch, shared_variables, take_changes, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure
-from actorkit.workflow.closures import closure_call, result_encoding
-from actorkit.workflow.execution import Failed, FunctionExecution, current_execution
-from actorkit.workflow.failures import permanent_cause
-from actorkit.workflow.outcomes import Request, decode_rejection, encode_checked_rejection
+from actorkit.workflow.attempt.scope import current_attempt
+from actorkit.workflow.attempt.threads import in_thread
+from actorkit.workflow.function.closures import closure_call, result_encoding
+from actorkit.workflow.function.execution import Failed, FunctionExecution, current_execution
+from actorkit.workflow.model.failures import permanent_cause
+from actorkit.workflow.model.outcomes import Request, decode_rejection, encode_checked_rejection
 from actorkit.workflow.run_context import digest_of
-from actorkit.workflow.scope import current_attempt
-from actorkit.workflow.threads import in_thread
 
 __all__ = ["run_operation", "run_step", "this_execution"]
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from pydantic_ai import AgentStreamEvent, PartDeltaEvent, PartStartEvent, RunContext, TextPart, TextPartDelta, UserError
 
-from actorkit.workflow.parts import ChannelBusy, checked_channel
+from actorkit.workflow.output import ChannelBusy, checked_channel
 from actorkit.workflow.steps import publish
 
 __all__ = ["publish_text"]

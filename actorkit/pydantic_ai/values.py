@@ -21,7 +21,7 @@ import msgspec
 from pydantic import BaseModel
 
 from actorkit.serialization.untyped import tagged
-from actorkit.workflow.memory import ATOMS, Memory, Place, all_contents, class_of, overwrite
+from actorkit.workflow.function.variables import ATOMS, Memory, Place, all_contents, class_of, overwrite
 
 __all__ = ["UNREADABLE", "UNWRITABLE", "Reader", "Writer"]
 

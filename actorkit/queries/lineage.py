@@ -16,8 +16,8 @@ import msgspec
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import event_link, request_link
-from actorkit.journal.browsing import browser_of, last_sequence
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.reading.browsing import browser_of, last_sequence
 from actorkit.journal.records import PendingRow
 from actorkit.operations.partitions import is_missing, missing_partitions
 from actorkit.persistence.records import decode_metadata
@@ -34,8 +34,8 @@ from actorkit.queries.unseen import has_archived, has_removed
 from actorkit.queries.values import microseconds_of
 from actorkit.transactions.history import StoredTransaction, read_transaction
 from actorkit.transactions.shares import transaction_id
-from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.events import Rewound, Signalled
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = [
     "DEPTH_MAX",

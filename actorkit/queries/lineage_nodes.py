@@ -15,7 +15,6 @@ from actorkit.persistence.stream_starts import Deleted
 from actorkit.queries.values import decoded, time_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import EXPLANATIONS, Participant, StoredTransaction
-from actorkit.workflow.entity import RUN_CODEC, RunEntity
 from actorkit.workflow.events import (
     Began,
     Ended,
@@ -27,7 +26,8 @@ from actorkit.workflow.events import (
     Superseded,
     Waits,
 )
-from actorkit.workflow.outcomes import decode_outcomes, decode_rejection
+from actorkit.workflow.model.outcomes import decode_outcomes, decode_rejection
+from actorkit.workflow.storage.entity import RUN_CODEC, RunEntity
 
 __all__ = ["TraceEvent", "TraceNode", "participant_node", "stored_node", "transaction_node", "unhandled_nodes"]
 

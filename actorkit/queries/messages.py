@@ -9,8 +9,8 @@ from typing import Any, Final, Literal
 import msgspec
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import RefusedCall, Store
+from actorkit.journal.reading.browsing import browser_of
 from actorkit.journal.records import PendingRow
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.queries.values import decoded, time_of

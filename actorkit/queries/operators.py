@@ -11,7 +11,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.queries.entities import version_at, workflow_names
 from actorkit.queries.values import time_of
-from actorkit.workflow.pause_list import PAUSE_LIST, PauseList, WorkflowPaused, paused_workflows
+from actorkit.workflow.storage.pause_list import PAUSE_LIST, PauseList, WorkflowPaused, paused_workflows
 
 __all__ = ["described_pauses", "operator_of", "pausable_workflows"]
 

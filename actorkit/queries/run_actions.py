@@ -16,17 +16,17 @@ from actorkit.call_context import capture
 from actorkit.errors import IdempotencyKeyReused, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import HandlerDeclaration
-from actorkit.workflow import rewinding
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.failures import EXHAUSTED
-from actorkit.workflow.forking import derived_id
-from actorkit.workflow.host import RunHost
-from actorkit.workflow.listing import ListedRun
-from actorkit.workflow.messages import RunStatus
-from actorkit.workflow.state import OPEN_PHASES, Phase
-from actorkit.workflow.status import paused_text
-from actorkit.workflow.texts import storable
+from actorkit.workflow.model.failures import EXHAUSTED
+from actorkit.workflow.model.messages import RunStatus
+from actorkit.workflow.model.state import OPEN_PHASES, Phase
+from actorkit.workflow.model.texts import storable
+from actorkit.workflow.replaying import rewinding
+from actorkit.workflow.replaying.forking import derived_id
+from actorkit.workflow.runner.host import RunHost
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.listing import ListedRun
+from actorkit.workflow.storage.status import paused_text
 
 __all__ = [
     "FINISHED",

@@ -18,11 +18,11 @@ from actorkit.persistence.calls import CallTarget
 from actorkit.queries.run_timeline import RunTimeline
 from actorkit.queries.values import decoded
 from actorkit.workers import PoolStatus
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.messages import RunStatus
-from actorkit.workflow.pools import slot_wanted
-from actorkit.workflow.state import Phase
+from actorkit.workflow.attempt.pools import slot_wanted
+from actorkit.workflow.model.messages import RunStatus
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["SLOT_WANTED", "RunActivity", "live_activity", "shown_phases", "stored_activity"]
 

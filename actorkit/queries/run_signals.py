@@ -14,8 +14,8 @@ from actorkit.errors import ConfigurationError
 from actorkit.serialization.encoding import Encoding, check_size
 from actorkit.serialization.model_types import is_model
 from actorkit.serialization.models import validated
-from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
-from actorkit.workflow.state import RunState
+from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
+from actorkit.workflow.model.state import RunState
 
 __all__ = ["AwaitedSignal", "SignalField", "awaited_signals", "encode_signal"]
 

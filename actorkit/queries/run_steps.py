@@ -7,7 +7,7 @@ from typing import Final
 from actorkit.journal.protocols import Store
 from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import run_name
-from actorkit.workflow.listing import ListedStep
+from actorkit.workflow.storage.listing import ListedStep
 
 __all__ = ["list_steps"]
 

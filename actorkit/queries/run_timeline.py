@@ -13,8 +13,8 @@ from typing import Any, Final, Literal, NamedTuple
 import msgspec
 
 from actorkit.errors import ConfigurationError, RunCancelled, StepFailed
-from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.reading.browsing import browser_of
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.persistence.recovery import recover
@@ -23,12 +23,12 @@ from actorkit.queries.operators import operator_of
 from actorkit.queries.values import decoded, microseconds_of, time_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.workflow import events as run_events
-from actorkit.workflow.answers import REQUEST
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.identity import scopes_of, step_key
-from actorkit.workflow.outcomes import FORKED, StepOutcome, decode_outcomes, decode_rejection
-from actorkit.workflow.state import RunState
-from actorkit.workflow.step_names import is_transaction
+from actorkit.workflow.model.answers import REQUEST
+from actorkit.workflow.model.identity import scopes_of, step_key
+from actorkit.workflow.model.outcomes import FORKED, StepOutcome, decode_outcomes, decode_rejection
+from actorkit.workflow.model.state import RunState
+from actorkit.workflow.model.step_names import is_transaction
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["RunTimeline", "TimelineEntry", "find_transaction", "read_run"]
 

@@ -8,12 +8,12 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.journal.browsing import browser_of
 from actorkit.journal.protocols import Store
-from actorkit.workflow.attributes import checked_attributes
+from actorkit.journal.reading.browsing import browser_of
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.listing import PHASES, ListedRun, RunFilter, RunListing, newest_runs
+from actorkit.workflow.model.attributes import checked_attributes
 from actorkit.workflow.reference import RunReference
+from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, RunListing, newest_runs
 
 __all__ = ["RunCount", "RunFilter", "checked_filter", "count_runs", "matching_runs", "newest_runs", "run_name"]
 

@@ -20,15 +20,15 @@ from actorkit.journal.protocols import Store
 from actorkit.persistence.calls import Call
 from actorkit.queries.run_timeline import RunTimeline, TimelineEntry
 from actorkit.queries.values import decoded
-from actorkit.workflow.beginnings import Beginning
+from actorkit.workflow.attempt.work import FunctionCall, Step
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.entity import HANDLERS
 from actorkit.workflow.events import Began
-from actorkit.workflow.execution import FunctionExecution, NonDeterminismError
-from actorkit.workflow.messages import summary_of
-from actorkit.workflow.outcomes import StepOutcome
-from actorkit.workflow.replay import HistoryReader, prepare, replay
-from actorkit.workflow.work import FunctionCall, Step
+from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.messages import summary_of
+from actorkit.workflow.model.outcomes import StepOutcome
+from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
+from actorkit.workflow.storage.entity import HANDLERS
 
 __all__ = ["StepArguments", "step_arguments"]
 

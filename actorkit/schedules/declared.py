@@ -30,7 +30,7 @@ from actorkit.schedules.dialects import interval_s
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
 from actorkit.schedules.timetable import DECLARED
 from actorkit.serialization.encoding import check_size
-from actorkit.workflow.steering import require_steering
+from actorkit.workflow.storage.steering import require_steering
 
 __all__ = ["Catalog", "Declarations"]
 

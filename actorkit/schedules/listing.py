@@ -12,9 +12,9 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.schedules.schedule import SCHEDULE_TYPE, Schedule
 from actorkit.schedules.timetable import ScheduleStatus
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.state import Phase
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 
 __all__ = ["list_schedules", "read_schedule"]
 

@@ -39,11 +39,11 @@ from actorkit.schedules.timetable import (
     Timetable,
     Triggered,
 )
-from actorkit.workflow.calls import run_message
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.model.texts import storable
 from actorkit.workflow.names import start_call, workflow_named
-from actorkit.workflow.steering import require_steering
-from actorkit.workflow.texts import storable
+from actorkit.workflow.storage.calls import run_message
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.steering import require_steering
 
 __all__ = ["ID_MAX_CHARS", "SCHEDULE_TYPE", "Schedule"]
 

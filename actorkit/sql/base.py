@@ -10,16 +10,16 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from actorkit.errors import DeclarationError, Rejected
-from actorkit.journal.identity import journal_id
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.identity import journal_id
 from actorkit.serialization.encoding import Encoding
 from actorkit.sql.once import Once
 from actorkit.sql.table import Entry, NoTable, Outcome, Table
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.scope import Attempt
+from actorkit.workflow.attempt.scope import Attempt
+from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.steps import step_key
-from actorkit.workflow.stored_state import stored_state
-from actorkit.workflow.transactional import StepTransaction
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 
 __all__ = ["KEEP", "SqlTransaction", "run_blocking"]
 

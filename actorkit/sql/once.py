@@ -13,8 +13,8 @@ from typing import Final
 from actorkit.errors import HoldRun, Rejected
 from actorkit.serialization.encoding import Encoding
 from actorkit.sql.table import Entry, Outcome, Table
-from actorkit.workflow.outcomes import decode_rejection, encode_checked_rejection
-from actorkit.workflow.scope import Attempt
+from actorkit.workflow.attempt.scope import Attempt
+from actorkit.workflow.model.outcomes import decode_rejection, encode_checked_rejection
 
 __all__ = ["Once"]
 

@@ -14,8 +14,8 @@ from actorkit.errors import HoldRun
 from actorkit.serialization.encoding import Encoding
 from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
 from actorkit.sql.table import Table
-from actorkit.workflow.scope import Attempt
-from actorkit.workflow.threads import in_thread
+from actorkit.workflow.attempt.scope import Attempt
+from actorkit.workflow.attempt.threads import in_thread
 
 __all__ = ["DjangoTransaction"]
 

@@ -13,9 +13,9 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
 from actorkit.sql.once import Once
 from actorkit.sql.table import NoTable, Outcome, Table
-from actorkit.workflow.dependencies import Dependency
-from actorkit.workflow.scope import Attempt
-from actorkit.workflow.threads import in_thread
+from actorkit.workflow.attempt.dependencies import Dependency
+from actorkit.workflow.attempt.scope import Attempt
+from actorkit.workflow.attempt.threads import in_thread
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine

@@ -35,12 +35,12 @@ from actorkit.testing.simulation.injection import INJECTIONS, Injector
 from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
 from actorkit.transactions.api import ATOMICALLY_METHOD
-from actorkit.workflow.answer_watcher import stored_answer
-from actorkit.workflow.answers import Receipt
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.dependencies import Override
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.execution import Follower
+from actorkit.workflow.attempt.dependencies import Override
+from actorkit.workflow.function.execution import Follower
+from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.per_node.answer_watcher import stored_answer
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["SimulatedClient", "SimulatedCluster", "SimulatedClusters"]
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
-from actorkit.workflow.deterministic_loop import DeterministicLoop, function_loop
+from actorkit.workflow.function.deterministic_loop import DeterministicLoop, function_loop
 
 __all__ = ["determinism_checked", "line_in_workflow", "line_where_it_waits"]
 

@@ -12,7 +12,7 @@ from actorkit.testing.determinism import determinism_checked
 from actorkit.testing.lives import Acts, Lives, Part, Story
 from actorkit.testing.requests import expected_call
 from actorkit.testing.systems import logging_set_up
-from actorkit.workflow.dependencies import Override
+from actorkit.workflow.attempt.dependencies import Override
 
 __all__ = ["Deaths", "killed_everywhere"]
 

@@ -30,11 +30,11 @@ from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
+from actorkit.workflow.attempt.dependencies import Override
+from actorkit.workflow.attempt.scope import under_key
+from actorkit.workflow.attempt.work import FunctionCall
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.dependencies import Override
-from actorkit.workflow.scope import under_key
-from actorkit.workflow.state import Phase
-from actorkit.workflow.work import FunctionCall
+from actorkit.workflow.model.state import Phase
 
 __all__ = ["Acts", "Lives", "Part", "Story"]
 

@@ -30,15 +30,15 @@ from actorkit.testing.determinism import determinism_checked, line_in_workflow, 
 from actorkit.testing.lives import Lives, Part, Story
 from actorkit.testing.requests import expected_call, told
 from actorkit.testing.systems import logging_set_up
+from actorkit.workflow.attempt.dependencies import Override
+from actorkit.workflow.attempt.work import Step, Work
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.dependencies import Override
-from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import Began, Progressed
-from actorkit.workflow.execution import FunctionExecution, NonDeterminismError, Returned
-from actorkit.workflow.fork_points import new_run
-from actorkit.workflow.outcomes import StepOutcome, decode_outcomes
+from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError, Returned
+from actorkit.workflow.model.outcomes import StepOutcome, decode_outcomes
+from actorkit.workflow.replaying.fork_points import new_run
 from actorkit.workflow.run_context import digest_of
-from actorkit.workflow.work import Step, Work
+from actorkit.workflow.storage.entity import RUN_CODEC
 
 __all__ = ["replay_as_asked", "replayed_everywhere"]
 

@@ -26,7 +26,7 @@ from actorkit.schedules import SchedulePlan
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
-from actorkit.workflow.dependencies import Override
+from actorkit.workflow.attempt.dependencies import Override
 
 __all__ = ["ALONE", "ActorSystems", "logging_set_up"]
 

@@ -11,10 +11,10 @@ from typing import Final
 
 from actorkit.errors import JournalCorrupt
 from actorkit.ids import shard_of
-from actorkit.journal.comparing import lost_records
 from actorkit.journal.partitioned.groups import by_partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.tools.comparing import lost_records
 from actorkit.persistence.records import decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import promised_records

@@ -19,7 +19,7 @@ from actorkit.errors import JournalCorrupt
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import ANY, Promise
-from actorkit.journal.survey import FAULTS_MAX, Survey, retried, survey
+from actorkit.journal.tools.survey import FAULTS_MAX, Survey, retried, survey
 from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import promised

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from actorkit._util.spans import tracing
 from actorkit.errors import CallError, HandlerFailed, Rejected, Unavailable
-from actorkit.journal.checks import refusals
+from actorkit.journal.engine.checks import refusals
 from actorkit.journal.records import Append, Feature, Promise
 from actorkit.logs import here
 from actorkit.persistence.appends import append_of

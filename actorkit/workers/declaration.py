@@ -8,7 +8,7 @@ from typing import Any, Final, cast
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits.rules import Rule, Rules
-from actorkit.workflow.queueing import check_name
+from actorkit.workflow.model.queueing import check_name
 from actorkit.workflow.steps import StepFunction
 
 __all__ = ["POOLS", "DeclaredPool", "Workers"]

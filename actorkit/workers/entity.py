@@ -39,10 +39,10 @@ from actorkit.workers.state import (
     WorkerLeft,
     WorkerOffer,
 )
-from actorkit.workflow.calls import run_message
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.pools import POOL_TYPE, Place
-from actorkit.workflow.worker_links import PoolFigures, WorkerLinks
+from actorkit.workflow.attempt.pools import POOL_TYPE, Place
+from actorkit.workflow.per_node.worker_links import PoolFigures, WorkerLinks
+from actorkit.workflow.storage.calls import run_message
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["PoolEntity"]
 

@@ -8,8 +8,8 @@ from typing import Final
 
 from actorkit.workers.local_attempt import LocalAttempt, step_names
 from actorkit.workers.slots import AttemptListener, RunningAttempt
-from actorkit.workflow.invocation import StepServices
-from actorkit.workflow.pools import AttemptEnd, RejectedChannel, StepCall
+from actorkit.workflow.attempt.invocation import StepServices
+from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 
 __all__ = ["InlineSlots"]
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
-from actorkit.workflow.scope import Attempt, current_attempt
+from actorkit.workflow.attempt.scope import Attempt, current_attempt
 
 __all__ = ["WatchedExecutor", "has_new_threads", "has_programs"]
 

@@ -15,7 +15,7 @@ import msgspec
 from actorkit._util.unix_time import from_unix_us
 from actorkit.ids import PersistenceId
 from actorkit.limits.rules import Rule
-from actorkit.workflow.pools import POOL_TYPE, why_unserved
+from actorkit.workflow.attempt.pools import POOL_TYPE, why_unserved
 
 if TYPE_CHECKING:
     from actorkit.journal.protocols import Store

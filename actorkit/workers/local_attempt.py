@@ -16,16 +16,16 @@ from actorkit.ids import NO_TRACE, Trace
 from actorkit.logs import get_logger
 from actorkit.workers.declaration import POOLS
 from actorkit.workers.slots import AttemptListener
-from actorkit.workflow.failures import mark_permanent
-from actorkit.workflow.invocation import StepServices, invoke
-from actorkit.workflow.outcomes import encode_checked_rejection
-from actorkit.workflow.parts import ChannelBusy, Channels, TooManyParts
-from actorkit.workflow.pools import AttemptEnd, RejectedChannel, StepCall
-from actorkit.workflow.retries import failure_of
-from actorkit.workflow.scope import Attempt
+from actorkit.workflow.attempt.invocation import StepServices, invoke
+from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
+from actorkit.workflow.attempt.retries import failure_of
+from actorkit.workflow.attempt.scope import Attempt
+from actorkit.workflow.attempt.time_limit import TimeLimit
+from actorkit.workflow.model.failures import mark_permanent
+from actorkit.workflow.model.outcomes import encode_checked_rejection
+from actorkit.workflow.model.texts import error_text
+from actorkit.workflow.output import ChannelBusy, Channels, TooManyParts
 from actorkit.workflow.steps import StepFunction
-from actorkit.workflow.texts import error_text
-from actorkit.workflow.time_limit import TimeLimit
 
 __all__ = ["LocalAttempt", "step_names"]
 

@@ -18,10 +18,10 @@ from actorkit.errors import CallError
 from actorkit.ids import PersistenceId
 from actorkit.logs import get_logger
 from actorkit.workers.state import PoolState, StepTicket, WorkerOffer
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.pools import POOL_TYPE, UNREACHABLE_LEASES, Place, slot_wanted, why_unserved
-from actorkit.workflow.worker_links import PoolFigures, WorkerLinks
+from actorkit.workflow.attempt.pools import POOL_TYPE, UNREACHABLE_LEASES, Place, slot_wanted, why_unserved
+from actorkit.workflow.per_node.worker_links import PoolFigures, WorkerLinks
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["SYNC_S", "Heard", "PoolMonitor", "monitor_of"]
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from actorkit.logs import get_logger
 from actorkit.workers.slots import RunningAttempt, Slots
-from actorkit.workflow.pools import Attach, AttemptEnd, Report, StepCall
-from actorkit.workflow.worker_links import WorkerLinks
+from actorkit.workflow.attempt.pools import Attach, AttemptEnd, Report, StepCall
+from actorkit.workflow.per_node.worker_links import WorkerLinks
 
 __all__ = ["Placements"]
 

@@ -24,9 +24,9 @@ from actorkit.workers.slot_messages import Setup
 from actorkit.workers.slot_process import ProcessAttempt, SlotProcess
 from actorkit.workers.slot_settings import SlotSettings
 from actorkit.workers.slots import AttemptListener, RunningAttempt
-from actorkit.workflow.pools import AttemptEnd, StepCall
+from actorkit.workflow.attempt.pools import AttemptEnd, StepCall
+from actorkit.workflow.model.texts import storable
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.texts import storable
 
 __all__ = ["ProcessSlots"]
 

@@ -14,7 +14,7 @@ from actorkit.workers.monitor import SYNC_S
 from actorkit.workers.placements import Placements
 from actorkit.workers.slots import Slots
 from actorkit.workers.state import WorkerOffer
-from actorkit.workflow.worker_links import WorkerLinks
+from actorkit.workflow.per_node.worker_links import WorkerLinks
 
 __all__ = ["PoolService"]
 

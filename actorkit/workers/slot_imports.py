@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 from actorkit.errors import ConfigurationError
 from actorkit.workers.slot_messages import Setup
-from actorkit.workflow.dependencies import Dependency, Override, overrides_by_dependency
+from actorkit.workflow.attempt.dependencies import Dependency, Override, overrides_by_dependency
 
 __all__ = ["check_not_importing", "import_steps", "main_script"]
 

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from actorkit.workers.slot_settings import SlotSettings
-from actorkit.workflow.pools import AttemptEnd, RejectedChannel, StepCall
+from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 from actorkit.workflow.settings import WorkflowSettings
 
 __all__ = [

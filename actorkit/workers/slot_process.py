@@ -11,7 +11,7 @@ from actorkit.logs import get_logger
 from actorkit.workers import slot_messages as messages
 from actorkit.workers.guarded_process import GuardedProcess, Launch
 from actorkit.workers.slots import AttemptListener
-from actorkit.workflow.pools import AttemptEnd, RejectedChannel, StepCall
+from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 
 __all__ = ["ProcessAttempt", "SlotProcess"]
 

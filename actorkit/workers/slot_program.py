@@ -26,10 +26,10 @@ from actorkit.workers.local_attempt import LocalAttempt, step_names
 from actorkit.workers.progress_cells import ProgressCells
 from actorkit.workers.slot_imports import import_steps
 from actorkit.workers.slot_threads import SlotThreads
-from actorkit.workflow.dependencies import Dependencies, Dependency
-from actorkit.workflow.pools import AttemptEnd
-from actorkit.workflow.threads import StepThreads
-from actorkit.workflow.work import FunctionCall
+from actorkit.workflow.attempt.dependencies import Dependencies, Dependency
+from actorkit.workflow.attempt.pools import AttemptEnd
+from actorkit.workflow.attempt.threads import StepThreads
+from actorkit.workflow.attempt.work import FunctionCall
 
 __all__ = ["main"]
 

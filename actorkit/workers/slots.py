@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from actorkit.workflow.pools import AttemptEnd, RejectedChannel, StepCall
+from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 
 __all__ = ["AttemptListener", "RunningAttempt", "Slots"]
 

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Protocol, Self, cast
 from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
 from actorkit.workers.slot_settings import SlotSettings, check_count, check_seconds
-from actorkit.workflow.queueing import check_name
+from actorkit.workflow.model.queueing import check_name
 
 if TYPE_CHECKING:
     from actorkit.workers.service import PoolService
     from actorkit.workers.slots import Slots
-    from actorkit.workflow.host import RunHost
+    from actorkit.workflow.runner.host import RunHost
 
 __all__ = ["Worker"]
 

@@ -22,8 +22,8 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.execution import FunctionExecution, current_execution
-from actorkit.workflow.queueing import check_turn
+from actorkit.workflow.function.execution import FunctionExecution, current_execution
+from actorkit.workflow.model.queueing import check_turn
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run
 

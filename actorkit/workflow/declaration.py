@@ -14,15 +14,15 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.signatures import Signature
-from actorkit.workflow.beginnings import Beginning
-from actorkit.workflow.calls import run_entity
-from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
+from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.posted import PostedCommands
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run
+from actorkit.workflow.storage.calls import run_entity
 
 if TYPE_CHECKING:
-    from actorkit.workflow.entity import RunEntity
+    from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["Workflow", "check_keep", "name_of", "workflow"]
 

@@ -15,7 +15,7 @@ from zlib import crc32
 import msgspec
 
 from actorkit.persistence.events import Event, added, field
-from actorkit.workflow.parts import Cut, Mark
+from actorkit.workflow.output import Cut, Mark
 
 __all__ = [
     "PIECE_BYTES",

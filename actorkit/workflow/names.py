@@ -8,8 +8,8 @@ from typing import Any, cast
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import NOWHERE
 from actorkit.workflow.background_jobs import JOB_STEPS, job_named
-from actorkit.workflow.calls import run_entity
 from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.storage.calls import run_entity
 
 __all__ = ["start_call", "workflow_named"]
 

@@ -19,10 +19,10 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.signatures import Signature
-from actorkit.workflow.beginnings import Beginning
-from actorkit.workflow.calls import run_entity
-from actorkit.workflow.outcomes import GIVEN_MAX_BYTES
+from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.run_context import digest_of
+from actorkit.workflow.storage.calls import run_entity
 
 __all__ = ["PostedCommands"]
 

@@ -12,20 +12,20 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration, Method
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
-from actorkit.workflow.answers import Receipt
-from actorkit.workflow.asking import Request, request_type
-from actorkit.workflow.attributes import AttributeValue, checked_attributes, merged
-from actorkit.workflow.beginnings import Beginning
-from actorkit.workflow.calls import run_call, run_entity, run_handler
-from actorkit.workflow.execution import Follower, FunctionExecution
-from actorkit.workflow.messages import RunStatus
-from actorkit.workflow.outcomes import GIVEN_MAX_BYTES, decode_rejection
-from actorkit.workflow.parts import Part, Position, checked_channel, position_after
+from actorkit.workflow.function.asking import Request, request_type
+from actorkit.workflow.function.execution import Follower, FunctionExecution
+from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.model.attributes import AttributeValue, checked_attributes, merged
+from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.messages import RunStatus
+from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, decode_rejection
+from actorkit.workflow.model.texts import storable
+from actorkit.workflow.output import Part, Position, checked_channel, position_after
 from actorkit.workflow.run_context import digest_of
-from actorkit.workflow.texts import storable
+from actorkit.workflow.storage.calls import run_call, run_entity, run_handler
 
 if TYPE_CHECKING:
-    from actorkit.workflow.entity import RunEntity
+    from actorkit.workflow.storage.entity import RunEntity
 
 __all__ = ["RunReference"]
 

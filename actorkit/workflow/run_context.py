@@ -21,16 +21,16 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.values import canonical
 from actorkit.serialization.varying_defaults import earlier_defaults
 from actorkit.transactions.api import ATOMICALLY_METHOD
-from actorkit.workflow.asking import Received, Request
-from actorkit.workflow.attributes import AttributeValue, checked_attributes, merged
-from actorkit.workflow.captures import Captures, callers
-from actorkit.workflow.closures import closure_call, guarded, result_encoding
-from actorkit.workflow.deterministic_loop import function_loop
-from actorkit.workflow.execution import Again, FunctionExecution, current_execution
-from actorkit.workflow.parts import checked_channel, encode_part
-from actorkit.workflow.retries import Retry
-from actorkit.workflow.scope import publisher
-from actorkit.workflow.work import Wait
+from actorkit.workflow.attempt.retries import Retry
+from actorkit.workflow.attempt.scope import publisher
+from actorkit.workflow.attempt.work import Wait
+from actorkit.workflow.function.asking import Received, Request
+from actorkit.workflow.function.captures import Captures, callers
+from actorkit.workflow.function.closures import closure_call, guarded, result_encoding
+from actorkit.workflow.function.deterministic_loop import function_loop
+from actorkit.workflow.function.execution import Again, FunctionExecution, current_execution
+from actorkit.workflow.model.attributes import AttributeValue, checked_attributes, merged
+from actorkit.workflow.output import checked_channel, encode_part
 
 __all__ = ["Run", "current_run", "digest_of", "in_workflow"]
 

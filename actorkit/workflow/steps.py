@@ -14,22 +14,22 @@ from actorkit._util.introspection import signature_of, visible_names
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.signatures import Signature
+from actorkit.workflow.attempt.dependencies import injected_parameters
+from actorkit.workflow.attempt.hooks import call_with_hooks, hooks
+from actorkit.workflow.attempt.retries import Retry
+from actorkit.workflow.attempt.scope import Attempt, current_attempt, publisher, under_key
+from actorkit.workflow.attempt.threads import in_thread
+from actorkit.workflow.attempt.transactional import StepTransaction, transaction_of
+from actorkit.workflow.attempt.work import FunctionCall, Pooled, Slot, check_limits
 from actorkit.workflow.background_jobs import JobOptions, JobWithOptions, declare_job, delay_in_seconds, register
-from actorkit.workflow.captures import Captures, callers
-from actorkit.workflow.closures import guarded
 from actorkit.workflow.declaration import Workflow, check_keep
-from actorkit.workflow.dependencies import injected_parameters
-from actorkit.workflow.execution import FunctionExecution, current_execution
-from actorkit.workflow.failures import mark_permanent
-from actorkit.workflow.hooks import call_with_hooks, hooks
-from actorkit.workflow.parts import checked_channel, encode_part
-from actorkit.workflow.queueing import check_turn
+from actorkit.workflow.function.captures import Captures, callers
+from actorkit.workflow.function.closures import guarded
+from actorkit.workflow.function.execution import FunctionExecution, current_execution
+from actorkit.workflow.model.failures import mark_permanent
+from actorkit.workflow.model.queueing import check_turn
+from actorkit.workflow.output import checked_channel, encode_part
 from actorkit.workflow.reference import RunReference
-from actorkit.workflow.retries import Retry
-from actorkit.workflow.scope import Attempt, current_attempt, publisher, under_key
-from actorkit.workflow.threads import in_thread
-from actorkit.workflow.transactional import StepTransaction, transaction_of
-from actorkit.workflow.work import FunctionCall, Pooled, Slot, check_limits
 
 __all__ = ["StepFunction", "publish", "step", "step_cancelled", "step_key"]
 

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.setup import connect, prepare
 from actorkit.journal.sqlite.statements import insert_many

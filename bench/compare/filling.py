@@ -9,7 +9,7 @@ import asyncpg
 
 from actorkit import ActorSystem
 from actorkit.ids import shard_of
-from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.persistence.records import decode_metadata
 from bench.compare.programs.actorkit_commands import Stock
 

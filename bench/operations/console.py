@@ -25,7 +25,7 @@ import actorkit
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, field, logs, workflow
 from actorkit.console.rendering import url
 from actorkit.ids import shard_of
-from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.persistence.records import Metadata, encode_metadata
 from bench.measure import result, scratch
 

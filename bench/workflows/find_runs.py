@@ -18,9 +18,9 @@ import click
 import actorkit
 from actorkit import logs
 from actorkit._postgres.driver import asyncpg
+from actorkit.journal.engine.run_attributes import digest_of
 from actorkit.journal.postgres.store import PostgresJournal
 from actorkit.journal.protocols import Store
-from actorkit.journal.run_attributes import digest_of
 from actorkit.journal.sqlite.store import SqliteJournal
 from actorkit.queries.runs import RunFilter, newest_runs
 from bench.measure import result, scratch

@@ -15,7 +15,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.operations import NodeMetrics
-from actorkit.workflow.worker_links import PoolFigures
+from actorkit.workflow.per_node.worker_links import PoolFigures
 from docs._ext.library import modules, prose, table
 
 

@@ -8,9 +8,9 @@ from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 
 from actorkit import ActorSystem, Run, workflow
 from actorkit.pydantic_ai import Durable
-from actorkit.workflow.entity import RUN_CODEC
 from actorkit.workflow.events import Progressed, Rewound
-from actorkit.workflow.outcomes import decode_outcomes
+from actorkit.workflow.model.outcomes import decode_outcomes
+from actorkit.workflow.storage.entity import RUN_CODEC
 
 pytestmark = pytest.mark.slow
 

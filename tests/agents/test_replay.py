@@ -26,7 +26,7 @@ from pydantic_ai.models.function import FunctionModel
 from actorkit import HoldRun, Rejected, Run, step_key, workflow
 from actorkit.pydantic_ai import Durable, publish_text, record_messages
 from actorkit.pydantic_ai.changes import apply_changes, stored_changes
-from actorkit.workflow.memory import Memory, Snapshot
+from actorkit.workflow.function.variables import Memory, Snapshot
 from tests.agents.kit import agent_of, model
 from tests.workflow.kit import Approval, effects, no_effects, reaches
 from tests.workflow.test_channels import read

@@ -15,12 +15,12 @@ from actorkit import ActorSystem, Rejected, Run, SystemSettings, workflow
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable, RecoveryFailed
 from actorkit.journal.archive import archive_journal, move_archive
 from actorkit.journal.archive.files import ArchiveFiles
-from actorkit.journal.comparing import lost_records
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.postgres.migrations import REVISIONS
 from actorkit.journal.settings import ArchiveSettings, SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.backup import back_up, restore
+from actorkit.journal.tools.comparing import lost_records
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on
 from actorkit.testing.contract.kit import some_append, take_shards

@@ -8,8 +8,8 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.sqlite import SqliteJournal, migrations
+from actorkit.journal.tools.copying import copy_journal
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old, opened
 

@@ -11,10 +11,10 @@ from actorkit import ActorSystem, Event, PersistentActor, State, Unavailable, ap
 from actorkit.cluster.member import Member, Status
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import NodeId
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Acquired
 from actorkit.journal.sqlite.backup import back_up, restore
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from tests.compatibility.history import CLUSTER_RELEASES, unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old, opened
@@ -154,7 +154,7 @@ def releases(tmp_path_factory):
 
 @pytest.fixture
 def quick_polls(monkeypatch):
-    monkeypatch.setattr("actorkit.journal.features._POLL_S", 0.01)
+    monkeypatch.setattr("actorkit.journal.engine.features._POLL_S", 0.01)
 
 
 def record_of(version):

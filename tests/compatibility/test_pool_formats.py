@@ -16,10 +16,10 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing.systems import ALONE
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.state import PoolState
-from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.events import Attempts, Waits
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.compatibility.test_wire import describe
 
 RECORDED = Path(__file__).parent / "pools.json"

@@ -11,7 +11,7 @@ from actorkit import ActorSystem, Worker, Workers, progress, step
 from actorkit.console.rendering import url
 from actorkit.queries.run_timeline import read_run
 from actorkit.workers import read_pool
-from actorkit.workflow import jobs
+from actorkit.workflow.runner import open_step as jobs
 from tests.cli.kit import command
 from tests.console.bank import HOSTILE
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, reaches, screenshots

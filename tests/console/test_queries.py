@@ -12,9 +12,9 @@ from actorkit.console import caching
 from actorkit.console.lag import LagWatch
 from actorkit.errors import ConfigurationError
 from actorkit.ids import shard_of
-from actorkit.journal.browsing import PagingBrowser, browser_of, last_sequence
-from actorkit.journal.checks import INT64_MAX
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.protocols import Append, Appended, Lane, NewEvent, Reminder, RunNote, Sending
+from actorkit.journal.reading.browsing import PagingBrowser, browser_of, last_sequence
 from actorkit.journal.records import RunSearch
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.activity import SAMPLE_S, Sample

@@ -17,7 +17,7 @@ from actorkit.console.source import Host
 from actorkit.queries.run_activity import shown_phases
 from actorkit.queries.run_signals import awaited_signals
 from actorkit.queries.run_timeline import read_run
-from actorkit.workflow.state import RunState
+from actorkit.workflow.model.state import RunState
 from tests.console.bank import HOSTILE, ConAccount, con_divide, con_pack
 from tests.console.desk import CARD, DeskRename, DeskVerdict, calls, desk_batch, desk_order, down, open_desk
 from tests.console.kit import reaches

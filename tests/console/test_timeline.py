@@ -10,8 +10,8 @@ import pytest
 from actorkit import Rejected, Run, publish, step, workflow
 from actorkit.limits import Limit, Rule
 from actorkit.queries.run_timeline import read_run
-from actorkit.workflow import progress_saver
-from actorkit.workflow.outcomes import StepOutcome, decode_outcomes, encode_outcomes
+from actorkit.workflow.model.outcomes import StepOutcome, decode_outcomes, encode_outcomes
+from actorkit.workflow.runner import progress_saver
 from tests.console.bank import ConAccount
 from tests.workflow.kit import reaches, restarted, settings
 

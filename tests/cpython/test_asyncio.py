@@ -10,8 +10,8 @@ import uvloop
 
 from actorkit import ActorSystem, Run, step, workflow
 from actorkit.journal.memory import MemoryJournal
-from actorkit.workflow.execution import FunctionExecution, Returned
-from actorkit.workflow.outcomes import StepOutcome
+from actorkit.workflow.function.execution import FunctionExecution, Returned
+from actorkit.workflow.model.outcomes import StepOutcome
 from tests.persistence.actors import Account
 
 

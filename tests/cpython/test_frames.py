@@ -4,7 +4,7 @@ import pytest
 
 from actorkit import Limit, Rule, step
 from actorkit.errors import DeclarationError
-from actorkit.workflow.compensations import Compensation
+from actorkit.workflow.function.compensations import Compensation
 
 
 @step(name="give back")

@@ -11,10 +11,10 @@ import pytest
 
 from actorkit.errors import JournalCorrupt
 from actorkit.ids import shard_of
-from actorkit.journal.copy_tables import pages, rows_of
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.parts import parts_of
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.tools.copy_tables import pages, rows_of
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.replication.kit import cli
@@ -35,7 +35,7 @@ def copy(shop, monkeypatch):
         async def living(store):
             return ["a node"] * in_use
 
-        monkeypatch.setattr("actorkit.journal.copying._live_members", living)
+        monkeypatch.setattr("actorkit.journal.tools.copying._live_members", living)
         target = target or SqliteJournal(shop.directory / "copy.db")
         async with opened(shop.url) as source:
             try:
@@ -196,7 +196,7 @@ async def test_every_table_follows_its_changes_across_pages_and_partitions(shop,
 
 
 async def test_a_silent_node_keeps_a_copy_in_use_unfinished_and_is_named_by_the_last_pass(shop, monkeypatch):
-    monkeypatch.setattr("actorkit.journal.copying._HEARTBEAT_WITHIN_S", 0)
+    monkeypatch.setattr("actorkit.journal.tools.copying._HEARTBEAT_WITHIN_S", 0)
     await shop.work("1")
     command = "journal", "copy", shop.url, f"sqlite:///{shop.directory}/copy.db"
     async with opened(shop.url) as store:

@@ -11,9 +11,9 @@ import asyncpg
 import pytest
 
 from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailable
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import KeptStore
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.journal import some_append, take_shards
 from actorkit.testing.faulty_journal import FaultyJournal
@@ -24,7 +24,7 @@ RECORDS = 1_000
 
 KILLED = """
 import asyncio, os, signal, sys
-from actorkit.journal.copying import copy_journal
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 
 def progress(what, done, total):
@@ -59,7 +59,7 @@ def urls(request: pytest.FixtureRequest, tmp_path: Path, postgres: PostgresServe
 
 @pytest.fixture
 async def source(urls: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> KeptStore:
-    monkeypatch.setattr("actorkit.journal.copying._HEARTBEAT_WITHIN_S", 0.5)
+    monkeypatch.setattr("actorkit.journal.tools.copying._HEARTBEAT_WITHIN_S", 0.5)
     store = store_at(urls[0])
     await store.open(SHARDS)
     await take_shards(store, range(SHARDS), owner="me")

@@ -7,7 +7,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.errors import OutcomeUnknown
-from actorkit.journal.survey import survey
+from actorkit.journal.tools.survey import survey
 from tests.node.test_node_of_a_cluster import Purse
 
 

@@ -16,7 +16,6 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres import PostgresJournal
@@ -44,6 +43,7 @@ from actorkit.journal.protocols import (
 )
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.testing.contract.journal import take_shards
 from actorkit.testing.contract.promises import pending
 from tests.support.postgres import PostgresServer

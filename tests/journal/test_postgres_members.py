@@ -18,9 +18,9 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, SystemSettings
 from actorkit._util.lock_files import close_file
 from actorkit.cluster import ClusterSettings
-from actorkit.journal import sealed_files as module
+from actorkit.journal.engine import sealed_files as module
+from actorkit.journal.engine.sealed_files import sealed_files
 from actorkit.journal.records import Acquired, Appended, Fenced, Held
-from actorkit.journal.sealed_files import sealed_files
 from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.journal import take_shards
 from tests.journal.test_postgres import asking, opened, some_append

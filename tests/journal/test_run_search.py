@@ -14,20 +14,20 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal import run_search
-from actorkit.journal.copying import copy_journal
+from actorkit.journal.engine.run_attributes import digest_of
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.migrations import REVISIONS
+from actorkit.journal.reading import run_search
 from actorkit.journal.records import Appended, RunNote
-from actorkit.journal.run_attributes import digest_of
 from actorkit.journal.sqlite.store import SqliteJournal
-from actorkit.journal.survey import survey
+from actorkit.journal.tools.copying import copy_journal
+from actorkit.journal.tools.survey import survey
 from actorkit.testing.contract.kit import OWNER, take_shards
 from actorkit.testing.contract.run_attributes import attributed
 from actorkit.testing.contract.runs import HELD, RUNNING, WAITING
 from actorkit.testing.forwarding import ForwardingStore
-from actorkit.workflow.listing import RunFilter, RunListing, newest_runs
+from actorkit.workflow.storage.listing import RunFilter, RunListing, newest_runs
 from tests.compatibility.history import unpack_release
 from tests.journal.test_postgres import asking
 from tests.support.waiting import until

@@ -12,7 +12,7 @@ import pytest
 from msgspec import structs
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.checks import INT64_MAX
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.protocols import Appended, Reminder, RunNote, Sending
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal

@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 
 import pytest
 
-from actorkit.journal import member_files
+from actorkit.journal.engine import member_files
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Held
 from actorkit.journal.sqlite import SqliteJournal

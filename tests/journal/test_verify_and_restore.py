@@ -10,9 +10,9 @@ import pytest_asyncio
 
 from actorkit import ActorSystem
 from actorkit.errors import JournalUnavailable
-from actorkit.journal import survey as surveying
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.tools import survey as surveying
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.replication.kit import cli
 from tests.retention.kit import Notebook

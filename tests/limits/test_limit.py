@@ -14,9 +14,9 @@ from actorkit.limits import entity as limit_entity
 from actorkit.limits import list_limits, read_limit
 from actorkit.persistence.records import decode_metadata
 from actorkit.testing import killed_everywhere, replayed_everywhere, to
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.execution import FunctionExecution
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.limits.kit import NAME, counts, declare, fresh_usage, gpu, lim_use, usage  # noqa: F401
 from tests.workflow.kit import Approval, reaches, restarted, settings
 

@@ -14,7 +14,7 @@ from actorkit.cli.main import COMMANDS, main
 
 PROJECT = Path(__file__).parents[2]
 SLOW = {"aiohttp", "aiosqlite", "asyncpg", "jinja2", "prometheus_client", "pycrdt", "rich", "sqlalchemy", "structlog"}
-RUNTIME = {"actorkit.assembly", "actorkit.sharding.region", "actorkit.workflow.host"}
+RUNTIME = {"actorkit.assembly", "actorkit.sharding.region", "actorkit.workflow.runner.host"}
 
 DECLARE_AND_ASK_FOR_HELP = """
 import json, sys

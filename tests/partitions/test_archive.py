@@ -10,9 +10,9 @@ import pytest
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive import archive_journal, move_archive
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import parts_of
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from tests.replication.kit import cli
 from tests.retention.kit import MovableClock, Notebook, faults_of
@@ -50,11 +50,13 @@ async def unavailable(*_, **__):
 
 async def test_all_partitions_are_archived_cleaned_packed_measured_and_copied(url, postgres, tmp_path, monkeypatch):
     async def copy(store, *, in_use):
-        monkeypatch.setattr("actorkit.journal.copying._live_members", lambda _: asyncio.sleep(0, ["a node"] * in_use))
+        monkeypatch.setattr(
+            "actorkit.journal.tools.copying._live_members", lambda _: asyncio.sleep(0, ["a node"] * in_use)
+        )
         await copy_journal(store, target := journal_from_url(copy_url), in_use=in_use, progress=lambda *_: None)
         await target.close()
 
-    monkeypatch.setattr("actorkit.journal.packed_gaps._ROWS_MIN", 1)
+    monkeypatch.setattr("actorkit.journal.engine.packed_gaps._ROWS_MIN", 1)
     clock, copy_url = MovableClock(), journal_in_schemas(postgres, 2, shards=6)
     async with opened(url) as store:
         await copy(store, in_use=True)

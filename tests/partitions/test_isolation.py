@@ -16,9 +16,9 @@ from actorkit import Cron, Limit, Rule, Run, Schedule, Worker, Workers, atomical
 from actorkit.errors import JournalUnavailable, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import shard_of
 from actorkit.testing.systems import ALONE
-from actorkit.workflow import worker_links
-from actorkit.workflow.history_reads import HistoryReads
-from actorkit.workflow.pause_list import PAUSE_LIST
+from actorkit.workflow.per_node import worker_links
+from actorkit.workflow.replaying.history_reads import HistoryReads
+from actorkit.workflow.storage.pause_list import PAUSE_LIST
 from tests.partitions.operated import SHARDS, id_in, journal_of
 from tests.partitions.outages import Tally, begun, faults, ids_in, outage, promptly
 from tests.support.waiting import until

@@ -23,7 +23,7 @@ from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.reconciliation import sort_answers
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
-from actorkit.workflow.environment import RunRow
+from actorkit.workflow.storage.environment import RunRow
 from tests.persistence.actors import Account
 from tests.persistence.reaching import Step, Steps
 

@@ -16,7 +16,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.journal.parts import parts_of
-from actorkit.journal.survey import survey
+from actorkit.journal.tools.survey import survey
 from tests.processes.bank_books import Books, Calls, faults_in
 from tests.processes.bank_node import ACCOUNTS, OPENING, Account, Order, Outcome, Receipts, attempt, audit
 from tests.processes.freezing import freeze

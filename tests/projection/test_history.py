@@ -11,8 +11,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.comparing import lost_records
-from actorkit.journal.copying import copy_journal
+from actorkit.journal.tools.comparing import lost_records
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionStopped, on
 from actorkit.projection.verifying import verify_table

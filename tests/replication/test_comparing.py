@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
 from actorkit.ids import shard_of
-from actorkit.journal.comparing import lag_of, lost_records
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import ANY, Append, NewEvent, Sending
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.tools.comparing import lag_of, lost_records
 from actorkit.testing.contract.journal import take_shards
 from examples.wallet.domain import NotEnoughMoney, Wallet
 from tests.replication.kit import cli

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from actorkit import Event, PersistentActor, Rejected, State, applies, command, field, published, query
 from actorkit._util.clock import SystemClock
-from actorkit.journal.survey import survey
+from actorkit.journal.tools.survey import survey
 from actorkit.projection import Table, key, on
 from actorkit.testing.checkers import audit_journal, read_contents
 

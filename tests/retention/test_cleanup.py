@@ -28,7 +28,7 @@ from actorkit import (
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.archive.archiver import archive_of
-from actorkit.journal.listing import all_streams
+from actorkit.journal.reading.listing import all_streams
 from actorkit.persistence.history import read_history
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on

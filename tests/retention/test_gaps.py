@@ -11,8 +11,8 @@ from datetime import timedelta
 import pytest
 
 from actorkit import ActorSystem, Run, workflow
-from actorkit.journal.comparing import lag_of, lost_records
-from actorkit.journal.copying import copy_journal
+from actorkit.journal.tools.comparing import lag_of, lost_records
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections, ProjectionSettings, ProjectionStopped
 from actorkit.queries.entities import read_timeline, version_at
@@ -155,7 +155,7 @@ async def test_a_copy_catches_up_with_records_that_were_removed_since_it_began(s
         async def living(store):
             return ["a node"] * in_use
 
-        monkeypatch.setattr("actorkit.journal.copying._live_members", living)
+        monkeypatch.setattr("actorkit.journal.tools.copying._live_members", living)
         target = journal_from_url(url)
         async with opened(shop.url) as source:
             try:

@@ -24,7 +24,7 @@ from actorkit import (
 from actorkit.ids import PersistenceId
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.workflow.entity import HANDLERS
+from actorkit.workflow.storage.entity import HANDLERS
 from tests.retention.kit import MovableClock, faults_of
 
 KEEP = timedelta(hours=1)

@@ -23,13 +23,13 @@ from hypothesis.stateful import (
 
 from actorkit import Run, workflow
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.comparing import lost_records
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.tools.comparing import lost_records
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.persistence.recovery import recover
 from actorkit.projection import Projections
 from actorkit.testing.checkers import read_contents
-from actorkit.workflow import retention, trimming
+from actorkit.workflow.cleanup import retention, trimming
 from tests.projection.boxes import ask
 from tests.retention.kit import Notebook, Sizes, faults_of
 from tests.retention.site import Site

@@ -13,12 +13,12 @@ from actorkit import ActorSystem, Run, workflow
 from actorkit.cluster.member import Member, Status
 from actorkit.errors import ConfigurationError
 from actorkit.ids import NodeId
-from actorkit.journal import packed_gaps
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.copying import copy_journal
-from actorkit.journal.packed_gaps import WINDOW, pack_gaps
+from actorkit.journal.engine import packed_gaps
+from actorkit.journal.engine.packed_gaps import WINDOW, pack_gaps
 from actorkit.journal.removal import Gap, Gaps, Removal, gaps_in
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from actorkit.journal import removed_ids
 from actorkit.journal.parts import parts_of
+from actorkit.journal.reading import removed_ids
+from actorkit.journal.reading.removed_ids import count_removals, removal_counts
 from actorkit.journal.records import IdPage
-from actorkit.journal.removed_ids import count_removals, removal_counts
 
 
 @pytest.fixture

@@ -10,10 +10,10 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Debounce, Rejected, Run, step, step_key, workflow
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.removed_ids import removal_counts
+from actorkit.journal.reading.removed_ids import removal_counts
 from actorkit.journal.sqlite import SqliteJournal
+from actorkit.journal.tools.copying import copy_journal
 from tests.retention.kit import MovableClock, Notebook, faults_of
 
 HOUR, DAY = 3600, 24 * 3600

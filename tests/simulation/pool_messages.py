@@ -12,8 +12,8 @@ from actorkit.persistence.messages import DELIVERY
 from actorkit.sharding.region import Region
 from actorkit.testing.simulation import World, stream
 from actorkit.testing.simulation.world import _pass_on
-from actorkit.workflow.pools import POOL_TYPE
-from actorkit.workflow.worker_links import WorkerLinks
+from actorkit.workflow.attempt.pools import POOL_TYPE
+from actorkit.workflow.per_node.worker_links import WorkerLinks
 
 KINDS = ("Attach", "Report", "enter", "sync", "leave", "placed")
 

@@ -15,7 +15,7 @@ from actorkit.testing.simulation import FaultPlan, Node, NodeSettings, StoreSett
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.inline_slots import InlineSlots
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.simulation.pool_messages import Messages
 from tests.simulation.pool_program import ATTEMPTS, EACH_KEY, POOL, TOTAL, Start, key_of, seen, sp_run
 

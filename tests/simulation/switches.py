@@ -24,7 +24,7 @@ from actorkit.sharding.shard import Shard
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.store import StoreSettings
 from actorkit.testing.simulation.trial import Finding
-from actorkit.workflow.execution import FunctionExecution
+from actorkit.workflow.function.execution import FunctionExecution
 from tests.simulation.trials import CapacitySimulation, Load
 
 __all__ = ["SWITCHES", "Switch", "seeds_needed"]

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from actorkit.workers import backlog, entity
 from actorkit.workers.monitor import PoolMonitor
 from actorkit.workers.placements import Placements
-from actorkit.workflow import pooled_steps
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.host import RunHost
-from actorkit.workflow.pooled_steps import PooledStep
-from actorkit.workflow.pools import Report
-from actorkit.workflow.progress_saver import ProgressSaver
+from actorkit.workflow.attempt.pools import Report
+from actorkit.workflow.runner import pooled_steps
+from actorkit.workflow.runner.host import RunHost
+from actorkit.workflow.runner.pooled_steps import PooledStep
+from actorkit.workflow.runner.progress_saver import ProgressSaver
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 from tests.simulation.pool_program import POOL, seen
 from tests.simulation.pool_world import PoolWorld
 from tests.support.tiers import slow_after

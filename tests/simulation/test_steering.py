@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from actorkit.workflow.answers import closing_answers
-from actorkit.workflow.host import RunHost
-from actorkit.workflow.pauses import Pauses
+from actorkit.workflow.model.answers import closing_answers
+from actorkit.workflow.per_node.pauses import Pauses
+from actorkit.workflow.runner.host import RunHost
 from tests.simulation.steering import Trial
 from tests.workflow.model.switches import edited
 

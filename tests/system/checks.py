@@ -27,9 +27,9 @@ from actorkit.queries.runs import RunFilter, count_runs, matching_runs
 from actorkit.readmodel import at_least
 from actorkit.schedules import list_schedules
 from actorkit.workers import read_pool
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.pause_list import paused_workflows
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.pause_list import paused_workflows
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.system import application as app
 from tests.system.databases import cli
 from tests.system.deployment import SHARDS, Deployment

@@ -28,10 +28,10 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.support.postgres import PostgresServer
 from tests.system import application as app
 from tests.system.databases import Database, Partitioned, Postgres, Sqlite

@@ -9,8 +9,8 @@ import pytest
 from prometheus_client import REGISTRY
 
 from actorkit import ActorSystem, Rejected, atomically
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.sqlite.backup import back_up, restore
+from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import (
     AtLeastOnce,

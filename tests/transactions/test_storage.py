@@ -22,12 +22,12 @@ from actorkit import (
 from actorkit.cli.replication import diff
 from actorkit.errors import CallError, ConfigurationError
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.copying import copy_journal
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Appended
 from actorkit.journal.sqlite.backup import back_up, restore
+from actorkit.journal.tools.copying import copy_journal
+from actorkit.journal.tools.usage import measure_usage
 from actorkit.journal.urls import journal_from_url
-from actorkit.journal.usage import measure_usage
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal

@@ -8,7 +8,7 @@ import pytest
 
 from actorkit import ActorSystem, Rejected, atomically
 from actorkit.journal.archive import archive_journal
-from actorkit.journal.survey import survey
+from actorkit.journal.tools.survey import survey
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections
 from actorkit.transactions import verifying

@@ -9,8 +9,8 @@ import msgspec
 from actorkit.call_context import ambient
 from actorkit.workers.process_slots import ProcessSlots
 from actorkit.workers.slot_settings import SlotSettings
-from actorkit.workflow.parts import decode_part
-from actorkit.workflow.pools import StepCall
+from actorkit.workflow.attempt.pools import StepCall
+from actorkit.workflow.output import decode_part
 from actorkit.workflow.settings import WorkflowSettings
 from tests.support.waiting import until
 

@@ -11,7 +11,7 @@ from actorkit.workers import PoolKey, list_pools, listing, read_pool
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.inline_slots import InlineSlots
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.stored_state import stored_state
 
 NAME = "listed-pool"
 ON_WORKERS = replace(ALONE, workflows=WorkflowSettings(pools="workers"))

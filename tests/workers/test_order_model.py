@@ -14,7 +14,7 @@ from actorkit.testing import ActorSystems
 from actorkit.workers import entity
 from actorkit.workers.monitor import PoolMonitor
 from actorkit.workers.state import WorkerOffer
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.stored_state import stored_state
 
 NAME = "model-pool"
 ENTER = st.tuples(st.just("enter"), st.sampled_from("xy"), st.sampled_from("abc"), st.integers(0, 1), st.integers(0, 3))

@@ -35,7 +35,7 @@ from actorkit.testing.systems import ALONE
 from actorkit.workers.declaration import POOLS
 from actorkit.workers.entity import PoolEntity
 from actorkit.workflow.settings import WorkflowSettings
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.stored_state import stored_state
 
 NAME = "plain-pool"
 ON_WORKERS = replace(ALONE, workflows=WorkflowSettings(pools="workers"))

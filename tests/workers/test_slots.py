@@ -9,8 +9,8 @@ from actorkit import ActorSystem, Worker, context
 from actorkit.errors import ConfigurationError
 from actorkit.workers.inline_slots import InlineSlots
 from actorkit.workers.progress_cells import ProgressCells, shared_file
-from actorkit.workflow.parts import encode_part
-from actorkit.workflow.pools import RejectedChannel
+from actorkit.workflow.attempt.pools import RejectedChannel
+from actorkit.workflow.output import encode_part
 from tests.workers import slot_steps as steps
 from tests.workers.slot_kit import Watched, processes
 

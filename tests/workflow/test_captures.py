@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from actorkit import Run, publish, step, step_key, workflow
-from actorkit.workflow import transitions
-from actorkit.workflow.memory import Memory
-from actorkit.workflow.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
-from actorkit.workflow.requests import fingerprint
+from actorkit.workflow.function.step_inputs import fingerprint
+from actorkit.workflow.function.variables import Memory
+from actorkit.workflow.model.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
+from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, assert_names, effects, no_effects, reaches
 from tests.workflow.test_channels import read
 

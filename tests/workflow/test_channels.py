@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from actorkit import Rejected, Run, StepFailed, publish, step, workflow
 from actorkit.testing import killed_everywhere, to
-from actorkit.workflow.parts import Cursor
+from actorkit.workflow.output import Cursor
 from tests.workflow.kit import Approval, act, reaches, restarted, settings
 from tests.workflow.test_from_outside import two_nodes
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, Run, RunCancelled, State, applies, command, workflow
-from actorkit.workflow.cohorts import Cohorts, Stages
+from actorkit.workflow.per_node.cohorts import Cohorts, Stages
 from tests.support.waiting import until
 
 

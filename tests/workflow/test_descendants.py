@@ -9,10 +9,10 @@ import pytest
 from actorkit import Run, workflow
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.listing import RunListing
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.listing import RunListing
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.support.waiting import until
 from tests.workflow.kit import Approval, act, no_effects, reaches, restarted, take_back  # noqa: F401
 

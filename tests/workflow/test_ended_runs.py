@@ -6,7 +6,7 @@ import pytest
 
 from actorkit import ActorSystem, Event, Rejected, Run, SystemSettings, step, workflow
 from actorkit.sharding.settings import ShardingSettings
-from actorkit.workflow import host
+from actorkit.workflow.runner import host
 from tests.persistence.actors import Account
 from tests.support.waiting import until
 

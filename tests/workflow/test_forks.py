@@ -27,7 +27,7 @@ from actorkit import (
 from actorkit.ids import PersistenceId
 from actorkit.queries import run_actions
 from actorkit.workflow.events import Began
-from actorkit.workflow.forking import _segments
+from actorkit.workflow.replaying.forking import _segments
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
 from tests.workflow.tills import Till
 

@@ -8,7 +8,7 @@ import pytest
 from actorkit import Run, step, workflow
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import StreamStart
-from actorkit.workflow.history_reads import HistoryReads
+from actorkit.workflow.replaying.history_reads import HistoryReads
 
 
 @step
@@ -50,7 +50,7 @@ async def test_each_reader_gets_exactly_its_range(actor_system):
     system = await actor_system()
     stored, reads = await histories(system, 0, 1, 5, 40), HistoryReads(system.store)
     asked = [(stream, after, limit) for stream in stored for after in (0, 1) for limit in range(1, 50)]
-    with patch("actorkit.workflow.history_reads._STREAMS_MAX", 2):
+    with patch("actorkit.workflow.replaying.history_reads._STREAMS_MAX", 2):
         found = await payloads(reads.read_events(stream, after=after, limit=limit) for stream, after, limit in asked)
     assert found == [stored[stream][after : after + limit] for stream, after, limit in asked]
 

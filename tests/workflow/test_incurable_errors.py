@@ -26,8 +26,8 @@ from actorkit import (
 )
 from actorkit.errors import InvalidId, SubjectErased, ValueTooLarge, VaultError
 from actorkit.ids import PersistenceId
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.kit import act, effects, no_effects, reaches, take_back
 
 __all__ = ["no_effects"]

@@ -37,7 +37,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import faked, killed_everywhere, replayed_everywhere, to
 from actorkit.workers.declaration import POOLS
 from actorkit.workflow.background_jobs import JOB_STEPS
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.storage.entity import RunEntity
 from tests.support.entity_classes import module_of
 from tests.support.waiting import until
 

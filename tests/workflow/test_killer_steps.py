@@ -10,9 +10,9 @@ import pytest
 from actorkit import Event, PersistentActor, Run, RunCancelled, State, SystemSettings, applies, command, step, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
 from actorkit.workflow.settings import WorkflowSettings
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 from tests.support.tiers import slow_after
 from tests.workflow.kit import act, assert_names, effects, no_effects, reaches, restarted, settings
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Limit, Rule, Run, workflow
-from actorkit.workflow import parking
+from actorkit.workflow.per_node import parking
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, take_back  # noqa: F401
 
 mail = Limit("parking-mail", total=Rule(per_second=5))

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Retry, step
-from actorkit.workflow import pauses
+from actorkit.workflow.per_node import pauses
 from tests.workflow.kit import effects, no_effects  # noqa: F401
 
 _IDS = [f"k{number}" for number in range(12)]

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from actorkit import Run, step, workflow
-from actorkit.workflow.execution import FunctionExecution, Returned
-from actorkit.workflow.outcomes import TIME, StepOutcome
+from actorkit.workflow.function.execution import FunctionExecution, Returned
+from actorkit.workflow.model.outcomes import TIME, StepOutcome
 
 PROJECT = Path(__file__).parent.parent.parent
 BEGAN_US = 1_700_000_000_000_000

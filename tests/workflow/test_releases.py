@@ -8,7 +8,7 @@ from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, c
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.testing import SimulatedClusters
-from actorkit.workflow.beginnings import Beginning
+from actorkit.workflow.model.beginnings import Beginning
 
 
 class Counted(Event, name="releases.counted"):

@@ -10,8 +10,8 @@ import pytest
 
 from actorkit import Rejected, Run, RunCancelled, step, step_key, workflow
 from actorkit.ids import PersistenceId
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.kit import (
     Approval,
     act,

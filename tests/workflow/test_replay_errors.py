@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Run, workflow
-from actorkit.workflow.deterministic_loop import DeterministicLoop
+from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.steps import StepFunction
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted  # noqa: F401
 

@@ -20,8 +20,8 @@ from actorkit import (
     workflow,
 )
 from actorkit.errors import DeclarationError
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow  # noqa: F401
 
 bugs = set()

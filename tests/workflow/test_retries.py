@@ -25,7 +25,7 @@ from actorkit import (
     workflow,
 )
 from actorkit.errors import DeclarationError
-from actorkit.workflow.retries import failure_of, next_delay_s, step_failed
+from actorkit.workflow.attempt.retries import failure_of, next_delay_s, step_failed
 from actorkit.workflow.settings import WorkflowSettings
 from tests.workflow.kit import Approval, reaches, settings
 

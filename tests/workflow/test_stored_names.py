@@ -3,22 +3,26 @@
 import msgspec
 import pytest
 
-from actorkit import atomically
+from actorkit import Workflow, atomically
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.testing import to
 from actorkit.workflow import events
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.messages import HistorySummary, RunProgress
-from actorkit.workflow.outcomes import StepOutcome
-from actorkit.workflow.parts import ChannelParts, Cut
-from actorkit.workflow.state import RunState
-from actorkit.workflow.step_names import stored_label, transaction_label, transaction_name
+from actorkit.workflow.model.messages import HistorySummary, RunProgress
+from actorkit.workflow.model.outcomes import StepOutcome
+from actorkit.workflow.model.state import RunState
+from actorkit.workflow.model.step_names import stored_label, transaction_label, transaction_name
+from actorkit.workflow.output import ChannelParts, Cut
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.tills import Till
 
 RUNS = entity_type_of(RunEntity)
+
+
+def test_workflows_are_recognized_by_the_module_that_journals_have_recorded():
+    assert Workflow.__module__ == "actorkit.workflow.declaration"
 
 
 def test_events_and_handlers_keep_their_stored_names():

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from actorkit import Part, Rejected, Run, publish, step, workflow
-from actorkit.workflow import parts
+from actorkit.workflow import output as parts
 from tests.workflow.kit import Approval, reaches, restarted, slow
 
 scripts = []

@@ -21,7 +21,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.queries.run_timeline import read_run
 from actorkit.testing.forwarding import ForwardingStore
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.storage.entity import RunEntity
 from tests.transactions.bank import NotYet, Wallet
 from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted  # noqa: F401
 from tests.workflow.tills import Booked, Cash, Till, TillBusy, TillShort, cents_of

@@ -13,8 +13,8 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Refused
 from actorkit.testing import ActorSystems
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal, Spoil
-from actorkit.workflow.calls import run_call
-from actorkit.workflow.entity import RunEntity
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 from tests.persistence.kit import start, turns
 from tests.support.waiting import spin_until
 

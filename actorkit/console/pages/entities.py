@@ -25,8 +25,8 @@ from actorkit.queries.entities import (
 from actorkit.queries.fields import STATE_MAX_BYTES, size_of
 from actorkit.queries.messages import pending_calls
 from actorkit.transactions.history import TransactionSummary
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.stored_state import stored_state
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
 
 __all__ = ["ROUTES"]
 

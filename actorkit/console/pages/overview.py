@@ -23,7 +23,7 @@ from actorkit.queries.cluster import NodeActivity, Point, percentile
 from actorkit.queries.runs import RunCount
 from actorkit.schedules import ScheduleStatus
 from actorkit.workers import PoolStatus
-from actorkit.workflow.state import Phase
+from actorkit.workflow.model.state import Phase
 
 __all__ = ["ROUTES"]
 

@@ -21,10 +21,10 @@ from actorkit.queries.runs import RunFilter, newest_runs
 from actorkit.queries.step_arguments import StepArguments, step_arguments
 from actorkit.queries.values import decoded, microseconds_of
 from actorkit.transactions.history import read_transaction
-from actorkit.workflow.attributes import FORK_OF, PARENT, without_links
-from actorkit.workflow.failures import EXHAUSTED
-from actorkit.workflow.listing import PHASES, ListedRun
-from actorkit.workflow.state import OPEN_PHASES, Phase, RunState
+from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
+from actorkit.workflow.model.failures import EXHAUSTED
+from actorkit.workflow.model.state import OPEN_PHASES, Phase, RunState
+from actorkit.workflow.storage.listing import PHASES, ListedRun
 
 __all__ = ["ROUTES", "by_attributes", "filter_of", "query_of"]
 

@@ -24,7 +24,7 @@ from actorkit.journal.archive.files import ArchiveFiles
 from actorkit.journal.archive.index import ArchiveIndex, Segment
 from actorkit.journal.archive.reader import ArchiveReader, find_archive
 from actorkit.journal.archive.segments import encode_segment, record_bytes
-from actorkit.journal.packed_gaps import pack_gaps
+from actorkit.journal.engine.packed_gaps import pack_gaps
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import gaps_in
 from actorkit.logs import get_logger

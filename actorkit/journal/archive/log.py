@@ -20,8 +20,8 @@ from typing import Final, Protocol
 from actorkit.journal.archive.index import Block
 from actorkit.journal.archive.reader import ArchiveReader, find_archive
 from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import EventReader, parts_of
-from actorkit.journal.positions import POSITION_MASK
 from actorkit.journal.records import UNDECIDED, AskedKey, EventPage, Recorded, Skimmed, StreamStart
 
 __all__ = ["ArchivedLog", "DatabaseLog", "NeedsArchive", "without_archive"]

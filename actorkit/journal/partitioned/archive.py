@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, TypeVar
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.index import ArchiveIndex, Block, Segment, StreamEntry, TableSize
 from actorkit.journal.archive.reader import find_archive
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.partitioned.partition import Partition, required
 from actorkit.journal.partitioned.partitions import together
 from actorkit.journal.partitioned.rows import next_gaps
-from actorkit.journal.positions import POSITION_BITS
 from actorkit.journal.records import GapPage, GapRow, Recorded
 
 if TYPE_CHECKING:

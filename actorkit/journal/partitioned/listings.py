@@ -8,11 +8,11 @@ from heapq import nlargest, nsmallest
 from itertools import chain
 from typing import TypeVar
 
-from actorkit.journal.browsing import PagingBrowser, browser_of
 from actorkit.journal.partitioned.partition import required
 from actorkit.journal.partitioned.partitions import Partitions
 from actorkit.journal.parts import Browser
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.browsing import PagingBrowser, browser_of
 from actorkit.journal.records import (
     POSTED,
     AttributedRun,

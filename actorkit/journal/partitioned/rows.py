@@ -8,10 +8,10 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.partitioned.partition import Partition, Work, required
 from actorkit.journal.partitioned.partitions import Partitions, together
 from actorkit.journal.parts import parts_of
-from actorkit.journal.positions import POSITION_BITS
 from actorkit.journal.records import Row
 
 if TYPE_CHECKING:

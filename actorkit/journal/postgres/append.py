@@ -20,14 +20,14 @@ from typing import Final
 import structlog
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalUnavailable
-from actorkit.journal.checks import leaves_record, refusals
+from actorkit.journal.engine.checks import leaves_record, refusals
+from actorkit.journal.engine.remembered import KnownShard, KnownStream, forget_oldest
+from actorkit.journal.engine.run_attributes import warn_not_indexed
 from actorkit.journal.postgres.connections import Connections, Contradiction, Unstorable
 from actorkit.journal.postgres.plan import Plan
 from actorkit.journal.postgres.promises import CHECK_PROMISES, PROMISE_PARAMETERS, STORE_PROMISES
 from actorkit.journal.postgres.run_attributes import has_attribute_table
 from actorkit.journal.records import ANY, Append, Appended, AppendResult, Refused
-from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
-from actorkit.journal.run_attributes import warn_not_indexed
 from actorkit.journal.settings import PostgresSettings
 
 __all__ = ["FUNCTIONS", "PostgresAppender", "append_function"]

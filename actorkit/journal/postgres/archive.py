@@ -9,7 +9,7 @@ from typing import Final
 
 from actorkit._postgres.driver import Connection
 from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.log import FROM_ARCHIVE_MARK, PostgresLog
 from actorkit.journal.postgres.migrations import TABLES

@@ -1,4 +1,4 @@
-"""Gaps that are stored as bitmaps, in PostgreSQL. See ``actorkit.journal.packed_gaps``."""
+"""Gaps that are stored as bitmaps, in PostgreSQL. See ``actorkit.journal.engine.packed_gaps``."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import Final
 
-from actorkit.journal.packed_gaps import WINDOW
-from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.engine.packed_gaps import WINDOW
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.records import GapPage, GapRow
 

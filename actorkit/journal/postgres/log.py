@@ -13,8 +13,8 @@ from operator import itemgetter
 from typing import Any, Final
 
 from actorkit.journal.archive.index import without_mark
-from actorkit.journal.checks import STARTS_MAX_BYTES
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.engine.checks import STARTS_MAX_BYTES
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import names_of_type, stored_name, stored_names

@@ -201,13 +201,13 @@ CREATE TABLE removed_id(
 INSERT INTO removed_id SELECT 0, 0, count(*), ''::bytea FROM meta WHERE name = 'feature:retention';
 {_copy_grants("removed_id", like=("shard", "record"))}
 """  # noqa: S608 - our own constants
-"""The table that counts how often each run id was removed. See ``actorkit.journal.removed_ids``."""
+"""The table that counts how often each run id was removed. See ``actorkit.journal.reading.removed_ids``."""
 
 _GAP_PAGES: Final = f"""
 CREATE TABLE gap_page(first bigint PRIMARY KEY, epoch bigint NOT NULL, bits bytea NOT NULL);
 {_copy_grants("gap_page", like=("gap",))}
 """
-"""Gaps that are packed into bitmaps. See ``actorkit.journal.packed_gaps``."""
+"""Gaps that are packed into bitmaps. See ``actorkit.journal.engine.packed_gaps``."""
 
 _PROMISES: Final = f"""
 CREATE TABLE promise(shard integer, stream bytea, body bytea NOT NULL, PRIMARY KEY (shard, stream))
@@ -241,7 +241,7 @@ END $$;
 CREATE TRIGGER run_removed AFTER DELETE ON run FOR EACH ROW EXECUTE FUNCTION remove_attributes();
 {_copy_grants("run_attribute", like=("run",))}
 """  # noqa: S608 - our own constants
-"""The table of ``actorkit.journal.run_attributes``. The trigger also acts when an earlier release removes a run.
+"""The table of ``actorkit.journal.engine.run_attributes``. The trigger also acts when an earlier release removes a run.
 
 A plan that was made for an empty table may scan any index that contains ``stream`` to find one stream. The index's
 condition, which is always true, rules that out here. For ``run``, queries ask for the order of its primary key. The

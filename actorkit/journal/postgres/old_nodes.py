@@ -1,4 +1,4 @@
-"""Triggers that keep running nodes out of a journal whose features they lack. See ``actorkit.journal.features``."""
+"""Triggers that keep running nodes out of a journal whose features they lack. See ``journal.engine.features``."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from actorkit.errors import JournalError
-from actorkit.journal.checks import CHANNEL_MAX_BYTES, CHANNEL_MAX_CALLS, first_calls
+from actorkit.journal.engine.checks import CHANNEL_MAX_BYTES, CHANNEL_MAX_CALLS, first_calls
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Due, DuePage, RefusedCall, Settlement

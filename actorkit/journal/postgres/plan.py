@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from actorkit.journal.checks import NUMBER_BITS, leaves_record, note_run
+from actorkit.journal.engine.checks import NUMBER_BITS, leaves_record, note_run
+from actorkit.journal.engine.positions import POSITION_BITS
+from actorkit.journal.engine.remembered import KnownShard, KnownStream
+from actorkit.journal.engine.run_attributes import digest_of, note_attributes
 from actorkit.journal.notes import Note, note_of_promise, receipt_of
-from actorkit.journal.positions import POSITION_BITS
 from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.records import (
     ANY,
@@ -22,8 +24,6 @@ from actorkit.journal.records import (
     Refused,
     Row,
 )
-from actorkit.journal.remembered import KnownShard, KnownStream
-from actorkit.journal.run_attributes import digest_of, note_attributes
 
 __all__ = ["Plan"]
 

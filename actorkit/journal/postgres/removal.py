@@ -9,9 +9,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from actorkit.journal.archive.reader import ArchiveReader
-from actorkit.journal.packed_gaps import with_packed
+from actorkit.journal.engine.packed_gaps import with_packed
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.parts import GapTables
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.log import recorded
 from actorkit.journal.postgres.names import stored_name

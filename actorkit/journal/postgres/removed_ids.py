@@ -1,4 +1,4 @@
-"""Counts how often retention has removed each run id, in PostgreSQL. See ``actorkit.journal.removed_ids``."""
+"""Counts how often retention has removed each run id, in PostgreSQL. See ``actorkit.journal.reading.removed_ids``."""
 
 from __future__ import annotations
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.packed_gaps import all_rows
+from actorkit.journal.engine.packed_gaps import all_rows
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.parts import GapTables
-from actorkit.journal.positions import POSITION_BITS
 from actorkit.journal.postgres.connections import Connections, Contradiction
 from actorkit.journal.postgres.promises import has_promises
 from actorkit.journal.postgres.run_attributes import has_attribute_table

@@ -1,4 +1,4 @@
-"""Reads the attributes of runs in PostgreSQL; the function ``owe`` writes them. See ``actorkit.journal.run_attributes``
+"""Reads the attributes of runs in PostgreSQL; the function ``owe`` writes them. See ``journal.engine.run_attributes``
 for the table, and ``log`` for how the queries are written.
 """
 
@@ -7,11 +7,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from actorkit.journal.engine.run_attributes import digest_of
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.postgres.runs import run_of
 from actorkit.journal.records import AttributedRun, RunKey
-from actorkit.journal.run_attributes import digest_of
 
 __all__ = ["PostgresRunAttributes", "has_attribute_table"]
 

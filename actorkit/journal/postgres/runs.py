@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from actorkit.journal.checks import INT64_MAX, runs_after
+from actorkit.journal.engine.checks import INT64_MAX, runs_after
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import RunEntry

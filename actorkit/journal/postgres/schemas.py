@@ -1,14 +1,14 @@
 """Event schemas (table ``form``) in PostgreSQL, and the application releases that wrote them.
 
 This module also marks the journal as using features that old actorkit releases would misread; see
-``actorkit.journal.features``.
+``actorkit.journal.engine.features``.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from actorkit.journal.features import FeatureMarker, features_in
+from actorkit.journal.engine.features import FeatureMarker, features_in
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import EventForm, Feature, StoredForms

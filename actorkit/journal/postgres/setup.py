@@ -10,8 +10,8 @@ import structlog
 
 from actorkit._postgres.driver import Connection, asyncpg, identifier
 from actorkit.errors import ConfigurationError, NamespaceMismatch
-from actorkit.journal.checks import check_finished, shards_of_new
-from actorkit.journal.features import FEATURES_OFFSET, Heartbeats, check_stopped, features_in, meta_name
+from actorkit.journal.engine.checks import check_finished, shards_of_new
+from actorkit.journal.engine.features import FEATURES_OFFSET, Heartbeats, check_stopped, features_in, meta_name
 from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.journal.postgres.migrations import REVISIONS, STEPS
 from actorkit.journal.records import Feature

@@ -15,7 +15,8 @@ from actorkit._postgres.driver import Connection
 from actorkit._postgres.dsn import PasswordSource
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
-from actorkit.journal.features import FeatureMarker, Heartbeats
+from actorkit.journal.engine.features import FeatureMarker, Heartbeats
+from actorkit.journal.engine.sealed_files import sealed_files
 from actorkit.journal.parts import Appender, Browser, Inbox, OwnParts
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.postgres.archive import PostgresArchiveIndex
@@ -39,7 +40,6 @@ from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.snapshots import PostgresSnapshots
 from actorkit.journal.postgres.standby import PostgresStandby
 from actorkit.journal.records import Append, AppendResult, Capabilities, Feature, Posted, Row, StandbyState, Taken
-from actorkit.journal.sealed_files import sealed_files
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.store import ComposedStore
 

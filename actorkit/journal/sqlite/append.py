@@ -17,8 +17,10 @@ from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.checks import leaves_record, note_run, outdated, refusals
-from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.engine.checks import leaves_record, note_run, outdated, refusals
+from actorkit.journal.engine.positions import POSITION_BITS
+from actorkit.journal.engine.remembered import KnownShard, KnownStream, forget_oldest
+from actorkit.journal.engine.run_attributes import note_attributes
 from actorkit.journal.records import (
     ANY,
     Append,
@@ -32,8 +34,6 @@ from actorkit.journal.records import (
     Refused,
     Row,
 )
-from actorkit.journal.remembered import KnownShard, KnownStream, forget_oldest
-from actorkit.journal.run_attributes import note_attributes
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.links import index_newest
 from actorkit.journal.sqlite.outbox_changes import OutboxChanges

@@ -11,7 +11,7 @@ from typing import Final
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.records import DELETED_TYPE, Recorded
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.log import MARK, SqliteLog

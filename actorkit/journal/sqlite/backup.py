@@ -15,7 +15,7 @@ from itertools import count
 from pathlib import Path
 
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.member_files import has_members
+from actorkit.journal.engine.member_files import has_members
 from actorkit.journal.sqlite.errors import is_busy
 from actorkit.journal.sqlite.files import replacing, sync
 from actorkit.journal.sqlite.setup import check_schema, connect_read_only, stored_schema

@@ -10,7 +10,7 @@ from heapq import nlargest
 from itertools import starmap
 from typing import Any, Final, TypeVar
 
-from actorkit.journal.checks import INT64_MAX
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.records import Backlog, PendingRow, Recorded, RunEntry, RunSearch, StreamRow
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.errors import read_error

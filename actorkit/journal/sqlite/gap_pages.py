@@ -1,4 +1,4 @@
-"""The tables of gaps in SQLite. A gap is a row, or part of a bitmap page. See ``actorkit.journal.packed_gaps``."""
+"""The tables of gaps in SQLite. A gap is a row, or part of a bitmap page. See ``journal.engine.packed_gaps``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.packed_gaps import WINDOW, gaps_of_page, window_of
+from actorkit.journal.engine.packed_gaps import WINDOW, gaps_of_page, window_of
 from actorkit.journal.records import GapPage, GapRow
 from actorkit.journal.sqlite.statements import look_up
 

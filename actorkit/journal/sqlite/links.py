@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from actorkit.ids import LINK_BYTES, LINK_MARK
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 
 __all__ = ["LINKS", "READ_LINKED", "index_newest"]
 

@@ -19,8 +19,8 @@ import msgspec
 
 from actorkit.errors import JournalCorrupt
 from actorkit.journal.archive.index import without_mark
-from actorkit.journal.checks import STARTS_MAX_BYTES
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.engine.checks import STARTS_MAX_BYTES
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.records import (
     DELETED_TYPE,
     OUTCOME_MAX_BYTES,

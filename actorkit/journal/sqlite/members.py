@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection
 
-from actorkit.journal.member_files import MemberFiles
+from actorkit.journal.engine.member_files import MemberFiles
 from actorkit.journal.records import Presence
 from actorkit.journal.sqlite.database import SqliteDatabase
 

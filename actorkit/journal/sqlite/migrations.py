@@ -27,7 +27,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from actorkit.journal.features import FEATURES_OFFSET
+from actorkit.journal.engine.features import FEATURES_OFFSET
 from actorkit.journal.sqlite.links import LINKS
 from actorkit.journal.sqlite.old_nodes import OLD_NODES
 
@@ -174,7 +174,7 @@ _FEATURES: Final = tuple(
     for change in ("insert", "update")
 )
 """Triggers that reject heartbeats of actorkit 0.1.1 once the journal uses a feature that 0.1.1 would misread. See
-``actorkit.journal.features``.
+``actorkit.journal.engine.features``.
 """
 
 _REMOVAL: Final = (
@@ -208,10 +208,10 @@ _REMOVED_IDS: Final = (
         first INTEGER PRIMARY KEY, version INTEGER NOT NULL, base INTEGER NOT NULL, entries BLOB NOT NULL)""",
     "INSERT INTO removed_id SELECT 0, 0, count(*), x'' FROM meta WHERE name = 'feature:retention'",
 )
-"""The table that counts how often each run id was removed; see ``actorkit.journal.removed_ids``."""
+"""The table that counts how often each run id was removed; see ``actorkit.journal.reading.removed_ids``."""
 
 _GAP_PAGES: Final = ("CREATE TABLE gap_page(first INTEGER PRIMARY KEY, epoch INTEGER NOT NULL, bits BLOB NOT NULL)",)
-"""The table that stores many small gaps as bitmaps; see ``actorkit.journal.packed_gaps``."""
+"""The table that stores many small gaps as bitmaps; see ``actorkit.journal.engine.packed_gaps``."""
 
 _PROMISES: Final = (
     """CREATE TABLE promise(
@@ -227,7 +227,7 @@ _RUN_ATTRIBUTES: Final = (
     "CREATE INDEX run_attribute_value ON run_attribute(digest, name, begun_us, stream)",
     "CREATE TRIGGER run_removed AFTER DELETE ON run BEGIN DELETE FROM run_attribute WHERE stream = OLD.stream; END",
 )
-"""The table of ``actorkit.journal.run_attributes``. The trigger also acts when an earlier release removes a run."""
+"""The table of ``journal.engine.run_attributes``. The trigger also acts when an earlier release removes a run."""
 
 REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _FEATURES,

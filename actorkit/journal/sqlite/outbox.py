@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from actorkit.errors import JournalCorrupt
-from actorkit.journal.checks import CHANNEL_MAX_BYTES, CHANNEL_MAX_CALLS
+from actorkit.journal.engine.checks import CHANNEL_MAX_BYTES, CHANNEL_MAX_CALLS
 from actorkit.journal.records import Due, DuePage, RefusedCall, Settlement
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.outbox_changes import set_due_times

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from actorkit.journal.checks import NUMBER_BITS
+from actorkit.journal.engine.checks import NUMBER_BITS
 from actorkit.journal.records import Append, Settlement
 from actorkit.journal.sqlite.statements import insert_many, look_up
 

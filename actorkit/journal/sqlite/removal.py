@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.packed_gaps import with_packed
-from actorkit.journal.positions import POSITION_BITS, POSITION_MASK, log_ranges
+from actorkit.journal.engine.packed_gaps import with_packed
+from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.records import Append, Gap, PendingOrigin, Recorded, Removal
 from actorkit.journal.sqlite.gap_pages import SqliteGapTables, overlaps_page
 from actorkit.journal.sqlite.statements import look_up

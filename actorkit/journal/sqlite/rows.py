@@ -1,6 +1,6 @@
 """Reads and adds rows in the engine-neutral layout of ``actorkit journal copy``, in which text is passed as bytes.
 
-To have a new table copied, add it to ``_TABLES`` here and to the list in ``actorkit.journal.copying``.
+To have a new table copied, add it to ``_TABLES`` here and to the list in ``actorkit.journal.tools.copying``.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from actorkit.journal.packed_gaps import all_rows
-from actorkit.journal.positions import POSITION_BITS
+from actorkit.journal.engine.packed_gaps import all_rows
+from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.records import Row
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.gap_pages import SqliteGapTables

@@ -1,4 +1,4 @@
-"""The attributes of runs in SQLite. See ``actorkit.journal.run_attributes``."""
+"""The attributes of runs in SQLite. See ``actorkit.journal.engine.run_attributes``."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from actorkit.journal.engine.run_attributes import digest_of
 from actorkit.journal.records import AttributedRun, RunEntry, RunKey
-from actorkit.journal.run_attributes import digest_of
 from actorkit.journal.sqlite.statements import look_up
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.checks import INT64_MAX, runs_after
+from actorkit.journal.engine.checks import INT64_MAX, runs_after
 from actorkit.journal.records import Row, RunEntry
 from actorkit.journal.sqlite.statements import look_up
 

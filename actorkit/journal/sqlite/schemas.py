@@ -1,7 +1,7 @@
 """Event schemas (table ``form``) in SQLite, and the application releases that wrote them.
 
 This module also marks the journal as using features that old actorkit releases would misread; see
-``actorkit.journal.features``. For the journal's own tables, see ``migrations``.
+``actorkit.journal.engine.features``. For the journal's own tables, see ``migrations``.
 """
 
 from __future__ import annotations
@@ -9,7 +9,14 @@ from __future__ import annotations
 import sqlite3
 from itertools import starmap
 
-from actorkit.journal.features import FEATURES_OFFSET, FeatureMarker, Heartbeats, check_stopped, features_in, meta_name
+from actorkit.journal.engine.features import (
+    FEATURES_OFFSET,
+    FeatureMarker,
+    Heartbeats,
+    check_stopped,
+    features_in,
+    meta_name,
+)
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import EventForm, Feature, StoredForms
 from actorkit.journal.sqlite.database import SqliteDatabase

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from actorkit.errors import ConfigurationError, JournalUnavailable, NamespaceMismatch
-from actorkit.journal.checks import shards_of_new
-from actorkit.journal.features import FEATURES_OFFSET, features_in
+from actorkit.journal.engine.checks import shards_of_new
+from actorkit.journal.engine.features import FEATURES_OFFSET, features_in
 from actorkit.journal.sqlite.migrations import MIGRATIONS, REVISIONS, create_tables, newest_schema, revise
 
 __all__ = ["APPLICATION_ID", "check_schema", "connect", "connect_read_only", "prepare", "stored_schema", "touch"]

@@ -14,7 +14,7 @@ from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_pas
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
-from actorkit.journal.checks import check_finished
+from actorkit.journal.engine.checks import check_finished
 from actorkit.journal.parts import Maintenance, OwnParts
 from actorkit.journal.records import Append, AppendResult, Capabilities, Row
 from actorkit.journal.settings import SqliteSettings

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from actorkit.errors import ActorkitError, JournalUnavailable
-from actorkit.journal.member_files import MemberFiles
+from actorkit.journal.engine.member_files import MemberFiles
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.connection import WriterConnection
 from actorkit.journal.sqlite.errors import no_lock

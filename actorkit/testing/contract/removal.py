@@ -5,8 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from actorkit.journal.checks import INT64_MAX
-from actorkit.journal.listing import scan_streams
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import (
     Append,
@@ -23,6 +22,7 @@ from actorkit.journal.protocols import (
     StoredSnapshot,
     StreamOrigin,
 )
+from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.records import DELETED_TYPE
 from actorkit.journal.removal import Gap, PendingOrigin, Removal, gaps_of
 from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards

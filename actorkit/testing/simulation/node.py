@@ -23,7 +23,7 @@ from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.simulation.store import SimulatedStore, connect
 from actorkit.testing.simulation.trace import WorldTrace
 from actorkit.testing.simulation.transport import SimulatedTransport
-from actorkit.workflow.dependencies import Override
+from actorkit.workflow.attempt.dependencies import Override
 
 if TYPE_CHECKING:
     from random import Random

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from actorkit.errors import AppendUncertain, JournalError, JournalFailed, JournalUnavailable, NamespaceMismatch
-from actorkit.journal.checks import SHARDS_DEFAULT
+from actorkit.journal.engine.checks import SHARDS_DEFAULT
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
 from actorkit.journal.parts import WRITES, StoreParts, parts_of

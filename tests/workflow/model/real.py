@@ -34,7 +34,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.systems import ALONE
-from actorkit.workflow.failures import EXHAUSTED
+from actorkit.workflow.model.failures import EXHAUSTED
 from tests.workflow.model.programs import RETRY_S, Interpreter, Job, Question
 from tests.workflow.model.scenarios import (
     ATTRIBUTES,

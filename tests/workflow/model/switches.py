@@ -15,18 +15,18 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from actorkit.persistence.entity import Entity
-from actorkit.workflow.children import Child as ChildAwait
-from actorkit.workflow.compensations import Compensation, Compensations
-from actorkit.workflow.coordinator import RunCoordinator
-from actorkit.workflow.descendants import Sweeper
-from actorkit.workflow.deterministic_loop import DeterministicLoop
-from actorkit.workflow.entity import RunEntity
-from actorkit.workflow.execution import FunctionExecution
-from actorkit.workflow.host import RunHost
-from actorkit.workflow.replay import HistoryReader
-from actorkit.workflow.rewound import AfterRewind
-from actorkit.workflow.signals import Signals
-from actorkit.workflow.step_dispatcher import StepDispatcher
+from actorkit.workflow.cleanup.descendants import Sweeper
+from actorkit.workflow.function.children import Child as ChildAwait
+from actorkit.workflow.function.compensations import Compensation, Compensations
+from actorkit.workflow.function.deterministic_loop import DeterministicLoop
+from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.function.rewound import AfterRewind
+from actorkit.workflow.function.signals import Signals
+from actorkit.workflow.replaying.replay import HistoryReader
+from actorkit.workflow.runner.coordinator import RunCoordinator
+from actorkit.workflow.runner.host import RunHost
+from actorkit.workflow.runner.step_dispatcher import StepDispatcher
+from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.model.programs import (
     NEVER,
     Bug,

@@ -16,7 +16,7 @@ from actorkit._postgres.driver import FAILURES, described, identifier
 from actorkit._postgres.programs import Program
 from actorkit._postgres.session import Session
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.features import meta_name
+from actorkit.journal.engine.features import meta_name
 from actorkit.journal.postgres.partitions.counters import check_counter, recorded_in
 from actorkit.journal.postgres.partitions.layout import COUNTER, Connector, naming
 from actorkit.journal.postgres.partitions.manifest import (

@@ -13,8 +13,8 @@ from typing import get_args
 
 from actorkit._postgres.driver import Connection
 from actorkit.errors import ConfigurationError
-from actorkit.journal.checks import shards_of_new
-from actorkit.journal.features import FEATURES_OFFSET, meta_name
+from actorkit.journal.engine.checks import shards_of_new
+from actorkit.journal.engine.features import FEATURES_OFFSET, meta_name
 from actorkit.journal.partitioned.schemas import MARKED_EVERYWHERE
 from actorkit.journal.postgres import crossings
 from actorkit.journal.postgres.migrations import STEPS

@@ -1,0 +1,7 @@
+"""The code that the stores share.
+
+- ``checks``: the limits on appends. ``remembered``: an appender's cache between batches.
+- ``positions``, ``packed_gaps``, ``run_attributes``: how log positions, gaps and the attributes of runs are stored.
+- ``member_files``, ``sealed_files``: the lock files that show which members on this host have died.
+- ``features``: the marks that keep earlier releases away from data that they would misread.
+"""

@@ -1,0 +1,6 @@
+"""Searches and look-ups that work on any store.
+
+- ``listing``: lists streams with or without the deleted ones. ``browsing``: searches for the console.
+- ``run_search``: finds runs by their attributes. ``removed_ids``: counts removed runs.
+- ``identity``: tells journals apart.
+"""

@@ -1,0 +1,144 @@
+"""Searches and counts for the console and the command line, on any store.
+
+Some of these read a whole index, so an engine's ``Browser`` keeps them away from the connections that serve commands. A
+store without that part gets ``PagingBrowser``, which needs only the ``Store`` protocol.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator
+from heapq import nlargest
+from typing import Final
+
+from actorkit.journal.engine.checks import INT64_MAX
+from actorkit.journal.parts import Browser, parts_of
+from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
+from actorkit.journal.records import Backlog, PendingRow, RunSearch, StreamRow
+
+__all__ = ["PagingBrowser", "browser_of", "last_sequence"]
+
+_PAGE: Final = 1_000
+_DUE_MAX: Final = 100_000
+
+
+def browser_of(store: Store) -> Browser:
+    """Return the store's own ``Browser`` (searches for operators), or a ``PagingBrowser`` if it has none."""
+    own = parts_of(store).browser
+    return PagingBrowser(store) if own is None else own
+
+
+async def last_sequence(store: Store, stream: str, *, until_us: int = INT64_MAX) -> int:
+    """Return the sequence of the stream's last event at or before the time ``until_us``, or 0 if there is none.
+
+    This is a binary search, which reads O(log n) events.
+    """
+    # The newest event is always in the database.
+    events = parts_of(store).recent if until_us == INT64_MAX else store
+
+    async def reaches(sequence: int) -> int:
+        found = await events.read_stream(stream, after=sequence - 1, limit=1)
+        return found[0].sequence if found and found[0].time_us <= until_us else 0
+
+    # Times never decrease within a stream, so a binary search applies.
+    low, high = 0, 1
+    while found := await reaches(high):
+        low, high = found, found * 2
+    while high - low > 1:
+        middle = (low + high) // 2
+        found = await reaches(middle)
+        low, high = (found, high) if found else (low, middle)
+    return low
+
+
+class PagingBrowser:
+    """A ``Browser`` that searches any store by reading it page by page, so its cost grows with the journal.
+
+    It sees at most the first 64 undelivered messages from one sender to one receiver.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+
+    async def count_streams(self) -> dict[str, int]:
+        types = {form.type for form in (await self._store.read_forms()).forms}
+        counts = {type: sum([1 async for _ in self._streams(type, "")]) for type in sorted(types)}
+        return {type: count for type, count in counts.items() if count}
+
+    async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
+        rows: list[StreamRow] = []
+        async for stream in self._streams(type, after):
+            if len(rows) >= limit:
+                break
+            if containing in stream.partition("/")[2]:
+                last = await self._store.read_stream(
+                    stream, after=await last_sequence(self._store, stream) - 1, limit=1
+                )
+                newest = (last[0].sequence, last[0].type, last[0].time_us) if last else (0, "", 0)
+                rows.append(StreamRow(stream, *newest))
+        return rows
+
+    async def pending(self, stream: str, *, limit: int) -> list[PendingRow]:
+        found = [due for due in await self._due() if due.stream == stream or (due.lane and due.name == stream)]
+        found.sort(key=lambda due: (due.lane, due.stream != stream, due.stream, due.name))
+        return [row for due in found for row in _rows(due)][:limit]
+
+    async def outgoing(self, stream: str, *, limit: int) -> list[PendingRow]:
+        return [row for row in await self.pending(stream, limit=limit) if row.stream == stream]
+
+    async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
+        found: list[Recorded] = []
+        for shard in range(self._store.shards):
+            after = 0
+            while page := await self._store.read_log(shard, after=after, limit=_PAGE):
+                found += [each for each in page if each.metadata.endswith(link) and each.time_us >= since_us]
+                after = page[-1].position
+        return sorted(found, key=lambda record: record.time_us)[:limit]
+
+    async def failing(self, *, limit: int) -> list[PendingRow]:
+        found = sorted((due for due in await self._due() if due.lane and due.tries), key=lambda due: due.at_us)
+        return [_rows(due)[0] for due in found[:limit]]
+
+    async def backlog(self, now_us: int) -> Backlog:
+        found = await self._due()
+        return Backlog(
+            sum(len(due.calls) for due in found if due.lane),
+            sum(not due.lane and due.at_us <= now_us for due in found),
+            sum(due.lane and due.tries > 0 for due in found),
+        )
+
+    async def count_steps(self) -> dict[tuple[str, str, str], int]:
+        return dict(Counter([(workflow, run.phase, run.step) async for workflow, run in self._runs()]))
+
+    async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
+        found = [
+            run
+            async for workflow, run in self._runs()
+            if search.includes(workflow, run.phase, run.step)
+            and search.id_contains in run.stream.partition("/")[2]
+            and search.since_us <= run.begun_us
+            and (run.begun_us, run.stream) < search.before
+        ]
+        return nlargest(limit, found, key=lambda run: (run.begun_us, run.stream))
+
+    async def _streams(self, type: str, after: str) -> AsyncIterator[str]:
+        while page := await self._store.streams(type, after=after, limit=_PAGE):
+            for stream in page:
+                yield stream
+            after = page[-1]
+
+    async def _runs(self) -> AsyncIterator[tuple[str, RunEntry]]:
+        for workflow, phase in await self._store.count_runs():
+            after = None
+            while page := await self._store.read_runs(workflow, phase, after=after, limit=_PAGE):
+                for run in page:
+                    yield workflow, run
+                after = page[-1].step, page[-1].begun_us, page[-1].stream
+
+    async def _due(self) -> list[Due]:
+        shards = range(self._store.shards)
+        return (await self._store.read_due(shards, until_us=INT64_MAX, limit=_DUE_MAX, skip=())).items
+
+
+def _rows(due: Due) -> list[PendingRow]:
+    return [PendingRow(due.lane, due.stream, due.name, due.at_us, due.tries, call) for _, call in due.calls]

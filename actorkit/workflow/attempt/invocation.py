@@ -1,0 +1,75 @@
+"""Calls a step function, on a node or a worker: in its context, inside the hooks, and under its time limit."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Protocol
+
+from actorkit._util.bare_loop import BareLoop
+from actorkit._util.clock import Clock
+from actorkit.call_context import ambient
+from actorkit.errors import HoldRun, Rejected
+from actorkit.ids import Trace
+from actorkit.workflow.attempt.dependencies import Dependencies, step_dependencies
+from actorkit.workflow.attempt.django_connections import recover_django
+from actorkit.workflow.attempt.hooks import await_with_hooks, hooks
+from actorkit.workflow.attempt.scope import Attempt, current_attempt, publisher, under_key
+from actorkit.workflow.attempt.threads import StepThreads, step_threads
+from actorkit.workflow.attempt.work import FunctionCall
+from actorkit.workflow.settings import WorkflowSettings
+
+__all__ = ["StepServices", "invoke"]
+
+
+class StepServices(Protocol):
+    """The part of ``RunServices`` that a step function needs."""
+
+    loop: asyncio.AbstractEventLoop
+    clock: Clock
+    settings: WorkflowSettings
+    dependencies: Dependencies
+    threads: StepThreads
+
+    @property
+    def begin_function(self) -> Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]: ...
+
+
+async def invoke(
+    services: StepServices,
+    attempt: Attempt,
+    work: FunctionCall,
+    trace: Trace,
+    key: Callable[[], str],
+    publish: Callable[[bytes, str], None],
+) -> object:
+    """Return the function's result. This sets context variables, so the caller must give it its own task."""
+    ambient.set(trace)
+    under_key.set(key)
+    publisher.set(publish)
+    current_attempt.set(attempt)
+    step_dependencies.set(services.dependencies)
+    step_threads.set(services.threads)
+    limit = attempt.limit
+    if limit is not None:
+        limit.start()
+    try:
+        if hooks:
+            begin = partial(services.begin_function, attempt.step, work)
+            result = await await_with_hooks(attempt, begin, has_thread=work.slot == "thread")
+        else:
+            result = await services.begin_function(attempt.step, work)
+    except (Exception, asyncio.CancelledError) as error:
+        if isinstance(error, Exception) and work.slot == "task" and not isinstance(services.loop, BareLoop):
+            await recover_django(error)
+        if limit is None or not limit.exceeded or isinstance(error, Rejected | HoldRun):
+            raise
+        raise TimeoutError(limit.exceeded) from None
+    finally:
+        if limit is not None:
+            limit.stop()
+    if limit is not None and limit.exceeded:
+        # The function has swallowed its cancellation, so its result may be partial.
+        raise TimeoutError(limit.exceeded)
+    return result

@@ -1,0 +1,333 @@
+"""Removes old records from the journal.
+
+It removes finished runs, earlier histories of runs, and old records of built-in entities. It removes the events of a
+deleted entity if its type sets ``keep_deleted``. It also removes expired idempotency keys if their entity is deleted or
+has no events.
+
+Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
+deletion is ordered with every other call to it. From then on it is like any stream with a *stream start* (a deletion or
+a checkpoint): the records before that are removed in small transactions. A sweep that is interrupted is continued by a
+later one, on any node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from datetime import timedelta
+from functools import partial
+from itertools import chain
+from typing import Any, Final, TypeVar
+
+import structlog
+
+from actorkit.errors import ActorkitError, JournalError, JournalFailed
+from actorkit.ids import PersistenceId
+from actorkit.journal.partitioned.bulkheads import PerPartition, in_partition
+from actorkit.journal.parts import Removals, parts_of
+from actorkit.journal.protocols import Feature, RunEntry, Store
+from actorkit.journal.reading.listing import scan_streams
+from actorkit.journal.reading.removed_ids import count_removals
+from actorkit.journal.removal import PendingOrigin, Removal
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.services import EntityServices
+from actorkit.sharding.region import Region
+from actorkit.workflow.cleanup.trimming import Trimmer
+from actorkit.workflow.model.messages import Expiry
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
+
+__all__ = ["Retention"]
+
+T = TypeVar("T")
+
+_log = structlog.get_logger("actorkit.retention")
+
+_SWEEPS_PER_KEEP: Final = 10
+_INTERVAL_MIN_S: Final = 0.5
+_INTERVAL_MAX_S: Final = 3600.0
+_FIRST_SWEEP_MAX_S: Final = 30.0
+"""The longest delay of the first sweep, so that a node that restarts often still sweeps."""
+_LEFTOVERS_INTERVAL_S: Final = 6 * 3600.0
+"""How often ``_LeftoverSweeper`` runs.
+
+The interval is long because each sweep lists every entity, and idempotency keys last for over a day anyway.
+"""
+_LISTED_AT_ONCE: Final = 1_000
+_STREAMS_AT_ONCE: Final = 32
+_POSTPONED_MAX: Final = 100_000
+_MICROSECOND: Final = timedelta(microseconds=1)
+
+
+class Retention:
+    """Periodically removes expired runs and records from the journal, for each entity type that is in use."""
+
+    def __init__(self, region: Region, services: EntityServices) -> None:
+        self._region = region
+        self._services = services
+        self._sweepers: list[_Sweeper] = []
+        self._types: set[str] = set()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_closed = False
+
+    def add(self, entity_type: EntityType) -> None:
+        """Start to remove the expired records of this entity type periodically."""
+        keep: timedelta | None = entity_type.cls.__keep__
+        removing = parts_of(self._services.store).removals
+        if removing is None or entity_type.name in self._types or self._is_closed:
+            return
+        self._types.add(entity_type.name)
+
+        def sweepers(partition: int) -> list[_Sweeper]:
+            parts = self._region, self._services, removing, entity_type, partition
+            return [*([] if keep is None else [_HistorySweeper(*parts, keep)]), _LeftoverSweeper(*parts)]
+
+        for sweeper in chain.from_iterable(PerPartition(self._services.store, sweepers).all):
+            self._sweepers.append(sweeper)
+            self._tasks.append(self._services.loop.create_task(sweeper.run(), name="actorkit.retention"))
+
+    async def sweep(self) -> None:
+        """Remove at once the expired records of this node's shards. Raises ``JournalError``."""
+        # Leftovers come last, because removing a run lets the outcomes of its steps expire.
+        for sweeper in sorted(self._sweepers, key=lambda each: isinstance(each, _LeftoverSweeper)):
+            await sweeper.sweep()
+
+    @property
+    def failing(self) -> int:
+        """The number of entity types whose last retention pass failed, or skipped an entity because of an error."""
+        return len({sweeper.type for sweeper in list(self._sweepers) if sweeper.has_failed or sweeper.faulty})
+
+    async def close(self) -> None:
+        self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+class _Sweeper(ABC):
+    """Periodically removes one kind of expired record, for one entity type in one partition."""
+
+    _first_s = _postponed_s = _INTERVAL_MAX_S
+    _interval_s = _LEFTOVERS_INTERVAL_S
+
+    def __init__(
+        self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType, partition: int
+    ) -> None:
+        self._partition = partition
+        self._region = region
+        self._services = services
+        self._removing = removing
+        self.type = entity_type.name
+        self._lock = asyncio.Lock()
+        self._postponed: dict[str, int] = {}
+        """The entities whose records are still needed or could not be read, each with the time of the next check."""
+        self.faulty: set[str] = set()
+        """The entities whose removal is postponed because of an error."""
+        self.has_failed = False
+
+    async def run(self) -> None:
+        await asyncio.sleep(self._first_s)
+        while True:
+            has_failed = True
+            try:
+                await self.sweep()
+                has_failed = False
+            except JournalFailed as error:
+                self._services.fatal(error)
+                return
+            except JournalError as error:
+                _log.warning("retention.interrupted", type=self.type, why=str(error))
+            except Exception:  # noqa: BLE001 - logged with its traceback; the node serves without retention
+                _log.exception("retention.failed", type=self.type)
+            self.has_failed = has_failed
+            await asyncio.sleep(self._first_s if has_failed else self._interval_s)
+
+    async def sweep(self) -> None:
+        async with self._lock:
+            if not self._region.served_shards:
+                return
+            services = self._services
+            now_us = services.clock.wall_us()
+            self._postponed = {stream: at_us for stream, at_us in self._postponed.items() if at_us > now_us}
+            await self._sweep(Trimmer(services.store, self._removing, services.settings, now_us), now_us)
+            self.faulty.intersection_update(self._postponed)
+            self.has_failed = False
+
+    @abstractmethod
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None: ...
+
+    async def _list(self, read: Callable[..., Awaitable[T]], after: object) -> T:
+        """Read the next page of a listing of this sweeper's partition."""
+        page = partial(read, after=after, limit=_LISTED_AT_ONCE)
+        return await in_partition(self._services.store, self._partition, page)
+
+    async def _remove(self, streams: list[str], plan: Callable[[str], Awaitable[Removal | None]]) -> None:
+        """Remove the records that ``plan`` selects for each entity, in rounds, until it selects no more."""
+        while removals := list((await self._each(streams, plan)).values()):
+            results = await self._removing.remove_records(removals)
+            done = [removal for removal, is_done in zip(removals, results, strict=True) if is_done]
+            for removal in done:
+                self._services.counters.records_removed += sum(gap.last - gap.first + 1 for gap in removal.gaps)
+                if removal.whole:
+                    self._passivate(removal.stream)
+            streams = [removal.stream for removal in done if not removal.completes and not removal.whole]
+
+    def _passivate(self, stream: str) -> None:
+        """Passivate an entity whose records were all removed, if it is idle.
+
+        A busy entity stays: its next append conflicts with the journal, which makes it recover.
+        """
+        entity = self._region.memory.here.get(PersistenceId.parse(stream))
+        if entity is not None and entity.idle:
+            self._region.memory.remove(entity)
+
+    def _batches(self, streams: Iterable[str]) -> list[list[str]]:
+        due = [each for each in streams if each not in self._postponed and self._region.shard_of(each).direct]
+        return [due[start : start + _STREAMS_AT_ONCE] for start in range(0, len(due), _STREAMS_AT_ONCE)]
+
+    async def _each(self, streams: list[str], work: Callable[[str], Awaitable[T | None]]) -> dict[str, T]:
+        """Run ``work`` for each entity concurrently, and return the results.
+
+        An entity for which ``work`` fails or returns ``None`` is postponed, and does not stop the others.
+        """
+        results = await asyncio.gather(*map(work, streams), return_exceptions=True)
+        found: dict[str, T] = {}
+        for stream, result in zip(streams, results, strict=True):
+            self.faulty.discard(stream)
+            if isinstance(result, ActorkitError) and not isinstance(result, JournalFailed):
+                _log.warning("retention.postponed", entity=stream, why=str(result))
+            elif isinstance(result, BaseException):
+                raise result
+            elif result is not None:
+                found[stream] = result
+                continue
+            if len(self._postponed) < _POSTPONED_MAX:
+                self._postponed[stream] = self._services.clock.wall_us() + int(self._postponed_s * 1e6)
+                if result is not None:
+                    self.faulty.add(stream)
+        return found
+
+
+class _HistorySweeper(_Sweeper):
+    """Removes finished runs once they are older than ``__keep__``.
+
+    It does the same for the records that precede an entity's deletion or checkpoint.
+    """
+
+    def __init__(
+        self,
+        region: Region,
+        services: EntityServices,
+        removing: Removals,
+        entity_type: EntityType,
+        partition: int,
+        keep: timedelta,
+    ) -> None:
+        super().__init__(region, services, removing, entity_type, partition)
+        self._has_runs = issubclass(entity_type.cls, RunEntity)
+        self._keeps_deletion = entity_type.cls.__keeps_deletion__
+        self._keep = keep
+        self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
+        self._first_s = min(self._interval_s, _FIRST_SWEEP_MAX_S)
+        self._postponed_s = min(keep.total_seconds(), _INTERVAL_MAX_S)
+
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
+        until_us = max(now_us - self._keep // _MICROSECOND, 0)
+        for phase in (Phase.DONE, Phase.REFUSED) if self._has_runs else ():
+            await self._sweep_runs(trimmer, phase, until_us)
+        await self._sweep_stream_starts(trimmer, until_us)
+
+    async def _sweep_runs(self, trimmer: Trimmer, phase: str, until_us: int) -> None:
+        async def read(store: Store, **page: Any) -> list[RunEntry]:
+            return await store.read_runs(self.type, phase, until_us=until_us, **page)
+
+        after = None
+        while runs := await self._list(read, after):
+            after = runs[-1].step, runs[-1].begun_us, runs[-1].stream
+            ended = {run.stream: run.changed_us for run in runs if run.changed_us <= until_us}
+            for streams in self._batches(ended):
+                if not (await self._turn_on("retention") and await self._turn_on("deletion")):
+                    return
+                await self._trim(trimmer, await self._expire(trimmer, streams, ended))
+
+    async def _sweep_stream_starts(self, trimmer: Trimmer, until_us: int) -> None:
+        async def read(store: Store, **page: Any) -> list[PendingOrigin]:
+            removing = parts_of(store).removals
+            assert removing is not None
+            return await removing.read_origins(self.type, until_us=until_us, **page)
+
+        after = PendingOrigin(-1, "", 0)
+        while starts := await self._list(read, after):
+            after = starts[-1]
+            newest = {start.stream: start.sequence for start in starts}
+            for streams in self._batches(newest):
+                if not await self._turn_on("retention"):
+                    return
+                await self._trim(trimmer, {stream: newest[stream] for stream in streams})
+
+    async def _turn_on(self, feature: Feature) -> bool:
+        features = self._services.features
+        return features.is_on(feature) or (features.may_try(feature) and not await features.turn_on(feature))
+
+    async def _expire(self, trimmer: Trimmer, streams: list[str], ended_us: Mapping[str, int]) -> dict[str, int]:
+        """Delete the finished runs that nothing needs any more.
+
+        Return the sequence number of each deletion, by stream.
+        """
+
+        async def check(stream: str) -> Expiry | None:
+            if await trimmer.has_live_keys(stream):
+                return None
+            pid = PersistenceId.parse(stream)
+            expiry = await run_call(self._region, pid, RunEntity.expirable, ended_us[stream])
+            return None if expiry is None or await trimmer.is_awaited(expiry.parents, ended_us[stream]) else expiry
+
+        async def expire(stream: str) -> int | None:
+            arguments = ended_us[stream], needless[stream].parents, counts[stream]
+            expiry = await run_call(self._region, PersistenceId.parse(stream), RunEntity.expire, *arguments)
+            self._services.counters.runs_expired += bool(expiry.deleted_at)
+            return expiry.deleted_at or None
+
+        needless = await self._each(streams, check)
+        # The count comes first, so that the next run of an id can never get the step keys of this one.
+        counts = await count_removals(self._services.store, {name: each.removals for name, each in needless.items()})
+        return await self._each(list(needless), expire)
+
+    async def _trim(self, trimmer: Trimmer, starts: Mapping[str, int]) -> None:
+        """Remove the unneeded records that precede each entity's deletion or checkpoint.
+
+        ``starts`` maps each entity's stream to the sequence number of that event.
+        """
+
+        async def plan(stream: str) -> Removal | None:
+            shard = self._region.shard_of(stream)
+            return await trimmer.next_removal(
+                shard.number, shard.epoch, stream, starts[stream], keeps_deletion=self._keeps_deletion
+            )
+
+        await self._remove(list(starts), plan)
+
+
+class _LeftoverSweeper(_Sweeper):
+    """Removes the expired command outcomes of entities that are deleted or have no events.
+
+    For example, a call leaves such an outcome if it arrives after its run was removed.
+    """
+
+    async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
+        store, after = self._services.store, ""
+        # No user has asked for this sweep, so it must not turn on a feature that locks older releases out.
+        if (await store.features()).isdisjoint({"deletion", "retention"}):
+            return
+
+        async def plan(is_deleted: Mapping[str, bool], stream: str) -> Removal | None:
+            shard = self._region.shard_of(stream)
+            return await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
+
+        while page := await self._list(partial(scan_streams, type=self.type), after):
+            after = page[-1].stream
+            is_deleted = {each.stream: each.is_deleted for each in page if each.has_leftovers}
+            for streams in self._batches(is_deleted):
+                await self._remove(streams, partial(plan, is_deleted))

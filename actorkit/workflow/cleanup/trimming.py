@@ -1,0 +1,177 @@
+"""Decides which records of a stream retention may remove next. It only reads the journal.
+
+Age is not enough, because a record must stay while a retry could still look for it. This applies to an outcome that is
+stored under a caller's idempotency key. It also applies to a workflow step's outcome, while the run may repeat the
+step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from actorkit.errors import JournalCorrupt
+from actorkit.journal.engine.positions import POSITION_MASK
+from actorkit.journal.parts import Removals
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.removal import Removal, gaps_of
+from actorkit.persistence.records import decode_metadata
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_state import stored_state
+
+__all__ = ["Trimmer"]
+
+_RECORDS_AT_ONCE: Final = 100
+"""The most records that retention removes in one transaction. Commands of other entities may have to wait for it."""
+_SMALL_BYTES: Final = 1 << 16
+_STEP_KEY_CHARS: Final = 32
+_KEYS_MAX: Final = 1_000
+_RUNS_CACHED_MAX: Final = 10_000
+
+
+class _Run(NamedTuple):
+    began_us: int
+    is_over: bool
+    is_waiting: bool
+
+
+class Trimmer:
+    """Selects the records that one retention pass may remove, and caches the states of the runs that it has read."""
+
+    def __init__(self, store: Store, removing: Removals, settings: PersistenceSettings, now_us: int) -> None:
+        self._store = store
+        self._removing = removing
+        self._keys_since_us = now_us - int(settings.keys_window_s * 1e6)
+        self._skew_us = int(settings.clocks_differ_max_s * 1e6)
+        self._runs: dict[str, _Run | None] = {}
+
+    async def has_live_keys(self, stream: str) -> bool:
+        """Return True if this run has stored an idempotency key that a caller or an unfinished run may still repeat."""
+        for record in await self._store.recent_keys(stream, since_us=0, limit=_KEYS_MAX):
+            if await self._is_needed(record, by_waiting_runs=True):
+                return True
+        return False
+
+    async def is_awaited(self, parents: Iterable[str], ended_us: int) -> bool:
+        """Return True if one of ``parents`` may still ask for the result of a run that ended at ``ended_us``."""
+        for parent in parents:
+            if await self._open_run(parent, ended_us) is not None:
+                return True
+        return False
+
+    async def next_removal(
+        self, shard: int, epoch: int, stream: str, start: int, *, keeps_deletion: bool = False
+    ) -> Removal | None:
+        """Select the next records to remove before a deletion or checkpoint. ``start`` is that event's sequence number.
+
+        If the entity's last event is that deletion, remove it too, unless ``keeps_deletion`` is set. The work is done
+        when the returned ``Removal`` has ``completes`` or ``whole`` set. Return ``None`` if the next record is still
+        needed.
+        """
+        events = await self._store.read_stream(stream, after=0, limit=_RECORDS_AT_ONCE + 1)
+        found = [event for event in events if event.sequence == start]
+        found = found or await self._store.read_stream(stream, after=start - 1, limit=1)
+        if not found or found[0].sequence != start:
+            # The shard's previous owner has removed it meanwhile.
+            return None
+        if found[0].type not in STREAM_START_NAMES:
+            raise JournalCorrupt(f"Event {start} of {stream} is listed as a deletion or checkpoint, but is neither.")
+        is_end = found[0].type == DELETED.type and events[-1:] == found and len(events) <= _RECORDS_AT_ONCE
+        is_end = is_end and not keeps_deletion
+        events = [event for event in events if event.sequence <= start]
+        needless = await self._count_needless(events)
+        cut = _cut(events, needless)
+        before = POSITION_MASK if is_end else events[cut].position
+        outcomes = await self._removing.read_outcomes(stream, after=0, before=before, limit=_RECORDS_AT_ONCE)
+        free = [record for record in outcomes if not await self._is_needed(record)]
+        has_all = len(free) == len(outcomes) < _RECORDS_AT_ONCE
+
+        # A recovery that reads several pages could take the first for the whole stream, so those go in two steps.
+        is_small = len(events) == 1 or sum(len(event.payload) for event in events) <= _SMALL_BYTES
+        if is_end and has_all and is_small and needless == len(events):
+            return Removal(shard, epoch, stream, events[-1].position, gaps_of(events + free), start, whole=True)
+        completes = has_all and not is_end and events[cut].sequence == start
+        if not (cut or free or completes):
+            return None
+        first_kept = events[cut]
+        gaps = gaps_of(events[:cut] + free)
+        return Removal(shard, epoch, stream, first_kept.position, gaps, first_kept.sequence - 1, completes)
+
+    async def next_leftovers(self, shard: int, epoch: int, stream: str, *, is_deleted: bool) -> Removal | None:
+        """Select the next expired command outcomes to remove, for an entity that is deleted or has no events.
+
+        An entity without events is removed together with its last outcomes. The oldest outcomes go first, because an
+        activation needs the newest one: it shows that the archive may hold more idempotency keys.
+        """
+        outcomes = await self._removing.read_outcomes(stream, after=0, before=POSITION_MASK, limit=_RECORDS_AT_ONCE + 1)
+        free: list[Recorded] = []
+        for record in outcomes[:_RECORDS_AT_ONCE]:
+            if not await self._has_expired(record):
+                break
+            free.append(record)
+        if not free:
+            return None
+        whole = len(free) == len(outcomes) and not is_deleted
+        return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole)
+
+    async def _has_expired(self, record: Recorded) -> bool:
+        """Return True if no retry can look for this stored command outcome any more.
+
+        A rewind may repeat a step of a finished run, so a step's outcome stays as long as that run's history.
+        """
+        if record.time_us >= self._keys_since_us:
+            return False
+        cause = decode_metadata(record.metadata).causation
+        if len(record.key or "") != _STEP_KEY_CHARS or "/" not in cause:
+            return True
+        return await self._run(cause, record.time_us) is None
+
+    async def _count_needless(self, events: Sequence[Recorded]) -> int:
+        for count, event in enumerate(events):
+            if await self._is_needed(event):
+                return count
+        return len(events)
+
+    async def _is_needed(self, record: Recorded, *, by_waiting_runs: bool = False) -> bool:
+        """Return True if a caller or an unfinished run may still repeat the idempotency key of ``record``.
+
+        A run in the phase ``waiting`` has stored the outcomes of all its steps, so it repeats none. But it may still
+        need another run's result. Set ``by_waiting_runs`` to count such runs too.
+        """
+        if record.key is None:
+            return False
+        metadata = decode_metadata(record.metadata)
+        is_step = len(record.key) == _STEP_KEY_CHARS and "/" in metadata.causation == metadata.correlation
+        if not is_step:
+            return record.time_us >= self._keys_since_us
+        run = await self._open_run(metadata.causation, record.time_us)
+        return run is not None and (by_waiting_runs or not run.is_waiting)
+
+    async def _open_run(self, stream: str, time_us: int) -> _Run | None:
+        run = await self._run(stream, time_us)
+        return None if run is None or run.is_over else run
+
+    async def _run(self, stream: str, time_us: int) -> _Run | None:
+        """Return the state of a run, or ``None`` if it does not exist or has restarted since ``time_us``."""
+        if stream in self._runs:
+            run = self._runs[stream]
+        else:
+            state = await stored_state(self._store, RunEntity, stream)
+            run = _Run(state.began_us, state.is_over, state.phase == Phase.WAITING) if state.phase else None
+            if len(self._runs) >= _RUNS_CACHED_MAX:
+                self._runs.clear()
+            self._runs[stream] = run
+        return run if run is not None and run.began_us <= time_us + self._skew_us else None
+
+
+def _cut(events: Sequence[Recorded], needless: int) -> int:
+    """Return how many of the oldest ``events`` to remove. Only the first ``needless`` events may be removed.
+
+    The remaining events begin with a deletion or a checkpoint, unless that event is too far away for one transaction.
+    """
+    most = min(needless, len(events) - 1)
+    at_start = max((n for n in range(most + 1) if events[n].type in STREAM_START_NAMES), default=0)
+    return at_start or (most if most == len(events) - 1 else 0)

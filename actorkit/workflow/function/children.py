@@ -1,0 +1,82 @@
+"""Awaiting a child run from a workflow function, and cancelling the child with its parent. Does no I/O."""
+
+from __future__ import annotations
+
+from asyncio import CancelledError
+from contextlib import suppress
+from typing import Any, Protocol
+
+from actorkit.errors import Rejected
+from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import Call, CallTarget
+from actorkit.serialization.encoding import Encoding
+from actorkit.workflow.attempt.work import Step
+from actorkit.workflow.function.deterministic_loop import DeterministicLoop
+from actorkit.workflow.model.outcomes import decode_rejection
+from actorkit.workflow.storage.calls import run_call, run_entity
+
+__all__ = ["Child"]
+
+
+class Parent(CallTarget, Protocol):
+    """The members of the parent's ``FunctionExecution`` that a wait for a child uses."""
+
+    loop: DeterministicLoop
+    started: dict[PersistenceId, Step[Any]]
+    is_closed: bool
+    is_forked: bool
+
+    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]: ...
+
+
+class Child:
+    """Waits for a child run. If the wait is cancelled and this parent started the child, the child is cancelled too."""
+
+    def __init__(self, execution: Parent, pid: PersistenceId, reply: Encoding, *, is_compensated: bool) -> None:
+        self._execution = execution
+        self._pid = pid
+        self._reply = reply
+        self._is_compensated = is_compensated
+        self._ending: tuple[bytes, bytes] | None = None
+
+    @property
+    def has_returned(self) -> bool:
+        """True if the child run has ended with a result. A rejected child needs no compensation by its parent."""
+        return self._ending is not None and not self._ending[1]
+
+    def result(self) -> Any:
+        """Return the result of the child run, which must have ended, or raise its rejection."""
+        assert self._ending is not None
+        result, rejection = self._ending
+        if rejection:
+            raise decode_rejection(rejection)
+        return self._reply.decode(result)
+
+    async def wait(self, start: Call[bool] | None) -> Any:
+        """Start the child run if ``start`` is given, wait for its end, and return its result."""
+        execution = self._execution
+        try:
+            has_ended = start is None or await start
+            self._ending = await execution.follow(self._pid, has_ended=has_ended)
+        except CancelledError:
+            started = execution.started.get(self._pid)
+            if started is not None:
+                # The cancellation must not overtake the start.
+                started.is_needed = True
+            if not execution.is_closed and (started is not None or self._is_compensated):
+                execution.loop.clean_up(self._wind_up(started))
+            raise
+        return self.result()
+
+    async def _wind_up(self, started: Step[Any] | None) -> None:
+        if started is not None:
+            if (await started.wait_for_outcome()).rejection:
+                return
+            # A child that has ended or has called ``run.commit()`` rejects the cancellation.
+            with suppress(Rejected):
+                if not self._execution.is_forked:
+                    await run_call(self._execution, self._pid, run_entity().cancel)
+                elif not await run_call(self._execution, self._pid, run_entity().cancel_child):
+                    # The child belongs to the fork's original.
+                    return
+        self._ending = await self._execution.follow(self._pid, has_ended=False)

@@ -1,0 +1,79 @@
+"""Runs closures as steps: functions passed to ``run.step``, and an LLM agent's model requests and tool calls."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context, copy_context
+from functools import lru_cache, partial
+from types import CellType
+from typing import Any
+
+from actorkit.errors import DeclarationError, HoldRun
+from actorkit.serialization.encoding import Encoding
+from actorkit.workflow.attempt.retries import Retry
+from actorkit.workflow.attempt.work import FunctionCall, check_limits
+from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.function.step_inputs import VALUES_MAX
+from actorkit.workflow.function.variables import Snapshot
+
+__all__ = ["closure_call", "guarded", "result_encoding"]
+
+
+def closure_call(
+    name: str,
+    function: Callable[[], Awaitable[Any]],
+    attempts: int | None,
+    timeout_s: float | None,
+    retry: Retry | None = None,
+) -> FunctionCall:
+    """Return a ``FunctionCall`` whose attempts call ``function`` with the caller's context variables."""
+    if not callable(function):
+        raise TypeError(
+            f"Step {name!r} needs a function that each attempt can call, such as `lambda: fetch(url)`, "
+            f"not {function!r}."
+        )
+    if not name:
+        raise DeclarationError("A step needs a name, which identifies its result in the run's history.")
+    check_limits(name, attempts, timeout_s, retry)
+    return FunctionCall(partial(_attempt, function, copy_context()), attempts, timeout_s, retry=retry)
+
+
+async def _attempt(function: Callable[[], Awaitable[Any]], context: Context) -> Any:
+    # Each attempt has its own task, so these values end with the attempt.
+    for variable, value in context.items():
+        variable.set(value)
+    return await function()
+
+
+async def guarded(
+    execution: FunctionExecution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
+) -> Any:
+    """Call a closure, and raise ``HoldRun`` if it has changed one of the workflow function's ``variables``."""
+    outcome_count, snapshot = execution.outcome_count, Snapshot(execution.memory, variables, places_max=VALUES_MAX)
+
+    def check() -> None:
+        # After another outcome the workflow function has run, and may have made the change itself.
+        change = (
+            next(snapshot.changes(), None)
+            if execution.outcome_count == outcome_count and not execution.is_closed
+            else None
+        )
+        if change is not None:
+            raise HoldRun(
+                f"The closure has changed the workflow function's variable `{change[0]}`. A replay does not call the "
+                "closure, so the change would be lost. Return the value, and assign it in the workflow function."
+            )
+
+    try:
+        result = await function()
+    except Exception:
+        check()
+        raise
+    check()
+    return result
+
+
+@lru_cache(maxsize=1024)
+def result_encoding(returns: Any) -> Encoding:
+    """Return the encoding of a step's result. Raises ``DeclarationError`` if the type cannot be stored."""
+    return Encoding(returns, f"{returns!r} cannot be the result of a step")

@@ -1,0 +1,710 @@
+"""Executes one run's workflow function in memory, and delivers outcomes to it.
+
+The function runs until all its tasks wait. The calls, functions and signals that it has requested by then are its
+**steps**, identified by name and occurrence. Outcomes are delivered one at a time, in the journal's order, and after
+each the function runs until it waits again. So a replay reaches the same point. If the history does not match the code,
+``NonDeterminismError`` is raised before any new step starts.
+
+**Running ahead of the journal.** A step *depends on* the outcomes that must be stored before it starts: all those that
+could turn out differently a second time. An entity command returns the same reply under the same key. So its outcome
+need not be stored first, provided that no other outcome could have come in its place and the function has not read the
+clock since. A run that is a sequence of commands therefore stores them all at its end. ``coordinator`` explains how a
+new owner catches up with such commands after a fail-over.
+
+This module does no I/O: it receives the time, and starts no step itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from asyncio import CancelledError
+from collections.abc import Callable, Coroutine, Iterator
+from contextvars import Context
+from functools import cache
+from typing import Any, Final, TypeAlias, TypeVar, cast
+
+import msgspec
+
+from actorkit._util.spans import tracing
+from actorkit._util.unix_time import AHEAD_FROM_US
+from actorkit.call_context import ambient, capture
+from actorkit.errors import Rejected, RunCancelled
+from actorkit.ids import NO_TRACE, PersistenceId, Trace
+from actorkit.persistence.calls import Call, Handler
+from actorkit.serialization.encoding import UNDECODABLE, Encoding
+from actorkit.workflow.attempt.work import AnswerWait, ChildWait, FunctionCall, PartForwarding, Step, Wait, Work
+from actorkit.workflow.events import Answered
+from actorkit.workflow.function.children import Child
+from actorkit.workflow.function.compensations import Compensation, Compensations
+from actorkit.workflow.function.deterministic_loop import DeterministicLoop, function_loop
+from actorkit.workflow.function.step_inputs import Matcher
+from actorkit.workflow.function.variables import Memory
+from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.model.failures import mark_permanent
+from actorkit.workflow.model.outcomes import StepOutcome, decode_rejection
+from actorkit.workflow.model.rejections import as_rejection
+from actorkit.workflow.model.replay_rules import RULES
+from actorkit.workflow.model.step_names import transaction_name
+from actorkit.workflow.model.texts import located_error_text
+from actorkit.workflow.storage.calls import run_entity, run_handler
+
+__all__ = [
+    "Ending",
+    "Failed",
+    "Follower",
+    "FunctionExecution",
+    "FunctionRejected",
+    "NonDeterminismError",
+    "Replaced",
+    "Returned",
+    "current_execution",
+    "leaves",
+]
+
+T = TypeVar("T")
+
+_ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
+_NONE: Final = Encoding(None, "the end of forwarding")
+
+
+class Follower(ABC):
+    """Base class of the objects that can wait for a run's end: a node, a client, or the execution of another run."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
+        """Wait until the run has ended, and return its encoded result and rejection, one of which is empty.
+
+        ``has_ended`` is a hint: it may be False although the run has ended.
+        """
+
+    @abstractmethod
+    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
+        """Wait until the run has answered a request, and return the encoded reply and rejection."""
+
+    async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
+        """Start the run if ``start`` is given, and return its result or raise its rejection."""
+        has_ended = start is None or await start
+        result, rejection = await self.follow(pid, has_ended=has_ended)
+        if rejection:
+            raise decode_rejection(rejection)
+        return reply.decode(result)
+
+
+class NonDeterminismError(Exception):
+    """The stored history does not match the workflow's code. The message names the difference."""
+
+
+class Closed(BaseException):
+    """Raised when a ``finally`` or ``except`` block requests a step in a discarded execution. The step does not run."""
+
+
+class Returned(msgspec.Struct, frozen=True):
+    """The workflow function has returned a value."""
+
+    value: Any
+
+
+class FunctionRejected(msgspec.Struct, frozen=True):
+    """The workflow function was rejected, was cancelled or timed out, and its steps are compensated."""
+
+    rejection: Rejected
+
+
+class Failed(msgspec.Struct, frozen=True):
+    """The workflow function has raised an error other than a rejection. The run is held, without compensation."""
+
+    error: BaseException
+
+
+class Replaced(msgspec.Struct, frozen=True):
+    """The workflow function has called ``run.again``: the run restarts with these arguments and a new history."""
+
+    again: Any
+
+
+Ending: TypeAlias = Returned | FunctionRejected | Failed | Replaced
+
+
+class Again(BaseException):
+    """Raised by ``run.again`` to end the workflow function, so that the run can restart."""
+
+    def __init__(self, again: Any) -> None:
+        super().__init__()
+        self.again = again
+
+
+class FunctionExecution(Follower):
+    """One call of a workflow function, which receives outcomes one at a time."""
+
+    # CPython looks up the attributes and methods of an object much more slowly once its dict has 30 keys.
+    __slots__ = (
+        "__weakref__",
+        "_abandoned_waits",
+        "_awaiting",
+        "_claim",
+        "_context",
+        "_counts",
+        "_defect_at",
+        "_is_cancelled_late",
+        "_main",
+        "_matcher",
+        "_memory",
+        "attached",
+        "attributes",
+        "began_attributes",
+        "committed",
+        "committed_after",
+        "compensations",
+        "defect",
+        "depends_on",
+        "ending",
+        "fork_points",
+        "function",
+        "handle",
+        "is_closed",
+        "is_forked",
+        "last_step",
+        "loop",
+        "name",
+        "newly_abandoned",
+        "newly_asked",
+        "on_answer",
+        "on_publish",
+        "on_rewind",
+        "open",
+        "outcome_count",
+        "permits",
+        "rules",
+        "seed",
+        "started",
+        "suspended",
+        "trace",
+        "waits",
+        "waits_changes",
+        "winds_up_since",
+    )
+
+    def __init__(
+        self,
+        name: str,
+        now_us: int,
+        *,
+        rules: int = RULES,
+        trace: Trace = NO_TRACE,
+        is_replaying: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """Create an execution of the run ``name`` (``workflow/id``), which began at ``now_us``.
+
+        ``rules`` is the version of the run's replay rules.
+        """
+        self.name = name
+        self.rules = rules
+        self.loop = DeterministicLoop(self, name, rules)
+        self.loop.now_us = now_us
+        self.loop.on_clock = self.look_at_clock
+        self.loop.on_error = self._note_error
+        self.outcome_count = 0
+        """The number of outcomes that were delivered to the workflow function."""
+        self.depends_on = 0
+        """The number of outcomes that must be stored before the next requested step starts."""
+        self.committed = False
+        """True once the function has called ``run.commit()``. Later steps start only when the commit is stored."""
+        self.committed_after = 0
+        """The number of outcomes that were delivered before the commit."""
+        self.ending: Ending | None = None
+        self.winds_up_since: int | None = None
+        """The value of ``outcome_count`` when the function was first cancelled or ended. ``None`` until then."""
+        self.last_step: Step[Any] | None = None
+        """The step that the workflow last awaited or got an outcome from. It is never a compensation.
+
+        The run's status shows this step.
+        """
+        self.open: dict[tuple[str, int], Step[Any]] = {}
+        """The requested steps that have no outcome yet. A cancelled ``run.wait`` is not included."""
+        self.waits: dict[tuple[str, bytes], dict[Step[Any], int]] = {}
+        """The pending ``run.wait`` steps, grouped by the signal's name and the hash of its subject (``about=``).
+
+        Each step maps to a number that orders the steps by age.
+        """
+        self.waits_changes = 0
+        """A counter that grows whenever ``waits`` changes."""
+        self.started: dict[PersistenceId, Step[Any]] = {}
+        """The child runs that this run has started, each with the step that started it."""
+        self.compensations = Compensations()
+        self.defect: BaseException | None = None
+        """The newest error that would hold the run if nothing caught it."""
+        self.on_publish: Callable[[bytes, str], None] = _nothing
+        """Called with each part that the function publishes, and its channel."""
+        self.on_answer: Callable[[Answered, bool], None] = _nothing
+        """Called with each answer to a request, and with False if the answer is void in case the run is held."""
+        self.began_attributes: dict[str, str] | None = None
+        self.attributes: dict[str, str | None] | None = None
+        """All that the function has passed to ``run.set_attributes``. Each change makes a new dict."""
+        self.fork_points: dict[int, Callable[[], None]] | None = None
+        """In a fork, the callbacks that change the run's identity, by the number of outcomes. See ``fork_points``."""
+        self.is_forked = False
+        """True while the function has the identity of a fork, which may share children with its original."""
+        self.is_closed = False
+        self.function: Callable[..., Any] | None = None
+        """The workflow function that this execution runs."""
+        self.handle: object = None
+        """The ``Run`` that the function was given."""
+        self.seed = 0
+        """The number that identifies the run's current history. ``again``, ``replace`` and some rewinds change it."""
+        self.attached: dict[object, object] = {}
+        """The state that cluster-wide limits and LLM agents keep for this execution."""
+        self.on_rewind: list[Callable[[], None]] = []
+        """Callbacks to run on the workflow's event loop when a rewind has given back all the run's permits."""
+        self.permits: set[object] = set()
+        """The blocks under a limit that the function has entered."""
+        self.suspended: set[object] = set()
+        """The permits that the run must acquire again after a rewind. Steps in the blocks that they guard must wait."""
+        self.newly_asked: list[Step[Any]] = []
+        self.newly_abandoned: list[Step[Any]] = []
+        self._abandoned_waits: dict[tuple[str, int], bytes] = {}
+        """The ``run.wait`` steps that were cancelled, each with the hash of its subject (``about=``).
+
+        An earlier release delivered signals to such steps, and its histories must still replay.
+        """
+        self._awaiting: dict[asyncio.Future[Any], Step[Any]] = {}
+        """The steps that the function can still abandon, by their futures."""
+        self._counts: dict[str, int] = {}
+        self._claim: Compensation | None = None
+        """The compensation that ``run.do`` has registered for the next step to be requested."""
+        self._defect_at = -1
+        self._is_cancelled_late = False
+        """True if a cancellation arrived while the run was finishing its tasks and compensations.
+
+        The workflow function itself had already ended by then.
+        """
+        self.trace = trace
+        self._context = Context()
+        self._context.run(ambient.set, trace)
+        if tracing.tracer is not None:
+            self._context.run(tracing.tracer.enter_workflow, trace, is_replaying)
+        self._main: asyncio.Task[Any] | None = None
+        self._memory: Memory | None = None
+        self._matcher: Matcher | None = None
+
+    @property
+    def memory(self) -> Memory:
+        """Finds the workflow function's variables. It is used to check that closures and tools do not change them."""
+        if self._memory is None:
+            self._memory = Memory(self.function)
+        return self._memory
+
+    # ---------------------------------------------------------------------------------------- called by the coordinator
+
+    def run(self, coroutine: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
+        """Run the workflow function until it waits. If the run is ``cancelled`` already, none of its code runs."""
+        self._main = self.loop.create_task(coroutine, context=self._context.copy())
+        self._main.add_done_callback(self._returned, context=self._context.copy())
+        if cancelled:
+            self.outcome_count = self.depends_on = 1
+            self._main.cancel()
+        self._run_until_waiting()
+
+    def deliver(self, outcome: StepOutcome, *, runs: bool = True) -> None:
+        """Deliver one outcome and, if ``runs`` is set, run the workflow function until it waits again.
+
+        Raises ``NonDeterminismError`` if the function does not expect this outcome.
+        """
+        loop, main = self.loop, self._main
+        assert main is not None
+        self.outcome_count += 1
+        if outcome.at_us <= loop.now_us - AHEAD_FROM_US:
+            loop.ahead_us = loop.now_us - outcome.at_us
+        elif loop.ahead_us and not (outcome.is_time and outcome.at_us == loop.next_timer_us):
+            # A timer that was due early has its own time, and not that of the wall clock.
+            loop.ahead_us = 0
+        loop.now_us = max(loop.now_us, outcome.at_us)
+        repeatable = False
+        step: Step[Any] | None = None
+        if not outcome.digest and outcome.is_time:
+            if not loop.pass_time(msgspec.msgpack.decode(outcome.reply, type=int) if outcome.reply else loop.now_us):
+                raise self.mismatch("the history has a timer here, but the code does not sleep")
+        elif not outcome.digest and outcome.is_cancel:
+            self._wind_up()
+            self._is_cancelled_late = not main.cancel()
+        elif not outcome.digest and outcome.is_rewind:
+            self.seed = msgspec.msgpack.decode(outcome.reply, type=int)
+            for renew in self.on_rewind:
+                loop.call_soon(renew, context=self._context)
+        elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
+            step = self.open.pop((outcome.name, outcome.number), None)
+            if step is None or not step.has_digest(outcome.digest):
+                raise self.mismatch(self._difference(outcome, step))
+            if step.request is not None:
+                self._matcher = self._matcher or Matcher()
+                if difference := self._matcher.difference(outcome, step.request):
+                    raise self.mismatch(difference)
+            repeatable = step.is_repeatable(outcome)
+            self._complete(step, outcome)
+        if self.fork_points:
+            self.fork_points.pop(self.outcome_count, _nothing)()
+        if not main.done():
+            self.last_step = step or next(reversed(self.open.values()), self.last_step)
+        if not repeatable or self._waits_for_more():
+            self.depends_on = self.outcome_count
+        if runs:
+            self._run_until_waiting()
+
+    def suppose(self, step: Step[Any], value: object) -> None:
+        """Give a step a made-up result, and continue the workflow function. Only for the trials in ``defects``."""
+        del self.open[step.name, step.number]
+        step.future.set_result(value)
+        self._run_until_waiting()
+
+    def asked(self) -> list[Step[Any]]:
+        """Return the unfinished steps that the workflow function has requested since this method was last called."""
+        asked, self.newly_asked = self.newly_asked, []
+        return [step for step in asked if step.outcome is None]
+
+    def abandoned(self) -> list[Step[Any]]:
+        """Return the unfinished steps that the workflow has stopped awaiting since this method was last called.
+
+        A cancelled ``run.wait`` is not included.
+        """
+        abandoned, self.newly_abandoned = self.newly_abandoned, []
+        return [step for step in abandoned if step.outcome is None]
+
+    def close(self) -> None:
+        """Drop the execution from memory."""
+        self.is_closed = True
+        self.on_publish = self.on_answer = _nothing
+        self.loop.drop()
+        self.compensations.drop()
+        self._awaiting.clear()
+        for collection in (self.open, self.waits, self.started, self.attached, self.newly_asked, self.newly_abandoned):
+            collection.clear()
+        self.on_rewind, self.suspended, self.permits = [], set(), set()
+        self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = self.fork_points = None
+
+    def _waits_for_more(self) -> bool:
+        """Return True if another step or a timer is pending. Its outcome could then have come before the newest one."""
+        return bool(self.open) or self.loop.next_timer_us is not None
+
+    def _complete(self, step: Step[Any], outcome: StepOutcome) -> None:
+        step.outcome = outcome
+        future = step.future
+        future.remove_done_callback(self._awaited)
+        self._awaiting.pop(future, None)
+        if type(step.work) is Wait:
+            self._end_wait(step, step.work)
+        if outcome.rejection:
+            if step.surely_rejected:
+                self.compensations.needless(step)
+            if not future.done():
+                future.set_exception(decode_rejection(outcome.rejection))
+        else:
+            try:
+                step.value = step.reply.decode(outcome.reply)
+            except UNDECODABLE as error:
+                raise NonDeterminismError(
+                    f"The stored result of {step.key} does not match its current return type: {error}"
+                ) from error
+            if not future.done():
+                future.set_result(step.value)
+        if step.outcome_future is not None:
+            step.outcome_future.set_result(None)
+
+    def _awaited(self, future: asyncio.Future[Any]) -> None:
+        step = self._awaiting.pop(future, None)
+        if step is None or not future.cancelled() or self.is_closed:
+            return
+        if isinstance(step.work, Wait):
+            del self.open[step.name, step.number]
+            self._abandoned_waits[step.name, step.number] = step.digest
+            self.compensations.needless(step)
+            self._end_wait(step, step.work)
+        else:
+            self.newly_abandoned.append(step)
+
+    def _end_wait(self, step: Step[Any], wait: Wait) -> None:
+        same = self.waits[wait.signal, wait.about]
+        del same[step]
+        if not same:
+            del self.waits[wait.signal, wait.about]
+        self.waits_changes += 1
+
+    def mismatch(self, difference: str) -> NonDeterminismError:
+        """Return a ``NonDeterminismError`` that describes ``difference`` between the history and the code.
+
+        If the function has raised an exception that may be the cause, the message names it.
+        """
+        if isinstance(self.ending, Failed):
+            return NonDeterminismError(
+                f"The replay failed before the end of the history: {located_error_text(self.ending.error)}"
+            )
+        if self.defect is not None:
+            return NonDeterminismError(
+                f"The replay raised {located_error_text(self.defect)}, and then {difference}. Fix that error if it is "
+                "new. Otherwise restore the code, or branch on run.version."
+            )
+        return NonDeterminismError(f"Non-determinism: {difference}. Restore the code, or branch on run.version.")
+
+    def _difference(self, outcome: StepOutcome, step: Step[Any] | None) -> str:
+        if step is not None:
+            return f"{step.key} is called with other arguments than the first time"
+        waits = ", ".join(step.key for step in self.open.values()) or "nothing"
+        return f"the history has an outcome of {outcome.key}, but the code waits for {waits}"
+
+    def _run_until_waiting(self) -> None:
+        try:
+            self.loop.run_until_waiting()
+        except Exception as error:  # noqa: BLE001 - for example from a callback that the function has added to a future
+            self.ending = Failed(error)
+
+    # ---------------------------------------------------------------------------------- called by the workflow function
+
+    def look_at_clock(self) -> None:
+        """Record that the workflow function has read the time. Its next step must wait until all outcomes are saved."""
+        self.depends_on = self.outcome_count
+
+    def check_place(self, call: str) -> None:
+        """Raise ``RuntimeError`` unless the caller is this execution's workflow function."""
+        if function_loop() is not self.loop:
+            raise _misplaced(call)
+
+    def publish(self, part: bytes, channel: str) -> None:
+        """Publish a part that the workflow function has passed to ``actorkit.publish``."""
+        # Earlier rules dropped such parts. A replay skips as many parts as are stored, so it would skip the wrong ones.
+        if self.rules > 2:
+            self.on_publish(part, channel)
+
+    def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
+        """Register an entity call or a transaction as a step. The future gets its reply or its rejection."""
+        if self.is_closed:
+            call.close()
+            raise Closed
+        if call.progress != "made":
+            raise RuntimeError(
+                f"{call!r} was already awaited, sent or closed. Call the method again to make a new call."
+            )
+        call.progress = "queued"
+        if call.key is not None:
+            raise TypeError(f"{call!r} is a workflow step, which has an idempotency key of its own. Remove the key.")
+        signature = call.handler.signature
+        name = transaction_name(call) if call.handler.kind.is_transaction else f"{call.pid}.{call.handler.name}"
+        step = self.begin_step(name, signature.digest(call.args), call, signature.reply)
+        call.future = step.future
+        if call.handler in _start_handlers() and call.args[0] is not None:
+            self.started[call.pid] = step
+        return step.future
+
+    def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]:
+        """Register a step that the workflow function requests, and return it. The coordinator starts it later."""
+        if self.is_closed:
+            raise Closed
+        loop = self.loop
+        if function_loop() is not loop:
+            raise _misplaced(name)
+        if isinstance(work, FunctionCall) and (work.attempts is not None or work.on is not None):
+            # The run's next owner can count an attempt, or find it on a worker, only if the history leads to this step.
+            self.depends_on = self.outcome_count
+        number = self._counts[name] = self._counts.get(name, 0) + 1
+        step: Step[Any] = Step(name, number, digest, work, reply, loop.create_future(), self.depends_on)
+        step.asked_at, step.committed = self.outcome_count, self.committed
+        if isinstance(work, FunctionCall) or not isinstance(work, Call):
+            trace = capture.trace()
+        else:
+            trace, step.is_command = work.trace, work.handler.kind.writes
+        # A call may have been made outside of the function, where the context is that of another caller.
+        step.trace = trace if trace.correlation == self.trace.correlation else self.trace
+        if step.trace.trace_parent != self.trace.trace_parent and not step.trace.is_sampled:
+            # A replay is not sampled, but the steps that it leaves open are.
+            step.trace = msgspec.structs.replace(step.trace, trace_parent=self.trace.trace_parent)
+        step.future.add_done_callback(self._awaited, context=self._context)
+        self.open[name, number] = self._awaiting[step.future] = step
+        self.newly_asked.append(step)
+        if isinstance(work, Wait):
+            self.waits_changes += 1
+            self.waits.setdefault((work.signal, work.about), {})[step] = self.waits_changes
+        elif (error := loop.handled_error()) is not None:
+            self._asked_in_handler(step, error)
+        if self._claim is not None:
+            self.compensations.begun(self._claim, step)
+            self._claim = None
+        return step
+
+    def _asked_in_handler(self, step: Step[Any], error: BaseException) -> None:
+        step.in_handler = True
+        self._note_error(error)
+        if self.defect is not None and self._defect_at == self.outcome_count:
+            trace = self.defect.__traceback__
+            step.suspect = step.label, type(self.defect), trace and (trace.tb_frame.f_code, trace.tb_lineno)
+
+    def _note_error(self, error: BaseException) -> None:
+        defect = next((each for each in leaves(error) if _is_defect(each)), None)
+        if defect is not None:
+            self.defect, self._defect_at = defect, self.outcome_count
+
+    async def forward_parts(self, pid: PersistenceId, channel: str, into: str) -> None:
+        """Republish the parts of the run ``pid`` in this run, until that run has ended."""
+        await self.begin_step(
+            f"{pid} relayed", f"{channel}\n{into}".encode(), PartForwarding(pid, channel, into), _NONE
+        ).future
+
+    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
+        """Wait for the end of another run."""
+        ending: tuple[bytes, bytes] = await self.begin_step(
+            f"{pid} ends", b"", ChildWait(pid, has_ended), _ENDING
+        ).future
+        return ending
+
+    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
+        step = self.begin_step(f"{pid} answers", b"", AnswerWait(pid, receipt), _ENDING)
+        return cast("tuple[bytes, bytes]", await step.future)
+
+    async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
+        if self.rules == 1:
+            return await super().result(pid, start, reply)
+        claim = self._claim
+        child = Child(self, pid, reply, is_compensated=claim is not None)
+        if claim is not None:
+            claim.child = child
+        try:
+            return await child.wait(start)
+        except Rejected:
+            self.compensations.needless(None if claim is None else claim.step)
+            raise
+
+    async def do(self, call: Coroutine[Any, Any, T], undo: Any) -> T:
+        """Await the step ``call``, and register ``undo`` as its compensation.
+
+        The compensation runs if the run fails, or if the function never gets the step's result.
+        """
+        entry = Compensation(undo)
+        if self.committed:
+            call.close()
+            entry.drop()
+            raise RuntimeError(
+                "run.do() cannot be used after commit(), because no compensation runs then. Await the step directly."
+            )
+        self._claim = entry
+        self.compensations.stack.append(entry)
+        result = await call
+        entry.taken = True
+        return result
+
+    def commit(self) -> None:
+        """Drop the compensations of the finished steps, and make the run uncancellable."""
+        if not self.committed:
+            self.committed, self.committed_after = True, self.outcome_count
+        self.compensations.keep_taken()
+
+    # ----------------------------------------------------------------------------------------------------------- ending
+
+    def _returned(self, main: asyncio.Task[Any]) -> None:
+        """Record how the workflow function has ended, cancel its remaining tasks, and run the due compensations."""
+        if self.is_closed:
+            return
+        error = CancelledError() if main.cancelled() else main.exception()
+        ending: Ending
+        if error is None:
+            ending = Returned(main.result())
+        elif isinstance(error, Again):
+            ending = Replaced(error.again)
+        elif (rejection := _rejection_of(error)) is None:
+            self.ending = Failed(error)
+            return
+        elif self.committed:
+            self.ending = Failed(
+                RuntimeError(f"The run was rejected after commit(), so it cannot be compensated: {rejection}")
+            )
+            return
+        else:
+            ending = FunctionRejected(rejection)
+        self._conclude(ending)
+
+    def _conclude(self, ending: Ending) -> None:
+        compensate_all = isinstance(ending, FunctionRejected)
+        self._wind_up()
+        if (
+            self.loop.tasks
+            or self.loop.generators
+            or any(compensate_all or not each.taken for each in self.compensations.stack)
+        ):
+            unwinding = self.loop.create_task(self._unwind(ending))
+            unwinding.add_done_callback(lambda task: self._unwound(task, ending))
+        else:
+            self.ending = ending
+
+    def _wind_up(self) -> None:
+        if self.winds_up_since is None:
+            self.winds_up_since = self.outcome_count
+
+    def _unwound(self, unwinding: asyncio.Task[None], ending: Ending) -> None:
+        if not self.is_closed:
+            error = None if unwinding.cancelled() else unwinding.exception()
+            if error is None and self._is_cancelled_late and not isinstance(ending, FunctionRejected):
+                # The function had ended before the cancellation reached it, but the entity has accepted the
+                # cancellation.
+                self._conclude(FunctionRejected(RunCancelled("the run was cancelled")))
+            else:
+                self.ending = ending if error is None else Failed(error)
+
+    async def _unwind(self, ending: Ending) -> None:
+        """Cancel the remaining tasks, and run the compensations that are due, newest first."""
+        loop = self.loop
+        left = [task for task in loop.tasks if task is not asyncio.current_task() and task not in loop.cleanups]
+        for task in left:
+            task.cancel()
+        if left:
+            await asyncio.wait(left)
+        await loop.finish_cleanups()
+        await self.compensations.run(ending.rejection if isinstance(ending, FunctionRejected) else None)
+        await loop.finish_cleanups()
+
+
+@cache
+def _start_handlers() -> tuple[Handler, ...]:
+    """Return the handlers of the commands that start another run, if their first argument is a ``Beginning``."""
+    runs = run_entity()
+    return run_handler(runs.start), run_handler(runs.replace), run_handler(runs.start_with), run_handler(runs.request)
+
+
+def _nothing(*_: object) -> None:
+    pass
+
+
+def _misplaced(call: str) -> RuntimeError:
+    error = RuntimeError(
+        f"{call} was called outside of its workflow function. Call it only there, and not in a step or after the run."
+    )
+    mark_permanent(error)
+    return error
+
+
+def current_execution() -> FunctionExecution | None:
+    """Return the execution of the workflow function that is running, or ``None`` outside of one."""
+    loop = function_loop()
+    return None if loop is None else loop.owner  # type: ignore[return-value]
+
+
+def _rejection_of(error: BaseException) -> Rejected | None:
+    """Convert an error of the workflow function to the run's rejection. Return ``None`` if the error is a bug."""
+    errors = [as_rejection(each) for each in leaves(error)]
+    for each in errors:
+        if not isinstance(each, Rejected | TimeoutError | CancelledError):
+            return None
+    first = next((each for each in errors if isinstance(each, Rejected)), errors[0])
+    if isinstance(first, Rejected):
+        return first
+    return RunCancelled("the run was cancelled") if isinstance(first, CancelledError) else RunCancelled("time was up")
+
+
+def _is_defect(error: BaseException) -> bool:
+    return isinstance(error, Exception) and not isinstance(as_rejection(error), Rejected | TimeoutError)
+
+
+def leaves(error: BaseException) -> Iterator[BaseException]:
+    """Yield the errors in an exception group, recursively, or else the error itself."""
+    if isinstance(error, BaseExceptionGroup):
+        for each in cast("BaseExceptionGroup[BaseException]", error).exceptions:
+            yield from leaves(each)
+    else:
+        yield error

@@ -1,0 +1,164 @@
+"""One node's copy of the list of paused workflows.
+
+A node that *follows* the list puts the version of its copy into its heartbeats. A node that sees another version there
+reads the list, and follows it from then on. It also reads the list when it acquires a shard, because the list's owner
+may have died before its next heartbeat. A pause does not wait for a node that is excluded from the cluster, so a node
+that has lost all its shards reads the list before it executes a run again.
+
+In a partitioned journal, the heartbeats also carry the names of the paused workflows. While the list's partition is
+silent, a node that starts takes them from the other nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+import msgspec
+import structlog
+
+from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Status
+from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown
+from actorkit.journal.partitioned.bulkheads import Outages
+from actorkit.persistence.commands import Method
+from actorkit.sharding.region import Region
+from actorkit.workflow.model.texts import storable
+from actorkit.workflow.storage.pause_list import PAUSE_LIST, PauseList
+from actorkit.workflow.storage.stored_state import stored_state
+
+__all__ = ["Pauses"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+_FACT: Final = "pauses"
+_NAMES_FACT: Final = "paused"
+_UNKNOWN_REASON: Final = "The reason cannot be read at present."
+_OUTAGE_RETRY_S: Final = 1.0
+_RETRY_S: Final = 0.1
+_SPREAD_MAX_S: Final = 30.0
+
+
+class Pauses:
+    """Knows which workflows are paused, and pauses or resumes one in the whole cluster."""
+
+    def __init__(
+        self,
+        region: Region,
+        cluster: Cluster,
+        begin_task: Callable[[Coroutine[Any, Any, None]], object],
+        changed: Callable[[bool], None],
+    ) -> None:
+        """``changed`` is called when the copy has changed, with True if stored runs may have to be executed."""
+        self._region = region
+        self._cluster = cluster
+        self._begin_task = begin_task
+        self._changed = changed
+        self._outages = Outages(region.services.store)
+        self.paused: dict[str, str] = {}
+        """The reason for each paused workflow."""
+        self.is_known = True
+        """False until a node that has just started or rejoined has read the list. No run may execute meanwhile."""
+        self._changes = -1
+        """The version of the copy, or -1 before the first read."""
+        self._is_reading = self._is_outdated = self._has_served = self._has_lost_all = False
+        if cluster.myself.owns:
+            cluster.on_heartbeat.append(self._compare)
+
+    def served(self) -> None:
+        """Take note that this node has acquired a shard."""
+        if self._has_lost_all:
+            self.is_known = self._has_lost_all = False
+        if self._changes >= 0 or self._is_reading or self._region.services.features.was_used("steering"):
+            self.is_known &= self._has_served or self._changes >= 0
+            self.read()
+        self._has_served = True
+
+    def evicted(self) -> None:
+        """Take note that this node has lost a shard."""
+        self._has_lost_all |= not any(shard.epoch for shard in self._region.shards)
+        if self._has_lost_all and self._outages.are_possible:
+            self._cluster.share(_NAMES_FACT, "")
+
+    def learn(self) -> None:
+        """Make ``is_known`` true, in the background."""
+        if not self._is_reading:
+            self.read()
+
+    def _learn_from_others(self) -> None:
+        facts = filter(None, self._cluster.facts_of_owners(_NAMES_FACT))
+        if copies := [msgspec.json.decode(fact, type=tuple[int, list[str]]) for fact in facts]:
+            changes, names = max(copies)
+            if changes > self._changes:
+                self.paused, self._changes = dict.fromkeys(names, _UNKNOWN_REASON), changes
+            self.is_known = True
+            self._share()
+            self._changed(True)
+
+    def _share(self) -> None:
+        self._cluster.share(_FACT, str(self._changes))
+        if self._outages.are_possible and self.is_known and not self._has_lost_all:
+            self._cluster.share(_NAMES_FACT, msgspec.json.encode((self._changes, list(self.paused))).decode())
+        self._cluster.look()
+
+    def _compare(self) -> None:
+        if not self.is_known and self._outages.of_streams([str(PAUSE_LIST)]):
+            self._learn_from_others()
+        if any(int(fact) != self._changes for fact in self._cluster.facts_of_owners(_FACT)):
+            self.read()
+
+    def read(self) -> None:
+        """Bring the copy up to date, in the background."""
+        self._is_outdated = True
+        if not self._is_reading:
+            self._is_reading = True
+            self._begin_task(self._read())
+
+    async def _read(self) -> None:
+        while self._is_outdated:
+            self._is_outdated = False
+            try:
+                state = await stored_state(self._region.services.store, PauseList, str(PAUSE_LIST))
+            except JournalError as error:
+                _log.warning("workflow.nothing_read", why=str(error))
+                self._is_outdated = True
+                await asyncio.sleep(_OUTAGE_RETRY_S if self._outages.silent() else _RETRY_S)
+                continue
+            learns = not self.is_known and not self._is_outdated
+            if learns or (state.changes, state.paused) != (self._changes, self.paused):
+                wakes = learns or bool(self.paused.keys() - state.paused.keys())
+                self.paused, self._changes, self.is_known = state.paused, state.changes, self.is_known or learns
+                self._share()
+                self._changed(wakes)
+        self._is_reading = False
+
+    async def change(self, workflow: str, reason: str | None, idempotency_key: str | None = None) -> None:
+        """Pause a workflow, or resume it if ``reason`` is ``None``. Return once every node acts on that."""
+        change = self._method("change").options(idempotency_key=idempotency_key)
+        if why_not := await self._region.services.features.turn_on("steering"):
+            raise ConfigurationError(why_not)
+        # All nodes follow the list before it changes. The change then spreads even if this process dies.
+        await self._spread(workflow)
+        await change(workflow, None if reason is None else storable(reason))
+        await self._spread(workflow)
+
+    async def _spread(self, workflow: str) -> None:
+        cluster = self._cluster
+        try:
+            async with asyncio.timeout(_SPREAD_MAX_S):
+                while True:
+                    changes = await self._method("announce")()
+                    owners = [each.node for each in cluster.members if each.owns and each.status is not Status.LEAVING]
+                    copies = [int(fact) for fact in cluster.facts_of_owners(_FACT)]
+                    copies += [self._changes] if cluster.myself.node in owners else []
+                    if len(copies) >= len(owners) and all(each >= changes for each in copies):
+                        return
+                    cluster.look()
+                    await asyncio.sleep(_RETRY_S)
+        except TimeoutError:
+            why = f"a node has not read the list of paused workflows within {_SPREAD_MAX_S:g} s"
+            raise OutcomeUnknown(f"workflow {workflow}", why) from None
+
+    def _method(self, name: str) -> Method[..., Any]:
+        return Method(self._region, PAUSE_LIST, self._region.handler(PAUSE_LIST.type, name), None, None)

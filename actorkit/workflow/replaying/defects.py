@@ -1,0 +1,77 @@
+"""Decides whether a step in an ``except`` or ``finally`` block is reached only because of a bug.
+
+A *defect* is an error that is no rejection. It holds the run without compensation, and the fixed code continues from
+the history. A cleanup step that ran while the defect propagated would reverse some effect, and the fixed code would not
+request that step at that point. But Python cannot say whether an error will be caught further up. So the run is
+replayed in a throw-away execution, in which the cleanup steps return at once. If the same error then ends the function,
+the steps do not run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NoReturn
+
+from actorkit.workflow.events import Began
+from actorkit.workflow.function.execution import Failed, FunctionExecution, NonDeterminismError, leaves
+from actorkit.workflow.replaying.replay import HistoryReader, replay
+
+__all__ = ["escaping_defect"]
+
+_CLEANUPS_MAX: Final = 100
+
+
+class _Unknown:
+    """A placeholder for a step's result in a trial replay. Comparing it or testing its truth raises ``LookupError``."""
+
+    def _unknown(self, *_: object) -> NoReturn:
+        raise LookupError("the result is unknown")
+
+    __bool__ = __eq__ = __ne__ = __hash__ = _unknown  # pyright: ignore[reportAssignmentType]
+
+
+async def escaping_defect(
+    read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution]
+) -> BaseException | None:
+    """Use trial replays to find an error that will hold the run, and return it. Return ``None`` if none is found.
+
+    The error must end the workflow function whatever the steps in its ``except`` and ``finally`` blocks return. Each
+    trial calls ``read`` to get a reader of the history, and ``start`` to get a new execution.
+    """
+    error: BaseException | None = None
+    # No object can notice ``is None``, so that result gets a trial of its own.
+    for result in (_Unknown(), None):
+        error = await _trial(read(), start, result)
+        if error is None:
+            break
+    return error
+
+
+async def _trial(
+    reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution], result: object
+) -> BaseException | None:
+    made: list[FunctionExecution] = []
+
+    def started(began: Began, cancelled: bool) -> FunctionExecution:
+        made.append(start(began, cancelled))
+        return made[0]
+
+    try:
+        await replay(reader, started)
+        return _finish(made[0], result)
+    except NonDeterminismError:
+        return None
+    finally:
+        for execution in made:
+            execution.close()
+
+
+def _finish(execution: FunctionExecution, result: object) -> BaseException | None:
+    defect = execution.defect
+    for _ in range(_CLEANUPS_MAX):
+        for step in execution.asked():
+            if execution.ending is None and step.in_handler and not step.is_abandoned:
+                execution.suppose(step, result)
+    ending = execution.ending
+    escapes = isinstance(ending, Failed) and any(each is defect for each in leaves(ending.error))
+    return defect if escapes else None

@@ -1,0 +1,159 @@
+"""Reads the current history of a run from the journal, and replays it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from actorkit.errors import JournalUnavailable
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Journal
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Resumed, Rewound
+from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.model.causes import trace_of_run
+from actorkit.workflow.model.messages import HistorySummary
+from actorkit.workflow.model.outcomes import OVERTAKING, StepOutcome, decode_outcomes
+from actorkit.workflow.replaying.fork_points import new_run
+from actorkit.workflow.replaying.history_reads import HistoryReads
+from actorkit.workflow.run_context import Run
+from actorkit.workflow.storage.entity import RUN_CODEC
+
+__all__ = ["HistoryReader", "prepare", "replay"]
+
+_PAGE_EVENTS: Final = 1_000
+_OUTCOMES_AT_ONCE: Final = 200
+"""The number of outcomes that a replay delivers before it yields to the event loop."""
+
+
+class HistoryReader:
+    """Reads the current history of one run, once. Its attributes are complete when ``outcomes`` is exhausted."""
+
+    def __init__(self, journal: Journal | HistoryReads, stream: str, summary: HistorySummary) -> None:
+        self._journal = journal
+        self._stream = stream
+        self._summary = summary
+        self.began: Began
+        """The history's first event. It is set once ``outcomes`` has yielded its first item or ended."""
+        self.attempts: dict[str, Attempts] = {}
+        self.compensations: dict[str, str] = {}
+        """Maps the key of each step that ever had a compensation to the compensation's name.
+
+        The name is empty if the compensation is no longer pending.
+        """
+        self.dropped: dict[str, bytes] = {}
+        """Maps the key of each step that a rewind has dropped to the hash of the step's original inputs."""
+        self.dropped_ends: dict[str, bytes] = {}
+        """The child runs' results that a rewind has dropped. Each is listed under the name of the step that awaited it.
+        """
+        self.committed_after: int | None = None
+
+    async def outcomes(self) -> AsyncGenerator[StepOutcome]:
+        """Yield the history's outcomes in order, without those that a rewind has dropped."""
+        summary = self._summary
+        after, data, count, rewinds = summary.began_at - 1, b"", 0, summary.rewinds
+        while after < summary.version:
+            limit = min(_PAGE_EVENTS, summary.version - after)
+            page = await self._journal.read_events(self._stream, after=after, limit=limit)
+            if not page.sequences or page.sequences[0] != after + 1:
+                # The run has restarted or ended since the summary was read.
+                raise JournalUnavailable(
+                    f"Event {after + 1} of run {self._stream} is gone. If retention has just removed it, try again. "
+                    "Otherwise run `actorkit journal verify`."
+                )
+            after = page.sequences[-1]
+            for kind, payload in zip(page.kinds, page.payloads, strict=True):
+                # A command that only sends or reminds leaves a record without an event.
+                event: Any = RUN_CODEC.decode(*kind, payload) if kind[0] else None
+                self._note(event)
+                if isinstance(event, Rewound):
+                    rewinds = rewinds[1:]
+                elif isinstance(event, Progressed):
+                    data += event.outcomes
+                    if not event.count:
+                        continue
+                    for outcome in decode_outcomes(data):
+                        if rewinds and count >= min(rewinds):
+                            exact = b"" if outcome.request is None else outcome.request.exact
+                            self.dropped.setdefault(outcome.key, outcome.digest + exact)
+                            if outcome.name.endswith(" ends") and not outcome.digest and not outcome.rejection:
+                                self.dropped_ends[outcome.name] = outcome.reply
+                        else:
+                            count += 1
+                            yield outcome
+                    data = b""
+
+    def _note(self, event: object) -> None:
+        if isinstance(event, Progressed):
+            self.attempts.update((each.step, each) for each in event.attempts)
+            self.compensations.update(event.compensations)
+        elif isinstance(event, Began):
+            self.began = event
+        elif isinstance(event, Committed):
+            self.committed_after = event.after
+        elif isinstance(event, Rewound):
+            self.attempts.clear()
+        elif isinstance(event, Resumed):
+            for step, each in self.attempts.items():
+                if each.is_exhausted:
+                    self.attempts[step] = replace(each, failed=0, interrupted=0, is_exhausted=False, due_us=0)
+                elif each.due_us:
+                    self.attempts[step] = replace(each, due_us=0)
+
+
+def prepare(
+    workflow: Workflow[Any, Any], pid: PersistenceId, rules: int, began: Began, is_replaying: Callable[[], bool]
+) -> tuple[FunctionExecution, Coroutine[Any, Any, Any]]:
+    """Return a new execution, and the workflow function's coroutine for it to run.
+
+    Raises ``NonDeterminismError`` if the run's version or arguments do not match the code.
+    """
+    if began.version > workflow.version:
+        raise NonDeterminismError(
+            f"The run has version {began.version}, and this node has version {workflow.version} of {workflow.name}. "
+            "It waits for a node with the newer code."
+        )
+    stream = str(pid)
+    trace = trace_of_run(stream, began.cause)
+    execution = FunctionExecution(stream, began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
+    execution.function, execution.began_attributes = workflow.function, began.attributes
+    try:
+        # A fork always has an attribute, so most runs save the call.
+        run = new_run(execution, pid, began) if began.attributes else Run(execution, pid.id, began.version, began.seed)
+        digest = began.sent_digest if workflow.has_versions else began.digest
+        return execution, workflow.body(run, began.arguments, digest)
+    except TypeError as error:
+        raise NonDeterminismError(
+            f"The run cannot continue, because its arguments do not fit the code: {error}"
+        ) from error
+
+
+async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution]) -> None:
+    """Deliver the stored history to a new execution. Stop early if the execution is closed.
+
+    ``start`` creates and runs the execution. Its second argument is True if the run was cancelled before it began.
+    Raises ``NonDeterminismError`` if the code does not match the history.
+    """
+    outcomes = reader.outcomes()
+    try:
+        outcome = await anext(outcomes, None)
+        never_began = outcome is not None and outcome.is_cancel and not outcome.number
+        execution = start(reader.began, never_began)
+        if never_began:
+            outcome = await anext(outcomes, None)
+        while outcome is not None and not execution.is_closed:
+            if execution.ending is not None and not outcome.is_rewind:
+                raise execution.mismatch(f"the code has returned, but the history has an outcome of {outcome.key}")
+            following = await anext(outcomes, None)
+            if execution.is_closed:
+                return
+            is_overtaken = following is not None and following.number == OVERTAKING and following.is_cancel
+            execution.deliver(outcome, runs=not is_overtaken)
+            if execution.outcome_count % _OUTCOMES_AT_ONCE == 0:
+                await asyncio.sleep(0)
+            outcome = following
+    finally:
+        await outcomes.aclose()

@@ -1,0 +1,130 @@
+"""Rewinds a held run to the point before one of its steps."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actorkit.call_context import capture
+from actorkit.errors import ConfigurationError, Rejected
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Journal
+from actorkit.sharding.region import Region
+from actorkit.workflow.events import PendingSignal
+from actorkit.workflow.model.answers import REQUEST
+from actorkit.workflow.model.outcomes import StepOutcome
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.model.step_names import called, is_transaction, stored_label
+from actorkit.workflow.replaying.replay import HistoryReader
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.stored_output import planned_cuts
+
+__all__ = ["is_step", "listed", "place_of", "rewind"]
+
+_SHOWN_MAX: Final = 10
+_SIGNAL: Final = "signal "
+_OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
+"""The prefixes that identify the steps with which ``limits.permit`` requests and returns permits."""
+_RELAYED: Final = " relayed"
+
+
+async def rewind(
+    region: Region, journal: Journal, pid: PersistenceId, step: str, *, force: bool, key: str | None = None
+) -> list[str]:
+    """Drop the outcome of ``step`` and all later ones, and return the dropped steps. Raises ``Rejected``."""
+    status = await run_call(region, pid, RunEntity.status)
+    if status.phase != Phase.HELD:
+        raise Rejected(
+            f"The run is {status.phase}, and only a held run can be rewound."
+            if status.phase
+            else "There is no run of this id."
+        )
+    summary = await run_call(region, pid, RunEntity.summary)
+    reader = HistoryReader(journal, str(pid), summary)
+    outcomes = [outcome async for outcome in reader.outcomes()]
+    keep = place_of(step, outcomes)
+    if any(keep < segment.until for segment in reader.began.segments or ()):
+        raise Rejected(f"The run has copied {outcomes[keep].key} from its original. Fork from that step instead.")
+    committed_after = reader.committed_after
+    if committed_after is not None and not 0 <= committed_after <= keep:
+        raise Rejected(
+            f"The run has committed, so it cannot go back to {outcomes[keep].key}. Fix its code, or terminate it."
+        )
+    dropped = list(filter(is_step, outcomes[keep:]))
+    acted = [each.key for each in dropped if each.key in reader.compensations or _is_command(region, each)]
+    if acted and not force:
+        raise Rejected(
+            f"Rewinding would drop entity commands or steps with a compensation ({listed(acted)}), whose effects "
+            "would remain. Rewind to a later step, or use force."
+        )
+    if summary.answered_after > keep and not force:
+        raise Rejected(
+            f"The run has answered a request since {outcomes[keep].key}, and its caller keeps that answer. Rewind to a "
+            "later step, or use force."
+        )
+    if not force:
+        await _check_forwarding(region, dropped)
+    signals = tuple(filter(None, map(_signal_of, outcomes[keep:])))
+    cuts = await planned_cuts(journal, str(pid), summary, keep)
+    # An earlier rewind that has returned permits counts too: the history must not go back to a seed that is void.
+    returns_permits = any(outcome.is_rewind or outcome.name.startswith(_OF_LIMITS) for outcome in outcomes)
+    plan = summary.began_at, summary.chain, keep, signals, cuts, returns_permits
+    call = run_call(region, pid, RunEntity.rewind, *plan)
+    call.key, call.trace = key, capture.trace()
+    await call
+    return [outcome.key for outcome in dropped]
+
+
+def is_step(outcome: StepOutcome) -> bool:
+    """Return True for the outcome of a user's step, and False for a timer, a cancellation, a rewind or a permit."""
+    return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(_OF_LIMITS))
+
+
+async def _check_forwarding(region: Region, dropped: list[StepOutcome]) -> None:
+    """Raise ``Rejected`` if a dropped step relays the parts of a removed run. Repeating it would wait for ever."""
+    for name in dict.fromkeys(each.name for each in dropped if each.name.endswith(_RELAYED) and "/" in each.name):
+        other = PersistenceId.parse(name.removesuffix(_RELAYED))
+        if not (await run_call(region, other, RunEntity.status)).phase:
+            raise Rejected(
+                f"Rewinding would relay the parts of {other} again, but that run has been removed. Rewind to a later "
+                "step, start that run again, or use force if the code does not relay it any more."
+            )
+
+
+def place_of(step: str, outcomes: list[StepOutcome]) -> int:
+    """Return the index of the last outcome whose key, name or label is ``step``.
+
+    Raises ``Rejected`` if there is none.
+    """
+    steps = [
+        (place, each) for place, each in enumerate(outcomes) if not (each.is_time or each.is_cancel or each.is_rewind)
+    ]
+    for place, outcome in reversed(steps):
+        if step in (outcome.key, outcome.name, stored_label(outcome)) and step:
+            return place
+    newest = listed([outcome.key for _, outcome in reversed(steps) if is_step(outcome)]) or "none"
+    raise Rejected(f"The run has no finished step {step!r}. Its newest steps are: {newest}")
+
+
+def _is_command(region: Region, outcome: StepOutcome) -> bool:
+    names = called(outcome)
+    try:
+        return region.handler(*names).kind.writes if names else is_transaction(outcome)
+    except ConfigurationError:
+        # This program does not know the class, so the call may have been a command.
+        return True
+
+
+def _signal_of(outcome: StepOutcome) -> PendingSignal | None:
+    """Return the signal or the cancellation that an outcome has consumed, or ``None``."""
+    if outcome.is_cancel:
+        return PendingSignal(0, "", b"", b"", outcome.at_us)
+    # A step function may have such a name too, but it also has a digest.
+    is_request = outcome.name.startswith(REQUEST) and not outcome.digest
+    if is_request or (outcome.name.startswith(_SIGNAL) and is_step(outcome)):
+        return PendingSignal(0, outcome.name.removeprefix(_SIGNAL), outcome.reply, outcome.digest, outcome.at_us)
+    return None
+
+
+def listed(steps: list[str]) -> str:
+    return ", ".join(steps[:_SHOWN_MAX]) + (", ..." if len(steps) > _SHOWN_MAX else "")

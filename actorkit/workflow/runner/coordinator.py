@@ -1,0 +1,853 @@
+"""Coordinates one run in this node's memory, from its start or its replay until it ends, waits or moves away.
+
+The coordinator takes outcomes from the ``StepDispatcher`` and from ``Signals``, delivers them to the
+``FunctionExecution``, and has the ``ProgressSaver`` send them to the run's entity.
+
+A coordinator is never repaired. If the entity has another history than expected, or does not reply, the execution is
+discarded, and a new coordinator replays the run from the journal. The execution of a waiting run may be kept in
+``parking`` for the next coordinator.
+
+**Catching up after a fail-over.** The workflow function runs ahead of the journal: a sequence of entity commands
+proceeds without storing their outcomes, because a repeated command returns its first reply. So after a fail-over, the
+stored history may end before commands that have already taken effect, and nothing records which. The new coordinator
+finds them by running the function on. The function requests the same commands under the same idempotency keys, gets the
+first replies, and registers their compensations. A signal or a cancellation that is delivered during this time could
+send the function down another path. It would then never reissue those commands, and never compensate them. Therefore
+pending signals are held back while the function waits for exactly one entity command and has no timer. Catching up ends
+as soon as it waits for anything else, because the previous owner had to store its progress before it went past such a
+point. It also ends at ``StepDispatcher.surely_new`` outcomes, which is the furthest that any owner runs ahead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain
+from typing import Any, Final, NamedTuple, Unpack, cast
+
+import msgspec
+import structlog
+
+from actorkit._util.unix_time import AHEAD_FROM_US
+from actorkit.errors import CallError, EventError, JournalError, Rejected
+from actorkit.ids import PersistenceId, Trace
+from actorkit.serialization.encoding import UNDECODABLE, check_size
+from actorkit.sharding.shard import Shard
+from actorkit.workflow.attempt.pools import Place
+from actorkit.workflow.attempt.work import Step, Wait
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.events import Answered, Attempts, Began, PendingSignal
+from actorkit.workflow.function.deterministic_loop import NEVER_US
+from actorkit.workflow.function.execution import (
+    Ending,
+    Failed,
+    FunctionExecution,
+    FunctionRejected,
+    NonDeterminismError,
+    Replaced,
+    Returned,
+)
+from actorkit.workflow.function.rewound import AfterRewind
+from actorkit.workflow.function.signals import Signals, waiting_for
+from actorkit.workflow.model.answers import request_id
+from actorkit.workflow.model.identity import scopes_of
+from actorkit.workflow.model.messages import TOO_LONG, Activity, CancelledBefore, HistorySummary, StaleExecution
+from actorkit.workflow.model.outcomes import (
+    CANCELLED,
+    GIVEN_MAX_BYTES,
+    OVERTAKING,
+    StepOutcome,
+    encode_checked_rejection,
+)
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.model.texts import located_error_text, storable
+from actorkit.workflow.output import Channels
+from actorkit.workflow.per_node.cohorts import Stages
+from actorkit.workflow.per_node.services import RunServices
+from actorkit.workflow.replaying.defects import escaping_defect
+from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
+from actorkit.workflow.runner.pooled_steps import ASK_AGAIN_S
+from actorkit.workflow.runner.progress_saver import ProgressFields, ProgressSaver
+from actorkit.workflow.runner.retry_delays import describe_delays
+from actorkit.workflow.runner.step_dispatcher import StepDispatcher
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.status import paused_text
+
+__all__ = ["AGAIN_S", "RunCoordinator"]
+
+_log = structlog.get_logger("actorkit.workflow")
+
+AGAIN_S: Final = 0.1
+"""The delay before a run is replayed again, or a failed read of the journal is retried."""
+_TIMER_MAX_S: Final = 60.0
+"""The longest sleep while a workflow's timer is pending. The wall clock is then read again, in case it was adjusted."""
+_ASKED_LINGER_S: Final = 1.0
+"""A run stays in memory for so long after a request. The next one then shares its commit with its answer."""
+_CHILDREN_MAX: Final = 1_000
+"""A run that waits for more child runs and slots than this stays in memory."""
+_POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
+"""The shortest and the longest interval at which a waiting run polls its child runs.
+
+Polling is needed because a node of release 0.1.1 does not wake the parent when a child ends.
+"""
+_NEVER: Final = 1 << 62
+
+
+@dataclass(slots=True)
+class _Replayed:
+    """The replay state of a run: whether it is replaying now, and which steps were dropped by rewinds.
+
+    It is cached together with the execution of a waiting run.
+    """
+
+    is_replaying: bool = False
+    dropped: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    after_rewind: AfterRewind | None = None
+
+
+class _Parked(NamedTuple):
+    """The suspended workflow function of a waiting run. It is cached, so that the run can wake without a replay."""
+
+    execution: FunctionExecution
+    saver: ProgressSaver
+    replayed: _Replayed
+    attempts: dict[str, Attempts]
+    """The attempts of the steps that wait for a pool."""
+
+    def close(self) -> None:
+        self.replayed.is_replaying = True
+        self.execution.close()
+
+
+class RunCoordinator:
+    """Connects the workflow function of one run to the run's steps, signals and entity, while the run is in memory."""
+
+    def __init__(
+        self,
+        services: RunServices,
+        pid: PersistenceId,
+        shard: Shard,
+        workflow: Workflow[Any, Any],
+        channels: Channels,
+    ) -> None:
+        self._services = services
+        self._pid = pid
+        self._stream = str(pid)
+        self._workflow = workflow
+        self.shard = shard
+        self.channels = channels
+        """The parts that the run has published and not yet stored."""
+        self.is_wanted = False
+        """True if the run's last stored phase is ``running``. A new coordinator must then follow this one."""
+        self.is_live = False
+        """True from the end of the replay until the coordinator saves the run as waiting, held or ended."""
+        self.last_phase = ""
+        """``DONE`` or ``REFUSED`` once the workflow function has returned or was rejected. Empty until then."""
+        fence = shard.number, shard.tenure
+        self._saver = ProgressSaver(services.region, pid, fence, channels)
+        self._steps = StepDispatcher(services, self._stream, fence, self._saver, channels)
+        self._steps.changed, self._steps.proceed_after = self._proceed, self._proceed_after
+        self._signals = Signals()
+        self._execution: FunctionExecution | None = None
+        self._signals_after = _NEVER
+        """Catching up ends once this many outcomes are delivered, so that signals can pass. See ``_is_catching_up``.
+
+        It is set after the entity has rejected a save with ``CancelledBefore``. The next execution then receives the
+        cancellation just before the outcome that made the function commit or return.
+        """
+        self._extended_at = self._replayed_count = 0
+        self._replayed = _Replayed()
+        self._is_woken = False
+        """True if a signal may have arrived since the run was saved as waiting, held or ended."""
+        self._suspects: set[object] = set()
+        """The places where an ``except`` or ``finally`` block has requested a step, possibly because of a bug.
+
+        No step starts until the module ``defects`` has checked these places.
+        """
+        self._checked: set[object] = set()
+        self._is_checking = False
+        self._timer: tuple[int, asyncio.TimerHandle] | None = None
+        self._active_s = services.loop.time()
+        """The event loop's time when the newest outcome was delivered, or when this coordinator was created."""
+        self._last_saved: str = Phase.RUNNING
+        """The phase of the newest save."""
+        self._has_own_pause = False
+        self._resumes = 0
+        self._was_asked = False
+        self._may_park = True
+        """False if a step waits for a retry. Its attempts can change without an outcome, so it needs a replay."""
+        self._steps.is_paused = pid.type in services.pauses.paused
+        self._closed = False
+
+    # ---------------------------------------------------------------------------------------------------- begin and end
+
+    def begin(self, began: Began | None, signals_after: int) -> None:
+        """Start the workflow function from the event ``began``. Without that event, replay it from the journal."""
+        entity = self._services.region.memory.here.get(self._pid)
+        # A signal may have been accepted while the beginning was being stored.
+        if (
+            began is None
+            or began.segments
+            or entity is None
+            or entity.state is None
+            or entity.state.signals
+            or entity.state.pause is not None
+        ):
+            self._signals_after = signals_after
+            self._services.begin_task(self._recover())
+        else:
+            # The entity is still handling its commit, and the user's code must not run inside that.
+            self._proceed_after(self._begin, began)
+
+    def _begin(self, began: Began) -> bool:
+        if self._closed:
+            return False
+        self._saver.began_at = began.at
+        try:
+            self._run(began.rules, began, False)
+        except NonDeterminismError as error:
+            self._hold(str(error))
+            return False
+        self.is_live = True
+        return True
+
+    def close(self, *, cancel: bool = True, parks: bool = False) -> None:
+        """Remove the run from memory.
+
+        With ``cancel``, cancel its running step functions. With ``parks``, cache the suspended workflow function.
+        """
+        if self._closed:
+            return
+        self._closed, self.is_live = True, False
+        self._set_timer(None)
+        attempts = {job.step.key: job.record(running=False) for job in self._steps.pooled} if parks else {}
+        self._steps.close(cancel=cancel)
+        self._saver.close()
+        if (execution := self._execution) is not None:
+            parked = _Parked(execution, self._saver, self._replayed, attempts) if parks else None
+            if parked is None or not self._services.parking.park(
+                self._stream, parked, execution.outcome_count, parked.close, is_urgent=self._was_asked
+            ):
+                self._replayed.is_replaying = True
+                execution.close()
+        self.channels.changed(None)
+        self._services.left(self._stream)
+
+    def start_over(self, signals_after: int = _NEVER) -> None:
+        """Close this coordinator, and schedule a new replay of the run.
+
+        The replay happens only if this node owns the run's shard at that time. The shard may have moved away and back.
+        """
+        if not self._closed:
+            self.close()
+            self._services.execute_later(self._stream, AGAIN_S, signals_after)
+
+    def _leave(self, *, continues: bool, parks: bool = False) -> None:
+        """Close this coordinator. Schedule a new one if the run ``continues``, or may have been woken meanwhile."""
+        if not self._closed:
+            self.close(parks=parks)
+            if continues or self._is_woken or self.is_wanted:
+                self._services.execute_later(self._stream, 0, _NEVER)
+
+    async def _recover(self) -> None:
+        """Restore the workflow function from the cache of waiting runs, or else by replay, and continue the run."""
+        try:
+            summary = await self._read_summary()
+            self._has_own_pause, self._resumes = summary.has_own_pause, summary.resumes
+            self.apply_pauses()
+            stays_paused = summary.is_stored_as_paused and self._steps.is_paused
+            if self._closed or (not stays_paused and self._unpark(summary)):
+                return
+            if summary.is_over or stays_paused:
+                self._leave(continues=False)
+                return
+            self._resume(summary)
+            if self._overtakes(summary):
+                return
+            reader = await self._replay(summary)
+        except NonDeterminismError as error:
+            self._hold(str(error))
+        except (CallError, JournalError) as error:
+            _log.warning("workflow.not_taken_up", run=self._stream, why=str(error))
+            self.start_over()
+        except EventError as error:
+            _log.error("workflow.unreadable", run=self._stream, why=str(error))
+            self.close()
+        else:
+            execution = self._execution
+            if execution is not None and not self._closed:
+                self._saver.compare_compensations(execution, reader.compensations)
+                self._replayed.is_replaying, self._replayed.dropped = False, reader.dropped
+                is_cut = summary.rewinds or reader.began.segments
+                self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if is_cut else None
+                self._go_live(execution, execution.asked(), reader.attempts)
+
+    def _resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
+        self._saver.resume(summary, parked)
+        self._signals.resume(summary.signals, summary.signalled)
+        self._extended_at, self._replayed_count = summary.extended_at, summary.outcome_count
+
+    def _go_live(self, execution: FunctionExecution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
+        self._suspects.update(step.suspect for step in asked if step.suspect is not None)
+        if (after_rewind := self._replayed.after_rewind) is not None:
+            asked = after_rewind.admit(execution, asked)
+        self._steps.resume(asked, execution.outcome_count, attempts, self._replayed.dropped)
+        self.is_live = True
+        self._proceed()
+
+    def _unpark(self, summary: HistorySummary) -> bool:
+        """Continue the run's cached workflow function, without a replay.
+
+        Return False if none is cached, or if it does not match the stored history exactly.
+        """
+        parked = cast("_Parked | None", self._services.parking.take(self._stream))
+        if parked is None:
+            return False
+        execution = parked.execution
+        if summary.is_over or summary.rules != execution.rules or not parked.saver.has_stored(summary):
+            parked.close()
+            return False
+        self._resume(summary, parked.saver)
+        self._replayed = parked.replayed
+        if self._replayed.after_rewind is not None:
+            self._replayed.after_rewind.forget_steps()
+        self._attach(execution)
+        asked = [step for step in execution.open.values() if not isinstance(step.work, Wait)]
+        self._go_live(execution, asked, parked.attempts)
+        return True
+
+    def _overtakes(self, summary: HistorySummary) -> bool:
+        """Store a pending cancellation so that it takes effect before the workflow function can commit or end.
+
+        This is needed if the newest stored outcome would make the function end or call ``run.commit()``. In that case,
+        return True and replay the run afterwards. Raises ``NonDeterminismError`` if the function commits before that
+        outcome.
+        """
+        cancel = self._signals.cancel
+        if (
+            cancel is None
+            or summary.committed
+            or not summary.outcome_count
+            or self._signals_after >= summary.outcome_count
+        ):
+            return False
+        if self._signals_after < summary.outcome_count - 1:
+            raise NonDeterminismError(
+                "The run was cancelled, but the code calls commit() before steps that the history already has. Commit "
+                "after those steps, or terminate the run."
+            )
+        self._saver.add(StepOutcome(CANCELLED, OVERTAKING, b"", self._services.clock.wall_us()), cancel)
+        self._saver.save(None, Activity(), lambda _phase, _error, _continues: self.start_over(), Phase.RUNNING, {})
+        return True
+
+    async def _replay(self, summary: HistorySummary) -> HistoryReader:
+        self._replayed.is_replaying = summary.version > summary.began_at
+        # A negative number means that the function calls ``run.commit()`` before its first outcome. It is then
+        # cancelled before any of its code runs.
+        cancel = self._signals.cancel if not summary.outcome_count and self._signals_after < 0 else None
+
+        def start(began: Began, never_began: bool) -> FunctionExecution:
+            if cancel is not None:
+                self._signals.pending.remove(cancel)
+                self._saver.add(StepOutcome(CANCELLED, 0, b"", began.now_us), cancel)
+            execution = self._run(summary.rules, began, never_began or cancel is not None)
+            if self._closed:
+                execution.close()
+            return execution
+
+        reader = HistoryReader(self._services.histories, self._stream, summary)
+        await replay(reader, start)
+        return reader
+
+    def _run(self, rules: int, began: Began, cancelled: bool, *, is_trial: bool = False) -> FunctionExecution:
+        """Call the workflow function in a new execution, and run it until it waits. Raises ``NonDeterminismError``."""
+        replayed = self._replayed
+        execution, coroutine = prepare(
+            self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying
+        )
+        self._saver.key_scopes = scopes_of(began, rules)
+        self._saver.began_seed = began.seed
+        trace = execution.trace
+        self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)
+        if not is_trial:
+            self._attach(execution)
+        execution.run(coroutine, cancelled=cancelled)
+        return execution
+
+    def _attach(self, execution: FunctionExecution) -> None:
+        self._execution, execution.on_answer = execution, self._saver.add_answer
+        execution.on_publish, self.channels.outcome_count = (
+            self.channels.add_from_function,
+            lambda: execution.outcome_count,
+        )
+
+    def _read_summary(self) -> asyncio.Future[HistorySummary]:
+        region = self._services.region
+        return region.begin(run_call(region, self._pid, RunEntity.summary))
+
+    # -------------------------------------------------------------------------------- called by the host and the entity
+
+    def receive_signal(self, signal: PendingSignal) -> None:
+        """Queue a signal that the run's entity is accepting. The workflow receives it before any later outcome."""
+        self._is_woken = True
+        if signal.number <= self._signals.newest:
+            # The entity has lost signals that this coordinator has seen.
+            self._services.loop.call_soon(self.start_over)
+            return
+        if id := request_id(signal):
+            self._saver.requests.add(id)
+        # Without its time, the signal goes before all timers: a timer that has not fired yet has ended no wait.
+        self._signals.add(msgspec.structs.replace(signal, at_us=0) if self.is_live else signal)
+        # The entity is in the middle of a command, so the workflow function must not run yet.
+        self._services.loop.call_soon(self._proceed)
+
+    def set_pause(self, is_paused: bool) -> None:
+        """Take the news that the run's entity has stored a ``pause`` or a ``resume``."""
+        self._is_woken, self._has_own_pause = True, is_paused
+        if self.is_live:
+            self.apply_pauses()
+            if not is_paused:
+                self._resumes += 1
+                self._steps.renew()
+        elif self._last_saved == Phase.RUNNING:
+            # The replay may have read the history without the news.
+            self.start_over()
+
+    def apply_pauses(self) -> None:
+        """Stop or continue the run's steps, if its own pause or that of its workflow has changed."""
+        is_paused = self._has_own_pause or self._pid.type in self._services.pauses.paused
+        if is_paused != self._steps.is_paused:
+            self._steps.set_paused(is_paused)
+            self._is_woken |= not is_paused
+            self._services.loop.call_soon(self._proceed)
+
+    def placed(self, id: int, place: Place | None) -> bool:
+        """Pass a pool's news to the step with this ticket. Return False if the run certainly has no such step."""
+        tickets = self._steps.tickets
+        step = None if tickets is None else tickets.by_id.get(id)
+        if not self.is_live:
+            # If the run is being saved as waiting, the next coordinator takes the news.
+            self._is_woken |= step is not None and self._last_saved == Phase.WAITING
+            return True
+        if step is not None:
+            step.notify(place)
+        return step is not None or id in self._saver.returning
+
+    def tickets(self) -> tuple[tuple[str, int], ...]:
+        """Return the pool and the id of each ticket that the run may have."""
+        current = (step.ticket for step in self._steps.pooled.values())
+        return (*filter(None, current), *((pool, id) for id, pool in self._saver.returning.items()))
+
+    def verify_history(self) -> None:
+        """Replay the run if this node may have missed a commit that ended, restarted, paused or resumed it."""
+        self._is_woken = True
+        if self.is_live:
+            self._read_summary().add_done_callback(self._compare_history)
+        elif self._last_saved == Phase.RUNNING:
+            self.start_over(self._signals_after)
+
+    def _compare_history(self, asked: asyncio.Future[HistorySummary]) -> None:
+        stored = None if asked.cancelled() or asked.exception() is not None else asked.result()
+        own = False, self._saver.began_at, self._has_own_pause, self._resumes
+        if self.is_live and (
+            stored is None or (stored.is_over, stored.began_at, stored.has_own_pause, stored.resumes) != own
+        ):
+            self.start_over()
+
+    def lend_slots(self) -> None:
+        self._steps.lend_slots()
+
+    @property
+    def only_awaits_outages(self) -> bool:
+        return self.is_live and not self._steps.outcomes and self._steps.only_awaits_outages
+
+    def unload(self) -> bool:
+        """Try to close the coordinator of a run that only waits for silent partitions. Return True if it is closed.
+
+        The run first stores its outcomes, so that nothing is repeated. Its next timer brings it back.
+        """
+        execution, services = self._execution, self._services
+        if execution is None:
+            return False
+        if self._saver.stored < execution.outcome_count:
+            self._stay_in_memory(execution, is_awaited=True)
+            return False
+        if (timer_us := execution.loop.next_due_us) is not None:
+            after_s = (timer_us - services.clock.wall_us()) / 1e6
+            services.execute_later(self._stream, min(max(after_s, 0.0), _TIMER_MAX_S), _NEVER)
+        services.note_alive(self._stream, self.shard.tenure)
+        self.close()
+        return True
+
+    def poll(self) -> None:
+        """Called periodically to save the run's progress for display.
+
+        It also passivates a run that only waits for child runs, pools or another request.
+        """
+        execution = self._execution
+        if self._steps.is_lost:
+            self.start_over()
+        elif self.is_live and execution is not None:
+            if self._steps.running or self._steps.pooled:
+                self._steps.save_progress()
+            if self._saver.has_unsaved(execution) or execution.compensations.changed:
+                self._save()
+            if (self._steps.children or self._steps.queued or self._was_asked) and not self._steps.is_busy:
+                self._proceed()
+
+    def activity(self) -> Activity:
+        """Return the run's current step, and the signals, runs and timer that it waits for."""
+        execution = self._execution
+        if execution is None:
+            return Activity()
+        activity = self._steps.activity()
+        if activity is None:
+            step = next(iter(execution.open.values()), None)
+            activity = Activity("" if step is None else storable(step.label))
+        if not (execution.waits or execution.loop.timers or self._steps.has_followed or self._steps.delayed):
+            return activity
+        slots: Iterable[str] = (step.wanted for step in self._steps.queued) if self._steps.queued else ()
+        if self._steps.delayed:
+            slots = chain(slots, describe_delays(self._steps.delayed))
+        awaited = waiting_for(execution, self._steps.children.values(), slots)
+        return msgspec.structs.replace(activity, waiting_for=awaited) if awaited else activity
+
+    def compensations(self) -> dict[str, str]:
+        """Return the names of the pending compensations, by the key of their step."""
+        return {} if self._execution is None else self._execution.compensations.pending
+
+    # -------------------------------------------------------------------------------------------------- making progress
+
+    def _proceed_after(self, event: Callable[..., bool], *args: object) -> None:
+        """Call ``event`` in the next cohort, and then proceed if it returns True."""
+        self._services.cohorts.add(self._stream, self._stages(event, args))
+
+    def _stages(self, event: Callable[..., bool], args: tuple[object, ...]) -> Stages:
+        """Do the work of ``_proceed_after``.
+
+        Between two stages, a step of another run may call this run's entity. That call is then ahead of the save, as if
+        both had been queued at the entity.
+        """
+        if not event(*args) or not self.is_live or (execution := self._execution) is None:
+            return
+        if execution.waits or execution.ending is not None or self._steps.why_held:
+            # The entity accepts signals by the stored waits, so those should not lag behind the function.
+            self._proceed()
+            return
+        yield True
+        if self.is_live and self._steps.outcomes:
+            self._deliver_outcomes(execution)
+            self._note_ending(execution)
+            yield True
+        self._saver.is_corked = True
+        try:
+            self._proceed()
+        finally:
+            self._saver.is_corked = False
+        if self._saver.unsent:
+            yield True
+            self._saver.send()
+
+    def _proceed(self) -> None:
+        """Deliver all new outcomes, start the requested steps, and save the outcomes that those steps depend on."""
+        execution, steps = self._execution, self._steps
+        if not self.is_live or execution is None:
+            return
+        if not steps.outcomes and execution.ending is None and steps.is_lost:
+            self.start_over()
+            return
+        while True:
+            self._deliver_outcomes(execution)
+            if steps.why_held:
+                self._hold(steps.why_held)
+                return
+            if execution.ending is not None:
+                self._end(execution, execution.ending)
+                return
+            if execution.outcome_count > self._services.settings.outcomes_max and self._is_too_long(execution):
+                self._hold(
+                    f"{TOO_LONG} (WorkflowSettings.outcomes_max). Add run.again(...) and retry the run, or cancel it."
+                )
+                return
+            if self._suspects:
+                self._check_suspects(execution)
+            else:
+                steps.begin(execution.outcome_count)
+            if not steps.outcomes:
+                break
+        if steps.has_followed or self._was_asked:
+            self._services.set_idle(self._stream, steps.only_follows)
+        if steps.is_lost:
+            self.start_over()
+        elif steps.is_paused and not steps.has_attempts:
+            self._pause(execution)
+        elif steps.is_busy or steps.is_paused:
+            self._stay_in_memory(execution, is_awaited=bool(steps.blocked))
+        else:
+            self._wait_or_passivate(execution)
+
+    def _deliver_outcomes(self, execution: FunctionExecution) -> None:
+        steps, signals, after_rewind = self._steps, self._signals, self._replayed.after_rewind
+        while True:
+            if execution.newly_asked or after_rewind is not None:
+                asked = execution.asked()
+                steps.add(asked if after_rewind is None else after_rewind.admit(execution, asked))
+                for step in asked:
+                    if step.suspect is not None and step.suspect not in self._checked:
+                        self._suspects.add(step.suspect)
+            if execution.newly_abandoned:
+                for step in execution.abandoned():
+                    steps.abandon(step)
+            if execution.ending is not None:
+                return
+            delivery = None
+            if steps.is_paused and not steps.outcomes and not steps.has_attempts:
+                return
+            if signals.pending or (execution.loop.timers and not steps.outcomes):
+                delivery = signals.next_outcome(
+                    execution,
+                    self._services.clock.wall_us(),
+                    timers_only=bool(signals.pending) and self._is_catching_up(execution),
+                    cancel_first=execution.outcome_count >= self._signals_after,
+                    step_has_ended=bool(steps.outcomes),
+                )
+            if delivery is None:
+                if not steps.outcomes:
+                    return
+                outcome = steps.outcomes.popleft()
+                if outcome.at_us <= execution.loop.now_us - AHEAD_FROM_US:
+                    # An outcome that has only waited must not look like a clock that was set back.
+                    at_us = min(self._services.clock.wall_us(), execution.loop.now_us)
+                    outcome = msgspec.structs.replace(outcome, at_us=at_us)
+                delivery = outcome if after_rewind is None else after_rewind.restored(outcome), None
+            elif self._saver.requests and self._turns_away(execution, *delivery):
+                continue
+            self._active_s = self._services.loop.time()
+            self._saver.add(*delivery)
+            try:
+                execution.deliver(delivery[0])
+            except NonDeterminismError as error:
+                execution.ending = Failed(error)
+
+    def _turns_away(self, execution: FunctionExecution, outcome: StepOutcome, signal: PendingSignal | None) -> bool:
+        """Reject a request that does not match its class on this node. Delivering it would hold the run."""
+        if signal is None or (id := request_id(signal)) not in self._saver.requests:
+            return False
+        self._was_asked = True
+        try:
+            execution.open[outcome.name, outcome.number].reply.decode(signal.value)
+        except UNDECODABLE as error:
+            why = f"The {signal.name} does not match its class in the code of run {self._stream}: {error}"
+            self._saver.turn_away(signal, Answered(id, b"", encode_checked_rejection(Rejected(storable(why)))))
+            return True
+        return False
+
+    def _is_catching_up(self, execution: FunctionExecution) -> bool:
+        """Return True if, after a fail-over, the run may still be reissuing commands that the previous owner had sent.
+
+        No signal may be delivered meanwhile: a cancelled run would not reissue those commands, and so never compensate
+        them. The module's docstring has the whole argument.
+        """
+        if execution.outcome_count >= min(self._steps.surely_new, self._signals_after) or len(execution.open) != 1:
+            return False
+        (step,) = execution.open.values()
+        return step.is_command and execution.loop.next_due_us is None
+
+    def _is_too_long(self, execution: FunctionExecution) -> bool:
+        """Return True if the run has more outcomes than ``outcomes_max`` allows, and is still busy.
+
+        A run that is ending may have more, so that it can compensate each step.
+        """
+        counted = execution.outcome_count - max(self._extended_at, 2 * (execution.winds_up_since or 0))
+        return counted > self._services.settings.outcomes_max and self._steps.is_busy and self._signals.cancel is None
+
+    def _stay_in_memory(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
+        """Keep the run in memory: save its progress if that is due, and schedule the workflow's next timer.
+
+        ``is_awaited`` means that a step or a timer waits for the progress to be stored.
+        """
+        if self._saver.is_due(execution, is_awaited=is_awaited) and self._saver.has_unsaved(execution):
+            self._save()
+        if execution.loop.timers or self._timer is not None:
+            self._set_timer(execution.loop.next_due_us)
+
+    def _wait_or_passivate(self, execution: FunctionExecution) -> None:
+        """Handle a run that has no running step. Keep it in memory for a short wait, or else store it as waiting."""
+        services, children, queued = self._services, self._steps.children, self._steps.queued
+        count = len(children) + len(queued)
+        # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
+        lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
+        timer_us, now_us, linger_s = execution.loop.next_due_us, services.clock.wall_us(), services.settings.linger_s
+        self._may_park = not (self._steps.delayed or self._steps.why_exhausted)
+        for job in self._steps.delayed:
+            timer_us = min(job.due_us, timer_us or NEVER_US)
+        why_held = "" if queued else self._steps.why_exhausted
+        if timer_us is None and not execution.waits and not count and not why_held:
+            self._hold(
+                "The workflow function waits for something that can never happen. It may await only steps, signals and "
+                "timers."
+            )
+        elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
+            self._stay_in_memory(execution, is_awaited=True)
+        elif self._was_asked and services.loop.time() - self._active_s < min(linger_s, _ASKED_LINGER_S):
+            services.set_idle(self._stream, True)
+            self._stay_in_memory(execution, is_awaited=True)
+        elif count > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * lingering:
+            # Each wake-up queries all children, so a parent of many children stays in memory for longer.
+            self._stay_in_memory(execution, is_awaited=False)
+        else:
+            wake_us = NEVER_US if timer_us is None else timer_us
+            if children:
+                wake_us = min(wake_us, now_us + min(max(now_us - execution.loop.now_us, _POLL_MIN_US), _POLL_MAX_US))
+            if queued and any(step.place.kind == "absent" for step in queued):
+                # No pool will wake the run. It asks less often the longer it has waited.
+                pause_us = max((now_us - execution.loop.now_us) // 2, int(ASK_AGAIN_S * 1e6))
+                wake_us = min(wake_us, now_us + min(pause_us, _POLL_MIN_US))
+            tickets = tuple(filter(None, (step.ticket for step in queued))) if queued else ()
+            awaited = tuple(dict.fromkeys(children.values()))
+            phase, wake_us = Phase.HELD if why_held else Phase.WAITING, 0 if wake_us >= NEVER_US else wake_us
+            if why_held:
+                _log.error("workflow.held", run=self._stream, why=why_held)
+            self._save(phase, wake_us=wake_us, children=awaited, tickets=tickets, resumes=self._resumes)
+
+    def _pause(self, execution: FunctionExecution) -> None:
+        """Store the run as paused, now that no attempt is in flight."""
+        reason, timer_us = self._services.pauses.paused.get(self._pid.type), execution.loop.next_due_us
+        why = "" if reason is None else paused_text(f"workflow {self._pid.type}", reason)
+        self._steps.halt(records_all=True)
+        # The previous owner may have got a permit and sent commands under it. Catching up needs the same permit.
+        may_be_ahead = execution.depends_on <= self._replayed_count and self._is_catching_up(execution)
+        self._save(
+            Phase.PAUSED,
+            msgspec.structs.replace(self.activity(), why=why),
+            wake_us=0 if timer_us is None or timer_us >= NEVER_US else timer_us,
+            leaves_limits=bool(execution.on_rewind) and not execution.permits and not may_be_ahead,
+        )
+
+    def _set_timer(self, at_us: int | None) -> None:
+        if self._timer is not None:
+            if self._timer[0] == at_us:
+                return
+            self._timer[1].cancel()
+            self._timer = None
+        if at_us is not None:
+            delay_s = min(max((at_us - self._services.clock.wall_us()) / 1e6, 0.0), _TIMER_MAX_S)
+            self._timer = at_us, self._services.loop.call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._proceed()
+
+    # --------------------------------------------------------------------------------------------- cleanups and defects
+
+    def _check_suspects(self, execution: FunctionExecution) -> None:
+        """Start a trial replay to find out whether a bug led to the steps in an ``except`` or ``finally`` block.
+
+        The trial starts only when all earlier outcomes are stored. See ``defects``.
+        """
+        if not self._is_checking and self._saver.stored == execution.outcome_count:
+            self._is_checking = True
+            self._services.begin_task(self._check(execution.rules, set(self._suspects)))
+
+    async def _check(self, rules: int, suspects: set[object]) -> None:
+        try:
+            read = partial(HistoryReader, self._services.store, self._stream, await self._read_summary())
+            defect = await escaping_defect(read, partial(self._run, rules, is_trial=True))
+        except (CallError, JournalError, EventError):
+            self.start_over()
+            return
+        self._is_checking = False
+        self._checked |= suspects
+        self._suspects -= suspects
+        if defect is None:
+            self._proceed()
+        elif self.is_live:
+            self._hold(located_error_text(defect))
+
+    # ----------------------------------------------------------------------------------------------------------- saving
+
+    def _save(
+        self, phase: str = Phase.RUNNING, activity: Activity | None = None, **more: Unpack[ProgressFields]
+    ) -> None:
+        """Send the run's progress to its entity. With any phase but ``RUNNING``, the coordinator closes afterwards."""
+        execution, is_last = self._execution if self.is_live else None, phase != Phase.RUNNING
+        activity = activity or self.activity()
+        if is_last:
+            self.is_live = self._is_woken = False
+            self._last_saved = phase
+            if self._steps.tickets is not None:
+                self._steps.tickets.is_halted = True
+        self._saver.save(execution, activity, self._saved, phase, more)
+
+    def _saved(self, phase: str, error: BaseException | None, continues: bool) -> None:
+        if self._closed:
+            return
+        if isinstance(error, CancelledBefore) and (execution := self._execution) is not None:
+            # Deliver the cancellation just before the outcome that made the function commit or return.
+            self.start_over(
+                signals_after=(execution.committed_after if execution.committed else execution.outcome_count) - 1
+            )
+        elif error is not None:
+            if not isinstance(error, StaleExecution):
+                _log.warning("workflow.not_stored", run=self._stream, why=str(error))
+            self.start_over()
+        elif phase != Phase.RUNNING:
+            if self.last_phase == Phase.DONE and self._signals.pending:
+                self._log_unreceived()
+            self._leave(continues=continues, parks=phase == Phase.WAITING and self._may_park)
+        else:
+            self._proceed()
+
+    def _log_unreceived(self) -> None:
+        # Leave out the grants of limits. Their names have brackets, which no class name has.
+        names = sorted({signal.name for signal in self._signals.pending if signal.name.isidentifier()})
+        if names:
+            why = "The run has returned without waiting for these signals."
+            _log.warning("workflow.signals_not_received", run=self._stream, signals=names, why=why)
+
+    def _note_ending(self, execution: FunctionExecution) -> None:
+        if execution.ending is not None and isinstance(execution.ending, (Returned, FunctionRejected)):
+            self.last_phase = Phase.DONE if isinstance(execution.ending, Returned) else Phase.REFUSED
+
+    def _end(self, execution: FunctionExecution, ending: Ending) -> None:
+        """Store how the workflow function has ended, once its cancelled steps have stopped."""
+        if isinstance(ending, Failed):
+            self._hold(located_error_text(ending.error))
+            return
+        self._note_ending(execution)
+        if not self._steps.stop_all():
+            self._set_timer(None)
+            return
+        more: ProgressFields = {"not_compensated": tuple(execution.compensations.not_compensated)}
+        activity = Activity()
+        try:
+            if isinstance(ending, FunctionRejected):
+                more["rejection"], last = encode_checked_rejection(ending.rejection), execution.last_step
+                activity = Activity(self._last_step(), attempt=int(last is not None and last.outcome is None))
+            elif isinstance(ending, Replaced):
+                more["again"] = ending.again
+            else:
+                result, _ = self._workflow.signature.reply.store(ending.value, "the result")
+                check_size("the result", result, GIVEN_MAX_BYTES)
+                more["result"] = result
+        except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
+            self._hold(f"The run's result or rejection cannot be stored: {error}")
+        else:
+            self._save(Phase.DONE, activity, **more)
+
+    def _hold(self, why: str) -> None:
+        """Hold a run that cannot continue with this code. No step is compensated, and no new step starts."""
+        if self._closed:
+            return
+        why, self.last_phase = storable(why), ""
+        _log.error("workflow.held", run=self._stream, why=why)
+        now = self.activity()
+        self._steps.halt()
+        self._save(Phase.HELD, Activity(now.step or self._last_step(), now.attempt, now.error, why, (), now.failures))
+
+    def _last_step(self) -> str:
+        step = None if self._execution is None else self._execution.last_step
+        return "" if step is None else storable(step.label)

@@ -1,0 +1,597 @@
+"""The entity that stores one run of a workflow.
+
+The entity decides whether the run begins, which outcomes come next and whether the run can still be cancelled. The node
+that executes the workflow function only proposes outcomes, together with the digest of those before them. If two nodes
+execute the same run, as after a pause, one of them gets ``StaleExecution``, and nothing is stored twice.
+
+An accepted signal or cancellation must not lose a race with the run's end. So the entity passes it to the run's
+coordinator in the command that accepts it, and rejects it if the function has just ended. The entity stores neither a
+commit nor a result while a cancellation is pending.
+
+The names of the handlers and of their parameters are stored in pending messages and sent between nodes. A handler that
+is renamed keeps its stored name in ``name=``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import timedelta
+from typing import Any, Final, ParamSpec, Self
+
+import msgspec
+
+from actorkit._util.unix_time import from_unix_us
+from actorkit.errors import Overloaded, Rejected, RunCancelled, RunEnded, RunTerminated
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import RunNote
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.commands import HandlerDeclaration, command, query
+from actorkit.persistence.decision import current_decision
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.entity import entity_of
+from actorkit.workflow.attempt.pools import Place
+from actorkit.workflow.events import (
+    Answered,
+    Began,
+    Committed,
+    Ended,
+    NotCompensated,
+    PartsPublished,
+    Paused,
+    PauseRequested,
+    PendingSignal,
+    Progressed,
+    Resumed,
+    Rewound,
+    RunHeld,
+    SignalConsumed,
+    Signalled,
+    Superseded,
+    Sweeping,
+    Waits,
+)
+from actorkit.workflow.model.answers import Receipt, closing_answers, request_id, with_id
+from actorkit.workflow.model.attributes import FORK_OF, PARENT
+from actorkit.workflow.model.beginnings import Beginning, earlier_beginnings, has_digest
+from actorkit.workflow.model.causes import encode_cause
+from actorkit.workflow.model.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING
+from actorkit.workflow.model.messages import (
+    TOO_LONG,
+    Activity,
+    Expiry,
+    ForkPlan,
+    HistorySummary,
+    RunProgress,
+    RunStatus,
+    SignalsFull,
+    StaleExecution,
+    summary_of,
+)
+from actorkit.workflow.model.observing import run_continues, run_ended
+from actorkit.workflow.model.outcomes import (
+    FORKED,
+    rejection_as_stored,
+)
+from actorkit.workflow.model.replay_rules import RULES
+from actorkit.workflow.model.state import Phase, RunState
+from actorkit.workflow.model.texts import storable
+from actorkit.workflow.output import Cut
+from actorkit.workflow.storage.environment import RunAttributes, RunEnvironment, RunRow
+from actorkit.workflow.storage.progress_events import check_signals, has_cancel, store_progress
+from actorkit.workflow.storage.status import status_of
+from actorkit.workflow.storage.steering import require_steering
+from actorkit.workflow.storage.transitions import WATCHERS_MAX, RunTransitions
+
+__all__ = ["HANDLERS", "RUN_CODEC", "RunEntity"]
+
+P = ParamSpec("P")
+
+_NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING, EXHAUSTED)
+_LISTED_MAX: Final = 1_000
+_SWEEP_AGAIN: Final = timedelta(seconds=20)
+_STEP_MAX_CHARS: Final = 256
+
+
+class RunEntity(
+    RunTransitions[RunState],
+    PersistentActor[
+        RunState,
+        Began
+        | Progressed
+        | Rewound
+        | Committed
+        | Superseded
+        | Signalled
+        | SignalConsumed
+        | Waits
+        | PartsPublished
+        | RunHeld
+        | PauseRequested
+        | Paused
+        | Resumed
+        | Answered
+        | Sweeping
+        | NotCompensated
+        | Ended,
+    ],
+    name="RunHistory",
+):
+    """The entity that stores one run. Each workflow has its own subclass, whose entity type has the workflow's name."""
+
+    __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
+    __in_transactions__ = False
+    __housekeeping__ = ("placed", "ticket_dropped")
+    _has_lost_ticket = False
+    """True if a pool has dropped a ticket since the run last began to wait for one."""
+
+    @classmethod
+    async def __preload__(cls, actors: Sequence[Self]) -> None:
+        """Set ``removals`` on each of the ``actors``, from the counts in the journal."""
+        services = entity_of(actors[0]).services
+        streams = [entity_of(actor).stream for actor in actors]
+        counts = await services.provided(RunEnvironment).removals(services.store, streams)
+        for actor, count in zip(actors, counts, strict=True):
+            actor.removals = count
+
+    # -------------------------------------------------------------------- called by users, operators and other entities
+
+    @command
+    def start(self, beginning: Beginning) -> bool:
+        """Start the run unless it has started, and return True if it has ended.
+
+        Raises ``Rejected`` if it was started with other arguments.
+        """
+        state = self.state
+        if not state.phase:
+            self._begin(beginning)
+        elif not has_digest(self.workflow.signature, beginning, (state.next or state).digest):
+            raise Rejected(
+                f"Run {self._entity.pid} was started before with other arguments. Use a new id for a new run."
+            )
+        return state.is_over
+
+    @command
+    def start_with(
+        self, beginning: Beginning, attributes: dict[str, str], signal: tuple[str, bytes, bytes] | None
+    ) -> bool:
+        """Do ``start`` and then ``signal``, if one is given. Only a new run takes the ``attributes``.
+
+        An old node would ignore further parameters of ``start``, but it fails on an unknown command.
+        """
+        if not self.state.phase:
+            self._begin(beginning, attributes=attributes)
+        has_ended: bool = RunEntity.start.function(self, beginning)
+        if signal is not None:
+            RunEntity.signal.function(self, *signal)
+        return has_ended
+
+    @command
+    def request(self, beginning: Beginning | None, attributes: dict[str, str], name: str, value: bytes) -> Receipt:
+        """Store a request, after starting the run if ``beginning`` is given. See ``answers``."""
+        if beginning is not None:
+            RunEntity.start_with.function(self, beginning, attributes, None)
+        state, for_next = self.state, self.state.next is not None
+        self._check_exists()
+        if state.is_over:
+            raise RunEnded(f"Run {self._entity.pid} has finished (phase: {state.phase}), so the request had no effect.")
+        if len(state.requests) >= (limit := self._environment.requests_max):
+            what = f"the request queue of run {self._entity.pid}"
+            raise Overloaded(what, limit=limit, setting="WorkflowSettings.requests_max")
+        if why := self._why_full(value):
+            raise SignalsFull(f"{why} Send the request again later.")
+        id = self.context.new_id()
+        self._add_signal(name, with_id(id, value), for_next=for_next, notifies=require_steering(self))
+        if not for_next:
+            self._wake()
+        return Receipt(id, self.version)
+
+    @command
+    def pause(self, reason: str) -> None:
+        """Start no further attempt until ``unpause``. A held run stays held, and is paused once it could continue."""
+        state = self.state
+        self._check_under_way()
+        self._check_not_ending(Phase.DONE, Phase.REFUSED)
+        if state.pause is not None:
+            return
+        require_steering(self)
+        self.emit(PauseRequested(storable(reason)))
+        # Only the coordinator can leave the queue of a pool or a limit. A permit's signal has brackets in its name.
+        is_queued = state.tickets or any("(" in name for name, _ in state.waits)
+        is_resting = state.phase == Phase.PAUSED or (state.phase == Phase.WAITING and not is_queued)
+        if is_resting and self._coordinator() is None:
+            self._store_pause("", state.step)
+        elif state.phase != Phase.HELD or self._coordinator() is not None:
+            self._wake()
+
+    @command
+    def unpause(self) -> None:
+        """End the run's own pause, and retry the run if it is held."""
+        self._check_under_way()
+        require_steering(self)
+        RunEntity.resume.function(self)
+        self.emit(Resumed())
+        self._wake()
+
+    @command
+    def replace(self, beginning: Beginning) -> None:
+        """Restart the run. A run in progress is cancelled first, or finishes first if it called ``run.commit()``."""
+        state = self.state
+        if not state.phase or state.is_over:
+            self._begin(beginning)
+            return
+        repeated, cause = state.next is not None, encode_cause(current_decision().caused())
+        if repeated:
+            dropped = {id: False for id in map(request_id, state.next_signals) if id}
+            for answer in closing_answers(self._entity.stream, dropped, (), "was replaced"):
+                self.emit(answer)
+        self.emit(Superseded(beginning.version, beginning.arguments, beginning.digest, repeated, cause))
+        if not state.committed and not has_cancel(state.signals):
+            self._add_signal()
+        self._wake()
+
+    @command
+    def signal(self, name: str, value: bytes, about: bytes) -> None:
+        """Store a signal. ``about`` is the hash of the signal's subject, as in ``run.wait(..., about=...)``.
+
+        Raises ``Rejected`` if the run has ended, or if it waits for this signal only about other subjects.
+        """
+        state = self.state
+        self._check_under_way()
+        for_next = state.next is not None
+        self._check_not_ending(Phase.DONE, Phase.REFUSED)
+        if not for_next and self._waits_about_others(name, about):
+            raise Rejected(
+                f"Run {self._entity.pid} waits for {name} about something else. Check its status(), and send the "
+                "signal with the current value of about=."
+            )
+        if why := self._why_full(value):
+            raise Rejected(f"{why} Send this one again later.")
+        self._add_signal(name, value, about, for_next=for_next)
+        if not for_next:
+            self._wake()
+
+    @command
+    def cancel(self) -> None:
+        """Cancel the run. Raises ``Rejected`` if it has ended or has called ``run.commit()``."""
+        state = self.state
+        self._check_under_way()
+        for_next = state.next is not None
+        if state.committed and not for_next:
+            raise Rejected(f"Run {self._entity.pid} has committed, so it cannot be cancelled any more.")
+        if not has_cancel(state.next_signals if for_next else state.signals):
+            self._check_not_ending(Phase.DONE)
+            self._add_signal(for_next=for_next)
+        self._wake()
+
+    @command
+    def terminate(self, reason: str) -> list[str]:
+        """End the run without running its code. Return the compensations that did not run, newest first."""
+        self._check_under_way()
+        live = self._live()
+        pending = list((self.state.compensations if live is None else live.compensations()).items())[::-1]
+        if step := "" if live is None else live.activity().step[:_STEP_MAX_CHARS]:
+            # A fork can then name the step.
+            self.emit(Waits((), False, (), step))
+        for key, compensation in pending[:_LISTED_MAX]:
+            self.emit(NotCompensated(key, f"{compensation} did not run"))
+        why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
+        self._wake_watchers()
+        self._return_tickets(self.state.tickets + (() if live is None else live.tickets()))
+        self._close_requests((), "was terminated")
+        self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True))
+        current_decision().attach(RunRow(RunNote(self.state.phase, False, step, 0, storable(self.state.why))))
+        listed = [f"{compensation} for {step}" for step, compensation in pending[:_LISTED_MAX]]
+        return listed if len(pending) <= _LISTED_MAX else [*listed, f"and {len(pending) - _LISTED_MAX} more"]
+
+    @command
+    def terminate_tree(self, reason: str) -> list[str]:
+        """Do ``terminate`` unless the run has ended, and have its descendants terminated. See ``descendants``."""
+        self._check_exists()
+        require_steering(self)
+        number = self.version
+        self.emit(Sweeping(number, is_over=False))
+        self.remind(f"sweep {number}", self.sweep(reason, number), after=timedelta())
+        pending: list[str] = [] if self.state.is_over else RunEntity.terminate.function(self, reason)
+        return pending
+
+    @command
+    def sweep(self, reason: str, number: int) -> None:
+        """Make sure that this node is terminating the run's descendants, until ``swept``."""
+        if number not in self.state.sweeps:
+            return
+        self.remind(f"sweep {number}", self.sweep(reason, number), after=_SWEEP_AGAIN)
+        self._environment.sweep(self._entity.pid, reason, number)
+
+    @command
+    def swept(self, number: int) -> None:
+        if number in self.state.sweeps:
+            self.emit(Sweeping(number, is_over=True))
+        self.forget(f"sweep {number}")
+        self._delete_if_removed()
+
+    @command
+    def fork(self, plan: ForkPlan) -> None:
+        """Begin as a fork of another run, as the module ``forking`` has planned."""
+        if self.state.phase:
+            if self.state.attributes.get(FORK_OF) != plan.attributes[FORK_OF]:
+                raise Rejected(f"Run {self._entity.pid} already exists. Give the fork another id.")
+            return
+        require_steering(self)
+        # The fork's steps get the original's context, such as its tenant. This command's events keep the caller's.
+        current_decision().nested_context = plan.context
+        self._begin(plan.beginning, attributes=plan.attributes, fork=plan)
+        if plan.segments:
+            count, commit = plan.segments[-1].until, plan.committed_after
+            copy = RunProgress(0, b"", Phase.RUNNING, Activity(), count, plan.outcomes, committed_after=commit)
+            store_progress(self.state, copy, self.emit)
+            self._add_seed(self.state.seed, FORKED)
+
+    @command
+    def cancel_child(self) -> bool:
+        """Do ``cancel`` if the calling run has started this one. Otherwise return False."""
+        is_child = self.state.attributes.get(PARENT) == current_decision().call.trace.causation
+        if is_child:
+            RunEntity.cancel.function(self)
+        return is_child
+
+    @command
+    def rewind(
+        self,
+        began_at: int,
+        after: bytes,
+        keep: int,
+        signals: tuple[PendingSignal, ...],
+        cuts: tuple[Cut, ...] = (),
+        returns_permits: bool = False,
+    ) -> None:
+        """Drop all but the first ``keep`` outcomes of a held run, as the module ``rewinding`` has planned.
+
+        ``began_at`` and ``after`` identify the history for which the plan was made. Raises ``Rejected`` if the history
+        has changed since.
+        """
+        state = self.state
+        self._check_under_way()
+        if state.phase != Phase.HELD:
+            raise Rejected(f"Run {self._entity.pid} is {state.phase}, and only a held run can be rewound.")
+        if (began_at, after) != (state.began_at, state.chain):
+            raise Rejected(
+                f"The history of run {self._entity.pid} has changed meanwhile. Check its status, and rewind again."
+            )
+        cuts = tuple(msgspec.structs.replace(cut, at=self.version) for cut in cuts)
+        seed = self._leave_limits() if returns_permits else 0
+        self.emit(Rewound(keep, signals, cuts=cuts, seed=seed))
+        if returns_permits:
+            self._add_seed(seed)
+        self._wake()
+
+    @command(name="go_on")
+    def resume(self) -> None:
+        """Wake the run, because a timer is due, a child run has ended, or an operator retries a held run."""
+        state = self.state
+        if state.phase == Phase.HELD and state.why.startswith(TOO_LONG):
+            self.emit(Progressed(0, b"", RULES, extends=True))
+        if state.phase and not state.is_over:
+            self._wake()
+
+    @command
+    def watch(self, parent: str) -> None:
+        """Wake the run ``parent`` when this one has ended."""
+        state = self.state
+        if not state.phase or state.is_over:
+            self._send(parent, RunEntity.resume)
+            self._delete_if_removed()
+        elif parent not in state.watchers and len(state.watchers) < WATCHERS_MAX:
+            self.emit(SignalConsumed(0, parent))
+
+    @command
+    def observe(self, observer: str, seed: int, probe: int, cancel: bool) -> None:
+        """Register ``observer``, a schedule or a limit. It gets the message ``run_ended`` when the run ends.
+
+        A nonzero ``seed`` names one history of the run, and the message is then also sent when that history ends.
+
+        Two options apply if the run has not ended. A nonzero ``probe`` is sent back in a ``run_continues`` message.
+        ``cancel`` cancels the run, unless it has committed.
+        """
+        if not self._is_observed(observer, seed):
+            return
+        if probe:
+            self.send(run_continues(observer, self._entity.stream, probe))
+        if cancel and not self.state.committed and not has_cancel(self.state.signals):
+            self._add_signal()
+            self._wake()
+
+    @command
+    def grant(self, observer: str, seed: int, name: str, value: bytes) -> None:
+        """Store the signal by which a limit grants a permit. Unlike ``signal``, it is never rejected."""
+        if self._is_observed(observer, seed):
+            self._add_signal(name, value)
+            self._wake()
+
+    @command
+    def revoke(self, name: str, value: bytes) -> None:
+        """Drop a pending signal that grants a permit, because the workflow function no longer waits for the permit."""
+        for signal in self.state.signals:
+            if (signal.name, signal.value) == (name, value):
+                self.emit(SignalConsumed(signal.number))
+
+    @command
+    def placed(self, id: int, place: Place) -> bool:
+        """Take a pool's news about a ticket, which may be late or repeated. Return False if the run lacks it."""
+        return self._notify_step(id, place if place.token else None, wakes=bool(place.token))
+
+    @command
+    def ticket_dropped(self, id: int) -> None:
+        """Wake the step whose ticket a pool has dropped, if there is one. It then enters the pool again."""
+        self._has_lost_ticket |= self._notify_step(id, None, wakes=True)
+        self._delete_if_removed()
+
+    @query
+    def expirable(self, ended_us: int) -> Expiry | None:
+        """Return the facts that retention checks before it deletes the run. ``ended_us`` is when the run ended.
+
+        Return ``None`` if the run has restarted since, is gone, or is still terminating its descendants.
+        """
+        state = self.state
+        return Expiry(0, tuple(state.parents), state.removals) if self._has_ended_by(ended_us) else None
+
+    @command
+    def expire(self, ended_us: int, ended_parents: tuple[str, ...], removals: int | None = None) -> Expiry:
+        """Delete the run, which ended at ``ended_us``.
+
+        The run is kept if it has restarted since, or if one of its parents is missing from ``ended_parents``.
+        ``removals`` counts the runs with this id that retention has removed, including this one.
+        """
+        if not self._has_ended_by(ended_us) or not set(self.state.parents).issubset(ended_parents):
+            return Expiry()
+        self.delete()
+        self.removals = removals
+        return Expiry(deleted_at=self.version)
+
+    @query
+    def status(self) -> RunStatus:
+        return status_of(self.state, self._live(), self._environment.pool_problem)
+
+    @query
+    def is_asked(self, id: str) -> bool:
+        """Return True if the request with this id is open."""
+        return id in self.state.requests
+
+    @query
+    def ending(self) -> tuple[bytes, bytes] | None:
+        """Return the run's encoded result and rejection, one of which is empty, or ``None`` if it has not ended."""
+        state = self.state
+        self._check_exists()
+        return (state.result, state.rejection) if state.is_over else None
+
+    # ---------------------------------------------------------------------------------- called by the run's coordinator
+
+    @query(name="situation")
+    def summary(self) -> HistorySummary:
+        return summary_of(self.state, self.version)
+
+    @command
+    def advance(self, to: RunProgress) -> bool:
+        """Store the run's progress. Return True if the run was about to wait or end, but must continue at once.
+
+        That happens when it restarts, or an awaited signal has arrived. Raises ``StaleExecution`` if another node has
+        stored progress first.
+        """
+        # The name of the parameter is part of the stored schema.
+        state, progress, now = self.state, to, to.activity
+        if (progress.began_at, progress.after) != (state.began_at, state.chain) or state.is_over:
+            raise StaleExecution("Another node is executing this run.")
+        if progress.consumed or state.signals:
+            check_signals(state, progress)
+        store_progress(state, progress, self.emit)
+        if progress.attributes is not None:
+            current_decision().attach(RunAttributes(state.attributes))
+        if returned := progress.returned + (state.tickets if progress.phase == Phase.DONE else ()):
+            # Sent with this commit, so a worker keeps a result until it is stored.
+            self._return_tickets(returned)
+        step = now.step[:_STEP_MAX_CHARS]
+        is_waiting = progress.phase == Phase.WAITING
+        if progress.phase == Phase.PAUSED:
+            return self._end_pausing(progress)
+        continues = progress.phase == Phase.RUNNING and state.phase in (Phase.HELD, Phase.PAUSED)
+        if progress.rejection:
+            if now.attempt:
+                # The step has no outcome by which a fork could name it.
+                self.emit(Waits((), False, (), step))
+        elif progress.waits != state.waits or is_waiting or continues:
+            failure = (now.attempt, now.error) if is_waiting and now.error else None
+            self.emit(
+                Waits(progress.waits, is_waiting, now.waiting_for, step, progress.wake_us, progress.tickets, failure)
+            )
+        if progress.again is not None and state.next is None:
+            self._close_requests(state.signals, "restarted")
+            # Keep the first digest, because a repeated ``start`` has the run's first arguments.
+            self._begin(progress.again, first_digest=state.digest)
+            return True
+        if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
+            self.emit(RunHeld(now.why, step, now.attempt, now.error))
+        phase = progress.phase
+        takes_signals = is_waiting or (phase == Phase.HELD and now.why.startswith(EXHAUSTED))
+        if progress.result or progress.rejection or progress.again is not None:
+            if self._end(progress):
+                return True
+            phase = state.phase
+        elif (is_waiting and state.pause is not None) or (
+            takes_signals and (progress.resumes != state.resumes or any(map(self._is_awaited, state.signals)))
+        ):
+            phase = Phase.RUNNING
+        elif progress.tickets and self._has_lost_ticket:
+            # This save may have crossed ``ticket_dropped``, which no pool repeats. An active run outlasts a crash.
+            phase, self._has_lost_ticket = Phase.RUNNING, False
+        if progress.wake_us:
+            self.remind("go on", self.resume(), at=from_unix_us(progress.wake_us))
+        for child in progress.children:
+            # Sent with this commit, so the wake-up cannot arrive before the run is stored as waiting.
+            self._send(child, RunEntity.watch, self._entity.stream)
+        why = f"waits for {', '.join(now.waiting_for)}" if is_waiting else state.why or now.why or now.error
+        is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(_NOT_RETRIED))
+        current_decision().attach(RunRow(RunNote(phase, is_active, step, now.failures, storable(why))))
+        return phase != progress.phase and phase == Phase.RUNNING
+
+    def _end_pausing(self, progress: RunProgress) -> bool:
+        """Store that no attempt is in flight. Return True instead if the run was resumed meanwhile.
+
+        The activity has a reason only if the run's workflow is paused.
+        """
+        now, step = progress.activity, progress.activity.step[:_STEP_MAX_CHARS]
+        is_paused = self.state.pause is not None or bool(now.why)
+        seed = self._leave_limits() if is_paused and progress.leaves_limits else 0
+        if seed:
+            self._add_seed(seed)
+        self.emit(Waits(progress.waits, False, now.waiting_for, step, progress.wake_us))
+        if is_paused:
+            self._store_pause(now.why, step, seed)
+        else:
+            self._wake()
+        return not is_paused
+
+    def _end(self, progress: RunProgress) -> bool:
+        """Emit the event that ends the run. Return True if a pending ``replace`` has restarted the run."""
+        for step, why in progress.not_compensated:
+            self.emit(NotCompensated(step, why))
+        state = self.state
+        if state.requests:
+            self._close_requests(state.next_signals, "ended")
+        replacement = state.next
+        if replacement is None:
+            self._wake_watchers()
+            self.emit(Ended(progress.result, progress.rejection))
+            return False
+        rejection = (
+            progress.rejection if progress.again is None else rejection_as_stored(RunCancelled("the run was replaced"))
+        )
+        self.emit(Ended(progress.result, rejection))
+        self._begin(replacement, self.state.next_cause)
+        return True
+
+    def _wake_watchers(self) -> None:
+        for parent in self.state.watchers:
+            self._send(parent, RunEntity.resume)
+        for observer, seed in self.state.observers.items():
+            self.send(run_ended(observer, self._entity.stream, seed))
+
+    def _send(self, run: str, method: HandlerDeclaration[RunEntity, P, None], *args: P.args, **_: P.kwargs) -> None:
+        """Send a message to another run. All arguments must be given by position."""
+        self.send(Call(NOWHERE, PersistenceId.parse(run), HANDLERS[method.stored_name], args))
+
+
+HANDLERS: Final = entity_type_of(RunEntity).by_stored_name
+"""The commands and queries of every run, by the names under which their calls are stored and sent."""
+RUN_CODEC: Final = entity_type_of(RunEntity).codec
+"""The codec for the events of every run."""
+
+
+def _earlier_arguments(name: str, bound: tuple[Any, ...]) -> Iterator[tuple[Any, ...]]:
+    """Yield the arguments that another release of the workflow may have sent for the same ``start`` or ``replace``."""
+    for runs in RunEntity.__subclasses__():
+        if getattr(runs.workflow, "name", None) == name and bound[0] is not None:
+            yield from ((each, *bound[1:]) for each in earlier_beginnings(runs.workflow.signature, bound[0]))
+
+
+for _name in ("start", "start_with", "request", "replace"):
+    HANDLERS[_name].signature.earlier_arguments = _earlier_arguments

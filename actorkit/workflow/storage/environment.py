@@ -1,0 +1,101 @@
+"""The links between a run's entity and its node: the services that the entity uses, and its row in the run table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Append, RunNote, Store
+from actorkit.journal.reading.removed_ids import removal_counts
+from actorkit.logs import get_logger
+from actorkit.persistence.attachments import Attachment
+from actorkit.workflow.attempt.pools import Place
+from actorkit.workflow.events import PendingSignal
+from actorkit.workflow.model.messages import Activity
+
+__all__ = ["LiveRun", "RunAttributes", "RunEnvironment", "RunRow"]
+
+_NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
+_KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement RemovedIds."
+_log = get_logger("actorkit.persistence")
+
+
+class RunRow(Attachment, frozen=True):
+    """The run's new row in the table of runs, which is committed with the command's events."""
+
+    note: RunNote
+
+    def add_to(self, append: Append) -> Append:
+        return replace(append, run=self.note)
+
+
+class RunAttributes(Attachment, frozen=True):
+    """All attributes of the run, for the index by which runs are found. It needs a ``RunRow`` in the same command."""
+
+    attributes: dict[str, str]
+
+    def add_to(self, append: Append) -> Append:
+        return replace(append, run_attributes=self.attributes)
+
+
+class LiveRun(Protocol):
+    """The interface through which a run's entity reaches the run in memory, which is ahead of the stored history."""
+
+    is_live: bool
+    """False while the run is being replayed, and once it is being saved as waiting, held or ended."""
+    last_phase: str
+    """``DONE`` or ``REFUSED`` once the workflow function and its compensations have ended. Empty until then."""
+
+    def receive_signal(self, signal: PendingSignal) -> None:
+        """Queue a signal for the workflow function. The signal is not durable yet."""
+        ...
+
+    def placed(self, id: int, place: Place | None) -> bool:
+        """Pass a pool's news to the step with this ticket. Return False if the run certainly has no such step."""
+        ...
+
+    def tickets(self) -> tuple[tuple[str, int], ...]:
+        """Return the pool and the id of each ticket that the run may have."""
+        ...
+
+    def activity(self) -> Activity: ...
+
+    def compensations(self) -> dict[str, str]:
+        """Return the names of the pending compensations by the key of their step, oldest first."""
+        ...
+
+
+@dataclass(slots=True)
+class RunEnvironment:
+    """The services that a run's entity needs from its node. The node registers them with ``Region.provide``."""
+
+    live_run: Callable[[str], LiveRun | None]
+    """Returns the coordinator of the run with this stream, or ``None`` if this node is not executing the run."""
+    run_version: Callable[[str, int, int], int]
+    """Returns the workflow version for a new run.
+
+    Its arguments are the workflow's name, the version on this node, and the version that the caller has.
+    """
+    has_old_owners: Callable[[], bool]
+    """Returns True if a node of 0.2.0 or earlier may take over a run."""
+    pool_problem: Callable[[tuple[str, ...]], str]
+    """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""
+    read_pauses: Callable[[], None]
+    """Makes the node read the list of paused workflows."""
+    requests_max: int
+    sweep: Callable[[PersistenceId, str, int], None]
+    """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""
+    journal_id: str
+    _has_warned: bool = False
+
+    async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:
+        """Count, for each run id, the earlier runs that retention has removed. An unknown count is ``None``."""
+        counts = await removal_counts(store, streams)
+        if counts is None and not self._has_warned:
+            self._has_warned = True
+            _log.warning("workflow.random_step_keys", why=_NO_COUNTS, hint=_KEEP_COUNTS)
+        return [None] * len(streams) if counts is None else counts

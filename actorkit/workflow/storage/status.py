@@ -1,0 +1,44 @@
+"""Describes a run to its callers and operators. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from actorkit.workflow.attempt.step_progress import shown_progress
+from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
+from actorkit.workflow.model.messages import Activity, RunStatus
+from actorkit.workflow.model.state import Phase, RunState
+from actorkit.workflow.storage.environment import LiveRun
+from actorkit.workflow.storage.progress_events import has_cancel
+
+__all__ = ["paused_text", "status_of"]
+
+
+def paused_text(subject: str, reason: str) -> str:
+    return f"{subject} is paused: {reason}" if reason else f"{subject} is paused"
+
+
+def status_of(state: RunState, live: LiveRun | None, pool_problem: Callable[[tuple[str, ...]], str]) -> RunStatus:
+    if live is not None and state.phase == Phase.RUNNING:
+        now = live.activity()
+    else:
+        now = Activity(state.step, state.attempt, state.error, state.why, state.waiting_for)
+    reasons = [now.why or (pool_problem(now.waiting_for) if now.waiting_for else "")]
+    if state.pause is not None and state.phase != Phase.PAUSED:
+        reasons.append(paused_text("the run", state.pause))
+    if state.phase in (Phase.HELD, Phase.PAUSED) and has_cancel(state.signals):
+        reasons.append(f"the run was cancelled, which takes effect once it is no longer {state.phase}")
+    attributes = state.attributes
+    return RunStatus(
+        state.phase,
+        "; ".join(filter(None, reasons)),
+        {name: about.hex() for name, about in state.waits},
+        now.step,
+        now.attempt,
+        now.error,
+        now.waiting_for,
+        shown_progress(now.progress) if now.progress else None,
+        without_links(attributes),
+        attributes.get(PARENT, ""),
+        attributes.get(FORK_OF, ""),
+    )

@@ -1,0 +1,297 @@
+"""The checks and transitions that the handlers of ``RunEntity`` share: beginning, signalling, pausing and waking."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+
+import msgspec
+
+from actorkit.errors import Rejected
+from actorkit.journal.protocols import RunNote
+from actorkit.persistence.actor import PersistentActor
+from actorkit.persistence.attachments import Attachment
+from actorkit.persistence.decision import current_decision
+from actorkit.persistence.entity import entity_of
+from actorkit.persistence.housekeeping import delete_if_possible
+from actorkit.workflow.attempt.pools import Place, leave_messages
+from actorkit.workflow.events import (
+    Began,
+    Paused,
+    PendingSignal,
+    Progressed,
+    SignalConsumed,
+    Signalled,
+    Waits,
+)
+from actorkit.workflow.model.answers import closing_answers
+from actorkit.workflow.model.attributes import PARENT
+from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.causes import encode_cause
+from actorkit.workflow.model.identity import first_seed, key_scope, next_seed
+from actorkit.workflow.model.messages import (
+    ForkPlan,
+)
+from actorkit.workflow.model.observing import run_ended
+from actorkit.workflow.model.outcomes import (
+    GIVEN_MAX_BYTES,
+    REWOUND,
+    StepOutcome,
+    encode_outcomes,
+)
+from actorkit.workflow.model.replay_rules import RULES
+from actorkit.workflow.model.state import Phase, RunState
+from actorkit.workflow.model.texts import storable
+from actorkit.workflow.storage.environment import LiveRun, RunAttributes, RunEnvironment, RunRow
+from actorkit.workflow.storage.status import paused_text
+from actorkit.workflow.storage.steering import require_steering
+
+if TYPE_CHECKING:
+    from actorkit.persistence.features import JournalFeatures
+
+__all__ = ["WATCHERS_MAX", "RunTransitions"]
+
+S = TypeVar("S", bound=RunState)
+
+_RUNNING: Final = RunNote(Phase.RUNNING, active=True)
+_SIGNALS_MAX: Final = 1_000
+_SIGNAL_EXTRA_BYTES: Final = 100
+WATCHERS_MAX: Final = 1_000
+"""The most parent runs that a run notifies of its end. Any further parents must poll.
+
+The same limit applies separately to the schedules and limits that observe the run.
+"""
+_CHECKPOINTS_PER_KEEP: Final = 16
+"""The most checkpoints that a restarting run writes per ``keep`` period.
+
+A run that restarts more often keeps its earlier histories for up to a sixteenth of ``keep`` longer.
+"""
+
+
+class RunTransitions(PersistentActor[S, Any]):
+    """The base class of ``RunEntity``. It is generic, so that it declares no entity type of its own."""
+
+    workflow: ClassVar[Any] = None
+    removals: int | None = 0
+    """The number of earlier runs with this id that retention has removed, or ``None`` if the journal keeps no count.
+
+    It is only valid until the run has begun.
+    """
+
+    def __needs_preload__(self, state: RunState) -> bool:
+        """Return True if the run has not begun, and retention may have removed an earlier run with the same id."""
+        return not state.phase and (self.__keep__ is not None or self._features.was_used("retention"))
+
+    def _store_pause(self, of_workflow: str, step: str, seed: int = 0) -> None:
+        own = self.state.pause
+        why = storable(of_workflow if own is None else paused_text("the run", own))
+        require_steering(self)
+        self.emit(Paused(why, step, seed))
+        # The runs of a paused workflow stay active, so that nodes find them when the pause ends.
+        current_decision().attach(RunRow(RunNote(Phase.PAUSED, own is None, step, 0, why)))
+
+    def _leave_limits(self) -> int:
+        """Give back all permits, and return a new seed. That voids all tickets, even those still being requested."""
+        self._void_tickets()
+        return self._random_seed()
+
+    def _add_seed(self, seed: int, number: int = 0) -> None:
+        outcome = StepOutcome(REWOUND, number, b"", current_decision().time_us, msgspec.msgpack.encode(seed))
+        self.emit(Progressed(1, encode_outcomes([outcome]), RULES))
+
+    def _close_requests(self, kept: Iterable[PendingSignal], cause: str) -> None:
+        if requests := self.state.requests:
+            for answer in closing_answers(self._entity.stream, requests, kept, cause):
+                self.emit(answer)
+
+    def _why_full(self, value: bytes) -> str:
+        """Return why the run cannot take another signal with this value, or ""."""
+        pending = self.state.signals if self.state.next is None else self.state.next_signals
+        if len(pending) >= _SIGNALS_MAX:
+            return f"Run {self._entity.pid} already has {_SIGNALS_MAX} pending signals."
+        pending_bytes = sum(len(each.name) + len(each.value) + _SIGNAL_EXTRA_BYTES for each in pending)
+        if pending and pending_bytes + len(value) > GIVEN_MAX_BYTES:
+            return f"The pending signals of run {self._entity.pid} would exceed {GIVEN_MAX_BYTES} bytes."
+        return ""
+
+    def _has_ended_by(self, ended_us: int) -> bool:
+        state = self.state
+        return state.phase in (Phase.DONE, Phase.REFUSED) and state.began_us <= ended_us and not state.sweeps
+
+    def _waits_about_others(self, name: str, about: bytes) -> bool:
+        """Return True if the run waits for the signal ``name``, but only about other subjects.
+
+        ``about`` is the hash of the subject that the sender has given.
+        """
+        state = self.state
+        expected = {expected for waits, expected in state.waits if waits == name}
+        if not expected or not expected.isdisjoint((b"", about)):
+            return False
+        # The stored waits are out of date if a timer or an earlier signal is about to end one of them.
+        is_due = 0 < state.wake_us <= current_decision().time_us
+        return not is_due and not any(signal.name == name and signal.about in expected for signal in state.signals)
+
+    def _is_awaited(self, signal: PendingSignal) -> bool:
+        return not signal.name or any(
+            name == signal.name and about in (b"", signal.about) for name, about in self.state.waits
+        )
+
+    def _begin(
+        self,
+        beginning: Beginning,
+        cause: bytes | None = None,
+        *,
+        first_digest: bytes = b"",
+        attributes: dict[str, str] | None = None,
+        fork: ForkPlan | None = None,
+    ) -> None:
+        decision, entity, state = current_decision(), entity_of(self), self.state
+        cause = encode_cause(decision.caused()) if cause is None else cause
+        services, is_first = entity.services, not state.phase
+        version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
+        if version > 1:
+            version = self._environment.run_version(self.workflow.name, self.workflow.version, version)
+        sent_digest = digest if version < beginning.version else b""
+        removals = self.removals if is_first else state.removals
+        if not is_first:
+            self._void_tickets()
+            seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
+        elif removals is None:
+            seed = self._random_seed()
+        else:
+            seed = first_seed(self._environment.journal_id, entity.stream, removals)
+        # Only the step of a run has both a key and a fence.
+        parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
+        if attributes or parent or state.began_attributes or state.set_attributes:
+            attributes = state.attributes | (attributes or {}) | ({PARENT: parent} if parent else {})
+            decision.attach(RunAttributes(attributes))
+        if not self._prepare_retention():
+            parent = ""
+        if removals is None:
+            salted = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
+        else:
+            salted = removals > 0
+        at, now_us = self.version + 1, decision.time_us
+        scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
+        if scope and self._environment.has_old_owners():
+            scope = ""
+        start = version, arguments, first_digest or digest, seed, at, now_us
+        began = Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes)
+        if fork is not None:
+            began = msgspec.structs.replace(
+                began, version=beginning.version, rules=fork.rules, sent_digest=fork.sent_digest, segments=fork.segments
+            )
+        self.emit(began)
+        self._wake()
+
+    def _void_tickets(self) -> None:
+        """Notify limits that the run's current history has ended. They then drop the run's permits and requests."""
+        for observer, observed in self.state.observers.items():
+            if observed:
+                self.send(run_ended(observer, self._entity.stream, observed))
+
+    def _notify_step(self, id: int, place: Place | None, *, wakes: bool) -> bool:
+        """Pass news to the step that has this ticket of a pool. Return False if there is certainly no such step."""
+        state, step, coordinator = self.state, self.state.step, self._coordinator()
+        if not state.phase or state.is_over:
+            return False
+        if coordinator is not None:
+            has_ticket = coordinator.placed(id, place)
+        else:
+            has_ticket = state.phase != Phase.WAITING or any(each == id for _, each in state.tickets)
+        if has_ticket and wakes and state.phase == Phase.WAITING:
+            self.emit(Waits(state.waits, False))
+            current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step)))
+        return has_ticket
+
+    def _return_tickets(self, tickets: Iterable[tuple[str, int]]) -> None:
+        for message in leave_messages(tickets):
+            self.send(message)
+
+    def _random_seed(self) -> int:
+        return int(self.context.new_id()[:16], 16) >> 1
+
+    def _add_signal(
+        self, name: str = "", value: bytes = b"", about: bytes = b"", *, for_next: bool = False, notifies: bool = True
+    ) -> None:
+        """Store a signal and pass it to the run's coordinator. A signal without a name is a cancellation."""
+        self.emit(Signalled(name, value, about, current_decision().time_us, for_next))
+        if notifies and not for_next and (coordinator := self._coordinator()) is not None:
+            coordinator.receive_signal(self.state.signals[-1])
+
+    def _prepare_retention(self) -> bool:
+        """Enable retention for a history that is beginning. Return False if retention does not apply to the run.
+
+        This may write a checkpoint. Retention can then remove the histories that precede the checkpoint.
+        """
+        decision, keep, features = current_decision(), self.__keep__, self._features
+        if keep is None or not features.may_try("retention"):
+            return False
+        # Release 0.1.1 cannot read a checkpoint and ignores a salt, so it must be locked out first.
+        decision.attach(Attachment(feature="retention"))
+        period_us = keep // timedelta(microseconds=_CHECKPOINTS_PER_KEEP)
+        if self.state.phase and self.state.began_us // period_us != decision.time_us // period_us:
+            self.__checkpoint__()
+        return True
+
+    def _delete_if_removed(self) -> None:
+        """Delete the entity if its run does not exist. Retention can then remove the record of the current command."""
+        if not self.state.phase and self.__keep__ is not None:
+            delete_if_possible(self)
+
+    @property
+    def _features(self) -> JournalFeatures:
+        return entity_of(self).services.features
+
+    def _wake(self) -> None:
+        state, note = self._entity.state, _RUNNING
+        if state.phase == Phase.PAUSED:
+            note = RunNote(Phase.PAUSED, state.pause is None, state.step, 0, state.why)
+        current_decision().attach(RunRow(note))
+
+    def _is_observed(self, observer: str, seed: int) -> bool:
+        """Register a schedule or a limit to be notified of the run's end, and return True.
+
+        If the run has already ended, notify the observer at once and return False. Do the same if a nonzero ``seed``
+        names a history that has ended.
+        """
+        state = self.state
+        if not state.phase or state.is_over or seed not in (0, state.seed):
+            self.send(run_ended(observer, self._entity.stream, seed))
+            self._delete_if_removed()
+            return False
+        if observer not in state.observers and len(state.observers) < WATCHERS_MAX:
+            self.emit(SignalConsumed(0, observer=observer, seed=seed))
+        return True
+
+    def _live(self) -> LiveRun | None:
+        coordinator = self._coordinator()
+        return coordinator if coordinator is not None and coordinator.is_live else None
+
+    def _coordinator(self) -> LiveRun | None:
+        return self._environment.live_run(self._entity.stream)
+
+    @property
+    def _environment(self) -> RunEnvironment:
+        return entity_of(self).services.provided(RunEnvironment)
+
+    def _check_exists(self) -> None:
+        if not self.state.phase:
+            may_be_removed = self.__keep__ is not None or self._features.was_used("retention")
+            removed = ", or it has finished and retention has removed it" if may_be_removed else ""
+            raise Rejected(f"There is no run of this id: {self._entity.pid} was never started{removed}.")
+
+    def _check_under_way(self) -> None:
+        self._check_exists()
+        if self.state.is_over:
+            raise Rejected(f"Run {self._entity.pid} has already finished (phase: {self.state.phase}).")
+
+    def _check_not_ending(self, *phases: str) -> None:
+        """Raise ``Rejected`` if the workflow function has ended and the run's last phase is in ``phases``.
+
+        This asks the coordinator, so it also notices an end that is not stored yet.
+        """
+        coordinator = self._coordinator()
+        if coordinator is not None and coordinator.last_phase in phases and self.state.next is None:
+            raise Rejected(f"Run {self._entity.pid} has already finished (phase: {coordinator.last_phase}).")
