@@ -388,7 +388,7 @@ class Entity:
         handler, policy = decision.call.handler, self.services.undo
         has_failed = (self.pid.type, handler.name) in policy.failing
         if handler.in_transactions and (has_failed or self.size_bytes >= _ALWAYS_LOGGED_BYTES):
-            decision.undo = policy.begin(self.entity_type, (handler.name,), may_copy=has_failed)
+            decision.undo = policy.begin(self.entity_type, self.state, (handler.name,), may_copy=has_failed)
 
     def _undo_command(self, decision: Decision, version: int) -> bool:
         """Undo a failed command, and have its later calls keep a log. Return False if this call has no usable one."""

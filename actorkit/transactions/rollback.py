@@ -29,7 +29,7 @@ class Rollback:
         self.log: UndoLog | None = None
         if handlers:
             policy = entity.services.undo
-            self.log = policy.begin(entity.entity_type, handlers)
+            self.log = policy.begin(entity.entity_type, entity.state, handlers)
             is_doubtful = self.log.why_incomplete or entity.entity_type in policy.irreversible
             if is_doubtful and entity.size_bytes < _COPIED_MAX_BYTES:
                 # A state whose class is defined in a function, for example, cannot be pickled.

@@ -40,7 +40,8 @@ def derived(offset):
 
 def test_closures_super_private_names_and_comprehensions_work():
     cls = derived(100)
-    state, log = cls(), UndoLog(cls, copies_large=False)
+    state = cls()
+    log = UndoLog(state, copies_large=False)
     log.apply(cls.add, state, 4)
     assert state.numbers == [1, 108, 2, 3, 109, 216]
     assert log.undo(), log.why_incomplete
@@ -49,7 +50,8 @@ def test_closures_super_private_names_and_comprehensions_work():
 
 def test_a_traceback_shows_the_users_line():
     cls = derived(0)
-    state, log = cls(), UndoLog(cls, copies_large=False)
+    state = cls()
+    log = UndoLog(state, copies_large=False)
     with pytest.raises(IndexError) as raised:
         log.apply(cls.fail, state, None)
     assert "self.numbers[99] += 1" in [frame.line for frame in traceback.extract_tb(raised.tb)]

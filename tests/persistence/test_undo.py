@@ -171,7 +171,8 @@ CHANGES = st.lists(st.tuples(st.integers(0, HOWS - 1), st.integers(-4, 4), st.in
 
 
 def check_undoing(before, undone):
-    state, log = replayed(before), UndoLog(Hall, copies_large=False)
+    state = replayed(before)
+    log = UndoLog(state, copies_large=False)
     for each in undone:
         log.apply(Hall.changed, state, Changed(*each))
     assert shown(state) == shown(replayed([*before, *undone]))
@@ -330,8 +331,9 @@ async def test_a_value_that_was_cached_in_an_aborted_transaction_is_forgotten(no
     ],
 )
 def test_a_call_whose_effect_is_unknown_makes_the_log_incomplete(change):
-    log = UndoLog(Hall, copies_large=True)
-    log.apply(change, Hall(), None)
+    state = Hall()
+    log = UndoLog(state, copies_large=True)
+    log.apply(change, state, None)
     assert not log.undo()
     assert "source" not in log.why_incomplete
 
@@ -343,7 +345,8 @@ def test_source_that_has_changed_since_its_import_is_never_run(tmp_path):
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     path.write_text("def apply(state, event):\n    state.total += 2\n")
-    state, log = Hall(), UndoLog(Hall, copies_large=False)
+    state = Hall()
+    log = UndoLog(state, copies_large=False)
     log.apply(module.apply, state, None)
     assert state.total == 1
     assert not log.undo()
@@ -368,7 +371,9 @@ def arithmetic(state, _):
 
 
 def test_every_augmented_assignment_computes_the_same():
-    plain, logged, log = Hall(), Hall(), UndoLog(Hall, copies_large=False)
+    plain = Hall()
+    logged = Hall()
+    log = UndoLog(logged, copies_large=False)
     arithmetic(plain, None)
     log.apply(arithmetic, logged, None)
     assert logged.total == plain.total != 0

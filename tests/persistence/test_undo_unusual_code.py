@@ -121,7 +121,9 @@ OTHERS = {
 
 
 def check(change):
-    plain, logged, log = Shop(), Shop(), UndoLog(Shop, copies_large=False)
+    plain = Shop()
+    logged = Shop()
+    log = UndoLog(logged, copies_large=False)
     change(plain, "event")
     log.apply(change, logged, "event")
     assert repr(logged) == repr(plain) != repr(Shop())
@@ -141,7 +143,8 @@ def test_a_change_that_cannot_be_followed_is_still_made_as_written(name):
 
 
 def test_the_reason_for_an_incomplete_log_shows_no_state():
-    shop, log = Shop(text="secret"), UndoLog(Shop, copies_large=False)
+    shop = Shop(text="secret")
+    log = UndoLog(shop, copies_large=False)
     log.apply(lambda _, function: function(), shop, partial(serve, shop))
     assert "partial" in log.why_incomplete
     assert "secret" not in log.why_incomplete

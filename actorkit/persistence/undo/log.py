@@ -80,21 +80,21 @@ class UndoLog:
     __slots__ = ("_copied", "_copies_large", "_sizes", "_state", "_steps", "needs_large_copy", "why_incomplete")
 
     def __init__(self, state: Any, *, copies_large: bool) -> None:
-        self._state = state
+        self._state: Any = type(state)
         self._copies_large = copies_large
         self._steps: list[tuple[Any, ...]] = []
         """Each inverse is a function, followed by its arguments."""
         self._copied: set[int] = set()
-        self._sizes: list[tuple[Any, int]] | None = None
-        """The state's ``defaultdict`` fields, with their first sizes. Any code that reads one may add a key to it."""
+        self._sizes = [
+            (each, len(each)) for each in astuple(state) if isinstance(each, dict) and type(each) is not dict
+        ]
+        """The fields that may be a ``defaultdict``, with their sizes. Any code that reads one may add a key to it."""
         self.needs_large_copy = False
         """True if only a copy of a large container reverses a change, such as a deletion in the middle of a dict."""
         self.why_incomplete = ""
 
     def apply(self, method: Any, state: Any, event: Any) -> object:
         """Run an ``@applies`` method, and record its changes."""
-        if self._sizes is None:
-            self._sizes = [(each, len(each)) for each in astuple(state) if type(each) is defaultdict]
         outer, current.log = current.log, self
         try:
             return self.call(method)(state, event)
@@ -115,7 +115,7 @@ class UndoLog:
                 function(*args)
         except Exception as error:  # noqa: BLE001 - the ``__hash__`` of a user's key may raise anything
             self.why_incomplete = f"made a change whose inverse raised {error!r}"
-        if any(len(each) != size for each, size in self._sizes or ()):
+        if any(len(each) != size for each, size in self._sizes):
             self.unknown(None, "reads a missing key of a defaultdict outside of an @applies method")
         return not self.why_incomplete
 
@@ -412,5 +412,5 @@ def _restore_copy(target: Any, old: Any) -> None:
     (target.update if isinstance(target, dict | set) else target.extend)(old)
 
 
-_IDLE: Final = UndoLog(object, copies_large=False)
+_IDLE: Final = UndoLog(Struct(), copies_large=False)
 _IDLE.why_incomplete = "runs outside of a call"

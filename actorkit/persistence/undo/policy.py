@@ -34,12 +34,12 @@ class UndoPolicy:
         self._copies_left: Counter[EntityType] = Counter()
         self._reported: set[EntityType] = set()
 
-    def begin(self, entity_type: EntityType, handlers: Iterable[str], *, may_copy: bool = True) -> UndoLog:
+    def begin(self, entity_type: EntityType, state: Any, handlers: Iterable[str], *, may_copy: bool = True) -> UndoLog:
         """Return a log for a call of these handlers. It is incomplete at once if they may change the state directly."""
         copies_large = may_copy and self._copies_left.get(entity_type, 0) > 0
         if copies_large:
             self._copies_left[entity_type] -= 1
-        log = UndoLog(entity_type.state, copies_large=copies_large)
+        log = UndoLog(state, copies_large=copies_large)
         for name in handlers:
             obstacle = self._obstacles.get((entity_type, name))
             if obstacle is None and name in entity_type.by_stored_name:
@@ -67,6 +67,7 @@ def _obstacle(entity_type: EntityType, name: str) -> str:
     for each in classes_in(state):
         if changes_implicitly(each, state):
             return f"uses {each.__qualname__}, whose properties or special methods have side effects"
-    if may_change(entity_type.functions[name], cls, state):
-        return f"runs {entity_type.by_stored_name[name].signature.where}, which may change the state without an event"
+    for function in (entity_type.functions[name], *(view.function for view in entity_type.published.values())):
+        if may_change(function, cls, state):
+            return f"runs {cls.__qualname__}.{function.__name__}, which may change the state without an event"
     return ""

@@ -7,10 +7,13 @@ modules. It errs towards finding too much, which costs only a slower rollback.
 from __future__ import annotations
 
 import ast
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from types import FunctionType, ModuleType
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
+
+from msgspec import inspect
 
 from actorkit.persistence.undo.instrumenting import syntax_of
 from actorkit.serialization.fingerprint import is_own_module
@@ -18,17 +21,23 @@ from actorkit.serialization.models import parts_of_type, type_info
 
 __all__ = ["changes_implicitly", "classes_in", "may_change"]
 
+Reached: TypeAlias = tuple[FunctionType, list[ast.AST], dict[str, Any]]
+
+_OPERATORS: Final = ("delattr", "delitem", "iadd", "iand", "iconcat", "imul", "ior", "isub", "ixor", "setitem")
 _CHANGING: Final = frozenset(
     {
-        *("add", "append", "appendleft", "clear", "delattr", "difference_update", "discard", "extend"),
+        *("add", "append", "appendleft", "clear", "difference_update", "discard", "extend"),
         *("extendleft", "force_setattr", "heapify", "heappop", "heappush", "heappushpop", "heapreplace", "insert"),
         *("insort", "insort_left", "insort_right", "intersection_update", "move_to_end", "pop", "popitem"),
         *("popleft", "remove", "reverse", "rotate", "setattr", "setdefault", "shuffle", "sort", "subtract"),
-        *("symmetric_difference_update", "update", "__delitem__", "__setattr__", "__setitem__"),
+        *("symmetric_difference_update", "update", "__setattr__"),
+        *(f"{edge}{name}{edge}" for edge in ("", "__") for name in _OPERATORS),
     }
 )
-_DISPLAYS: Final = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
-_MAKERS: Final = frozenset({"list", "dict", "set", "sorted", "Counter", "defaultdict", "deque", "self.get"})
+_DISPLAYS: Final = ast.List | ast.Dict | ast.Set | ast.ListComp | ast.DictComp | ast.SetComp
+_MAKERS: Final = frozenset({"list", "dict", "set", "sorted", "Counter", "defaultdict", "deque"})
+_NUMBERS: Final = ("int", "float", "Decimal", "timedelta")
+_TALLIES: Final = ("Counter(", *(f"defaultdict({name})" for name in _NUMBERS))
 _INITIALIZERS: Final = frozenset({"__init__", "__post_init__", "__attrs_post_init__", "model_post_init"})
 
 
@@ -47,11 +56,9 @@ def changes_implicitly(cls: Any, state: Any) -> bool:
     for name, member in _members((cls,), state):
         if issubclass(type(member), cached_property):
             return True
-        if type(member) is property or name[:2] == name[-2:] == "__" or name in (*_INITIALIZERS, *validators):
-            # Methods that a decorator such as ``dataclass`` has generated have no file.
-            written = [each for each in _functions(member) if not each.__code__.co_filename.startswith("<")]
-            if not name.startswith("__annotate") and any(may_change(each, cls, state) for each in written):
-                return True
+        is_implicit = issubclass(type(member), property) or _is_special(name) or name in validators
+        if is_implicit and any(may_change(each, cls, state) for each in _functions(member)):
+            return True
     return False
 
 
@@ -59,80 +66,157 @@ def changes_implicitly(cls: Any, state: Any) -> bool:
 def may_change(function: FunctionType, owner: Any, state: Any) -> bool:
     """Return whether a function, or one that it uses, may change a part of a state. ``self`` is an ``owner``."""
     try:
-        return _search(function, owner, state)
+        is_actor = hasattr(owner, "entity_type")
+        of_actor = {each for _, member in _members((owner,), state) for each in _functions(member) if is_actor}
+        for each, nodes, variables in reach([function], owner, state):
+            # An entity's instance is replaced after a rollback, and its handlers get copies of their arguments.
+            harmless = {"self"} if each in of_actor or each.__name__ in _INITIALIZERS else set[str]()
+            if is_actor and each is function:
+                harmless = set(each.__code__.co_varnames[: each.__code__.co_argcount + each.__code__.co_kwonlyargcount])
+            if _changes(nodes, harmless, variables, state):
+                return True
     except Exception:  # noqa: BLE001 - a lazy or proxy object in the user's module may raise anything when inspected
         return True
+    return False
 
 
-def _search(function: FunctionType, owner: Any, state: Any) -> bool:
+def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[Reached]:
+    """Yield these functions and those that they may run, each with its syntax nodes and its outer variables.
+
+    Only the user's own functions count. Raises ``LookupError`` if one of them cannot be followed.
+    """
     members = list(_members((owner, *classes_in(state)), state))
-    is_actor = hasattr(owner, "entity_type")
-    of_actor = {each for _, member in _members((owner,), state) for each in _functions(member) if is_actor}
-    found = [function]
+    members += _members({type(member) for _, member in members}, state)
+    # The constructor comes first, because the other functions may use the objects that it creates.
+    found = [each for member in (owner.__init__, *functions) for each in _functions(member)]
     for each in found:
         if not is_own_module(str(each.__globals__.get("__name__")), state):
             continue
         syntax = syntax_of(each.__code__)
-        if syntax is None:
-            return True
-        # An entity's instance is replaced after a rollback, and its handlers get copies of their arguments.
-        harmless = {"self"} if each in of_actor or each.__name__ in _INITIALIZERS else set[str]()
-        if is_actor and each is function:
-            harmless = set(each.__code__.co_varnames[: each.__code__.co_argcount + each.__code__.co_kwonlyargcount])
-        nodes = list(ast.walk(syntax))
-        if _changes(nodes, harmless):
-            return True
+        nodes = [] if syntax is None else list(ast.walk(syntax))
+        imports = [node for node in nodes if isinstance(node, ast.ImportFrom)]
+        if not nodes or any(node.level or is_own_module(str(node.module), state) for node in imports):
+            raise LookupError(each.__qualname__)
         variables = each.__globals__ | dict(_closure(each))
-        used = [variables.get(node.id) for node in nodes if isinstance(node, ast.Name)]
+        yield each, nodes, variables
+        used: list[Any] = [variables.get(node.id) for node in nodes if isinstance(node, ast.Name)]
         attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
         used += [vars(module).get(name) for module in used if type(module) is ModuleType for name in attributes]
-        classes = [cls for cls in used if issubclass(type(cls), type)]
+        classes: set[Any] = {value if issubclass(type(value), type) else type(value) for value in used}
+        used += [member for name, member in _members(classes, state) if _is_special(name)]
+        members += _members(classes, state)
         # A field, or a command of an entity, often has the name of an ``@applies`` method.
-        called = {
-            node.func.attr
-            for node in nodes
-            if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and not _is_new(node.func.value)
-        }
-        for name, member in (*members, *_members(classes, state)):
+        methods = [node.func for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
+        called = {method.attr for method in methods if _callee(method.value) != "self.get"}
+        for name, member in members:
             if name in (called if hasattr(member, "applies_event") else attributes):
                 used.append(member)
         found += {new for member in used for new in _functions(member)} - {*found}
-    return False
 
 
-def _changes(nodes: list[ast.AST], harmless: set[str]) -> bool:
+def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any], state: Any) -> bool:
     """Return whether a function's nodes change an object that is neither new nor in a ``harmless`` variable."""
-    new = {
-        target
+    values = {
+        target: node.value
         for node in nodes
-        if isinstance(node, ast.Assign | ast.AnnAssign | ast.AugAssign)
-        and (isinstance(node, ast.AugAssign) or _is_new(node.value))
+        if isinstance(node, ast.Assign | ast.AnnAssign)
         for target in (node.targets if isinstance(node, ast.Assign) else (node.target,))
     }
-    aliases = {node.arg for node in nodes if isinstance(node, ast.arg)} - harmless
-    for node in nodes:
-        if isinstance(node, ast.Name) and type(node.ctx) is ast.Store and node not in new:
-            aliases.add(node.id)
-        elif isinstance(node, ast.MatchAs) and node.name is not None:
-            aliases.add(node.name)
+    arguments = [node for node in nodes if isinstance(node, ast.arg)]
+    numbers = _number_fields(state) | {each.arg for each in arguments if _text(each.annotation) in _NUMBERS}
+    numbers |= {f"{_text(target)}[]" for target, value in values.items() if _text(value).startswith(_TALLIES)}
+    # A nested function's parameter may hide a harmless one.
+    aliases = set(Counter(each.arg for each in arguments) - Counter(harmless))
+
+    def is_shared(node: ast.expr | None) -> bool:
+        is_reference = "self" in harmless and _callee(node) == "self.get"
+        return not (is_reference or is_new(node) or _is_number(node, numbers))
+
+    augmented = {node.target for node in nodes if isinstance(node, ast.AugAssign)}
+    stored = [node for node in nodes if isinstance(node, ast.Name) and type(node.ctx) is ast.Store]
+    aliases |= {node.id for node in stored if node not in augmented and is_shared(values.get(node))}
+    aliases |= {node.name for node in nodes if isinstance(node, ast.MatchAs) and node.name is not None}
+    outer = {node.id for node in nodes if isinstance(node, ast.Name)} - {node.id for node in stored} - harmless
     for node in nodes:
         changed: list[ast.expr] = []
-        if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
-            changed = [node.value]
-        elif isinstance(node, ast.AugAssign) and _is_new(node.value):
-            changed = [node.target]
-        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in _CHANGING:
-            changed = node.args[:1]
-        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in _CHANGING:
-            is_function = ast.unparse(node.func.value) in ("bisect", "heapq", "random", "object")
-            changed = node.args[:1] if is_function else [node.func.value]
-        if any(each.id in aliases if isinstance(each, ast.Name) else not _is_new(each) for each in changed):
+        match node:
+            case ast.AugAssign() if type(node.op) is ast.Mult or not _is_number(node.value, numbers):
+                changed = [node.target]
+            case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in _CHANGING:
+                changed = [node.value]
+            case ast.Subscript() if type(node.ctx) is not ast.Load or _may_add_key(node.value, state):
+                changed = [node.value]
+            case ast.Call(ast.Name(name)) if getattr(variables.get(name), "__name__", name) in _CHANGING:
+                changed = node.args[:1]
+            case ast.Call(ast.Attribute(ast.Name(receiver), name)) if name in _CHANGING and receiver in outer:
+                changed = node.args[:1]
+            case ast.Call() if _callee(node.func) == "getattr":
+                return True
+            case _:
+                continue
+        if any(is_shared(each) and (not isinstance(each, ast.Name) or each.id in aliases) for each in changed):
             return True
     return False
 
 
-def _is_new(node: ast.expr | None) -> bool:
-    return isinstance(node, _DISPLAYS) or (isinstance(node, ast.Call) and ast.unparse(node.func) in _MAKERS)
+def is_new(node: ast.expr | None) -> bool:
+    """Return whether an expression gives an object that nothing else refers to, or an immutable one."""
+    return isinstance(node, _DISPLAYS | ast.Constant | ast.JoinedStr | ast.BinOp) or _callee(node) in _MAKERS
+
+
+def _is_number(node: ast.expr | None, numbers: set[str]) -> bool:
+    """``numbers`` has entries such as ``name`` for a variable, ``.name`` for a field, and ``name[]`` for elements."""
+    if isinstance(node, ast.Constant):
+        return isinstance(node.value, int | float)
+    if isinstance(node, ast.Attribute):
+        return f".{node.attr}" in numbers
+    text = f"{_text(node.value)}[]" if isinstance(node, ast.Subscript) else _text(node)
+    return text in numbers or _callee(node) in (*_NUMBERS, "len", "round", "sum")
+
+
+def _may_add_key(container: ast.expr, state: Any) -> bool:
+    """Return whether reading an item may add it unnoticed. An ``UndoLog`` watches only the state's own fields."""
+    classes = [cls for cls, each in _fields(state) if each.name == getattr(container, "attr", None)]
+    return classes != [state] and _has_defaultdict(state)
+
+
+@lru_cache(4096)
+def _has_defaultdict(state: Any) -> bool:
+    """Return whether the code that builds a state mentions ``defaultdict``, or a class that has ``__missing__``."""
+    builders = [*state.appliers.values(), *(each.default_factory for _, each in _fields(state))]
+    builders += [member for name, member in _members(classes_in(state), state) if name in _INITIALIZERS]
+    used = [*builders, *classes_in(state)]
+    for _, nodes, variables in reach(builders, state, state):
+        if any(_text(node).endswith("defaultdict") for node in nodes if isinstance(node, ast.Name | ast.Attribute)):
+            return True
+        used += [variables.get(node.id) for node in nodes if isinstance(node, ast.Name)]
+    return any(isinstance(each, type) and each is not Counter and hasattr(each, "__missing__") for each in used)
+
+
+@lru_cache(4096)
+def _fields(state: Any) -> list[tuple[Any, inspect.Field]]:
+    parts = cast("Iterable[Any]", parts_of_type(type_info(state)))
+    return [(part.cls, each) for part in parts for each in getattr(part, "fields", ())]
+
+
+def _number_fields(state: Any) -> set[str]:
+    kinds = inspect.IntType | inspect.FloatType | inspect.DecimalType | inspect.DateTimeType | inspect.TimeDeltaType
+    others = {each.name for _, each in _fields(state) if not isinstance(each.type, kinds)}
+    return {f".{each.name}" for _, each in _fields(state) if each.name not in others}
+
+
+def _is_special(name: str) -> bool:
+    """Return whether Python or a library calls a method of this name on an instance by itself."""
+    is_for_classes = name.startswith(("__annotate", "__init_subclass"))
+    return name in _INITIALIZERS or (name[:2] == name[-2:] == "__" and not is_for_classes)
+
+
+def _text(node: ast.AST | None) -> str:
+    return "" if node is None else ast.unparse(node)
+
+
+def _callee(node: ast.expr | None) -> str:
+    return _text(node.func) if isinstance(node, ast.Call) else ""
 
 
 def _members(classes: Iterable[Any], state: Any) -> Iterator[tuple[str, Any]]:
@@ -144,11 +228,21 @@ def _members(classes: Iterable[Any], state: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _functions(member: Any) -> list[FunctionType]:
-    if type(member) is property:
+    if issubclass(type(member), property):
         return [*_functions(member.fget), *_functions(member.fset)]
     if type(member) in (staticmethod, classmethod):
         return _functions(member.__func__)
-    return [member, *_functions(getattr(member, "__wrapped__", None))] if type(member) is FunctionType else []
+    if type(member) in (partial, cached_property):
+        return _functions(member.func)
+    if type(member) in (dict, list, tuple):
+        table = cast("Iterable[object]", member.values() if type(member) is dict else member)
+        return [each for each in table if type(each) is FunctionType]
+    # Methods that a decorator such as ``dataclass`` has generated have no file.
+    if type(member) is not FunctionType or (
+        member.__code__.co_filename.startswith("<") and member.__name__[:2] == "__"
+    ):
+        return []
+    return [member, *_functions(getattr(member, "__wrapped__", None))]
 
 
 def _closure(function: FunctionType) -> Iterator[tuple[str, Any]]:
