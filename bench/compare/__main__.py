@@ -117,8 +117,8 @@ def main() -> int:
             except NotInstalled as error:
                 problems.append(f"{part} could not be installed: {error}")
         sys.exit("\n".join(problems) or 0)
-    docs, file = (BUILD / "quick", BUILD / "quick" / RESULTS.name) if arguments.quick else (ROOT / "docs", RESULTS)
-    docs.mkdir(parents=True, exist_ok=True)
+    root, file = (BUILD / "quick", BUILD / "quick" / RESULTS.name) if arguments.quick else (ROOT, RESULTS)
+    root.mkdir(parents=True, exist_ok=True)
     results = json.loads(file.read_text()) if file.exists() else {}
     parts = [] if arguments.render else arguments.parts
     data = arguments.data.resolve()
@@ -129,7 +129,7 @@ def main() -> int:
             results[part] = _measure_part(part, data, comparison, quick=arguments.quick)
             file.write_text(json.dumps(results, indent=1, allow_nan=False) + "\n")
             print(f"    {results[part].get('problem', 'measured')} ({time.monotonic() - begin_s:.0f} s)", flush=True)
-    print(f"wrote {write_page(results, docs).relative_to(ROOT)}")
+    print(f"wrote {write_page(results, root).relative_to(ROOT)}")
     return int(any(results[part].get("problem", "").startswith("failed") for part in parts))
 
 

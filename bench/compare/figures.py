@@ -8,6 +8,8 @@ from typing import Any
 from bench.compare.peers import COMPILED, PEERS, Peer
 
 Result = dict[str, Any]
+Pair = tuple[float, float]
+"""The rates of two sides in one interleaved round: a dividend and a divisor."""
 LOADS = ("light", "half", "full")
 SHAPES = {
     "many": "1,000 entities",
@@ -34,25 +36,39 @@ def measured(results: dict[str, Result], *groups: str) -> list[tuple[Peer, Resul
     return rows
 
 
-def ratios(result: Result, shape: str, side: str = "baseline", by: str = "own") -> list[float]:
-    """One side's throughput divided by another's, for each interleaved round. By default, actorkit's by the peer's.
+def peak_pairs(result: Result, shape: str, side: str = "baseline", by: str = "own") -> list[Pair]:
+    """The throughput of two sides in each interleaved round: by default, actorkit's and the peer's.
 
     Empty if that was not measured.
     """
     rates = result["peak"].get(shape, {})
-    return [ours / theirs for ours, theirs in zip(rates[side], rates[by], strict=True)] if side in rates else []
+    return list(zip(rates[side], rates[by], strict=True)) if side in rates else []
 
 
-def transfer_ratios(case: Result, way: str) -> list[float]:
-    """The throughput of transactions divided by that of another way to transfer, for each interleaved round."""
-    pairs = zip(case["ways"]["transactions"]["rounds"], case["ways"][way]["rounds"], strict=True)
-    return [ours["per_second"] / theirs["per_second"] for ours, theirs in pairs]
+def transfer_pairs(case: Result, way: str) -> list[Pair]:
+    """The throughput of transactions and that of another way to transfer, in each interleaved round."""
+    return _pairs(case["ways"]["transactions"], case["ways"][way])
 
 
-def job_ratios(result: Result, ours: str, peer: str) -> list[float]:
-    """The jobs a second of one of actorkit's setups divided by a peer's, for each interleaved round."""
-    pairs = zip(result["systems"][ours]["rounds"], result["systems"][peer]["rounds"], strict=True)
-    return [own["per_second"] / theirs["per_second"] for own, theirs in pairs]
+def job_pairs(result: Result, ours: str, peer: str) -> list[Pair]:
+    """The jobs a second of one of actorkit's setups and of a peer, in each interleaved round."""
+    return _pairs(result["systems"][ours], result["systems"][peer])
+
+
+def _pairs(ours: Result, theirs: Result) -> list[Pair]:
+    rounds = zip(ours["rounds"], theirs["rounds"], strict=True)
+    return [(own["per_second"], other["per_second"]) for own, other in rounds]
+
+
+def ratio(pair: Pair) -> float:
+    """Divides the rates as ``number`` prints them, so that a reader gets the same result."""
+    dividend, divisor = (float(number(rate).replace(",", "")) for rate in pair)
+    return dividend / divisor
+
+
+def median_pair(pairs: list[Pair]) -> Pair:
+    """The round with the median ratio. Of an even number of rounds, it is the lower of the middle two."""
+    return sorted(pairs, key=ratio)[(len(pairs) - 1) // 2]
 
 
 def median_resumed_s(result: Result) -> float | None:

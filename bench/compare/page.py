@@ -1,4 +1,4 @@
-"""Renders the results as ``benchmarks.md``. Every figure comes from the results, and no sentence assumes an outcome."""
+"""Renders the results as pages. Every figure comes from the results, and no sentence assumes an outcome."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ from bench.compare import plots
 from bench.compare.figures import (
     LOADS,
     SHAPES,
+    Pair,
     Result,
-    job_ratios,
+    job_pairs,
     measured,
+    median_pair,
     median_resumed_s,
     number,
-    ratios,
-    transfer_ratios,
+    peak_pairs,
+    ratio,
+    transfer_pairs,
 )
 from bench.compare.job_systems import ISOLATED, SHARED, SYSTEMS, JobSystem
 from bench.compare.peers import PEERS, Peer, baseline_of
@@ -24,6 +27,9 @@ from bench.compare.transfers import WAYS, Way
 from bench.report.section import section
 
 Results = dict[str, Result]
+PAGE = "docs/benchmarks.md"
+METHOD_PAGE = "bench/compare/README.md"
+REPORT_PAGE = "bench/report/README.md"
 BUSY_MAX_PERCENT = 20
 JOB_PROCESSES = "producer", "workers", "server"
 JOB_RATE = "jobs/s", "CPU µs per job, producer + workers + server"
@@ -36,8 +42,23 @@ INTRODUCTION = f"""\
 
 This page compares actorkit with other ways to make commands and workflows durable. Every system replies only after its
 write is synced to disk. actorkit's authors wrote all the programs, and ran them on one machine.
+[The method and the settings](../bench/compare/README.md) have a page of their own.
 [The other benchmarks](../bench/README.md) measure actorkit's features one by one, and
-[a separate page](benchmarks-ray.md) repeats a published comparison of Ray with plain Python."""
+[a further page](../bench/report/README.md) repeats a published comparison of Ray with plain Python."""
+
+SUMMARY = """\
+Each cell divides actorkit's peak throughput by the peer's, both per second. Above one, actorkit is faster.
+
+The two sides ran in alternating rounds, and a cell shows the pair of rounds with the median ratio. actorkit ran again
+beside each peer, and its rate differs widely between those runs. So divide only the two rates of one cell. In the
+later tables, a single figure is the median of the rounds, and parentheses hold their range."""
+
+METHOD_INTRODUCTION = f"""\
+{GENERATED}
+
+# Method and settings of the comparison
+
+This page says how [the benchmarks against other systems](../../docs/benchmarks.md) were measured."""
 
 METHOD = """\
 ## Method
@@ -46,7 +67,7 @@ METHOD = """\
   database. Temporal uses SQLite. The driver, the program and the database share the machine's cores. A slower disk
   favours systems that combine writes in one commit.
 - **Checkpoints.** For commands and workflows, PostgreSQL starts a checkpoint every 30 s, ten times as often as by
-  default. Checkpoints and autovacuum run during the rounds of both sides. The last tables count the checkpoints.
+  default. Checkpoints and autovacuum run during the rounds of both sides. A table below counts the checkpoints.
 - **Warm-up.** actorkit first takes over a million commands, with keys except behind FastAPI. Each of the 1,000 entities
   then has more keys than its cache holds (1,024), so every key is looked up in the journal. Each has also passed its
   snapshot interval (1,000 events). Pekko gets at least as many commands. For workflows, actorkit first finishes more
@@ -58,9 +79,9 @@ METHOD = """\
 - **Pure and compiled.** actorkit runs as pure Python unless a figure says compiled. On a machine with a C compiler, the
   compiled wheel joins the rounds of actorkit, Pekko and DBOS, in a process and a database of its own.
 - **Peak throughput** is measured after a warm-up. Each caller calls again as soon as it has its reply. A peer's rounds
-  alternate with rounds of actorkit on the same server, and each ratio is the median over these pairs. actorkit's own
-  row has separate rounds, so dividing two rows gives a slightly different ratio. One actorkit process serves all peers
-  of a section, so the later peers meet it with a larger journal.
+  alternate with rounds of actorkit on the same server. Each ratio is that of the median pair of rounds, or of the lower
+  one if two are in the middle. actorkit's own row has separate rounds, so dividing two rows can give a very different
+  ratio. One actorkit process serves all peers of a section, so the later peers meet it with a larger journal.
 - **CPU time** is that of the program with its child processes, and that of all PostgreSQL processes during its round.
   It leaves out the driver and Temporal's server.
 - **Latency** comes from one open-loop driver in another process. It sends requests at a fixed rate, whatever the
@@ -68,8 +89,9 @@ METHOD = """\
   Errors, timeouts and requests beyond the driver's backlog limit count as failed, and rank as slower than any reply.
 - **Transport.** The driver uses HTTP for FastAPI. For the other programs it uses a minimal line protocol over TCP, so
   that a web server does not hide their differences.
-- **Full load** is the rate that the same driver reached in a closed loop just before. A system has no reserve at this
-  rate, so its queue can grow for the whole run. Expect these latencies to vary widely between runs.
+- **Full load** is the rate that the same driver reached in a closed loop just before. It is measured once for each
+  system, apart from the rounds, so it can be lower or higher than their median. A system has no reserve at this rate,
+  so its queue can grow for the whole run. Expect these latencies to vary widely between runs.
 - **Tail latency.** The light load starts after a vacuum and a checkpoint, and lasts until the next checkpoint is due. A
   single stall, in the program, the database or the machine, can decide its 99.9th percentile. For workflows, that is
   the slowest run. Half and full load last a few seconds, so one stall can decide their 99th percentile.
@@ -101,12 +123,23 @@ def _table(head: list[str], rows: Iterable[list[str]], *, figures: bool = True) 
 
 
 def _spread(values: list[float]) -> str:
-    span = f" ({number(min(values))} to {number(max(values))})" if len(values) > 1 else ""
-    return _median(values) + span
+    return number(median(values)) + _range(values) if values else ""
 
 
-def _median(values: list[float]) -> str:
-    return number(median(values)) if values else ""
+def _range(values: list[float]) -> str:
+    return f" ({number(min(values))} to {number(max(values))})" if len(values) > 1 else ""
+
+
+def _division(pairs: list[Pair]) -> str:
+    """The two rates of the median round, and their ratio. Empty if there are no rounds."""
+    if not pairs:
+        return ""
+    pair = median_pair(pairs)
+    return f"{number(pair[0])} ÷ {number(pair[1])} = **{number(ratio(pair))}**"
+
+
+def _division_and_range(pairs: list[Pair]) -> str:
+    return _division(pairs) + _range([ratio(pair) for pair in pairs])
 
 
 def _cpu(result: Result, shape: str, side: str) -> str:
@@ -134,23 +167,23 @@ def _absent(results: Results) -> Iterator[str]:
 
 def _summary(results: Results) -> Iterator[str]:
     yield "## Summary"
-    yield "Each figure is actorkit's peak throughput divided by the peer's. Above one, actorkit is faster."
+    yield SUMMARY
     shapes = "many", "one", "many_keyed", "one_keyed"
     rows = [
         [peer.title, ("workflows" if peer.group == "workflows" else "commands") + form]
-        + [_median(ratios(result, shape, side)) for shape in shapes]
+        + [_division(peak_pairs(result, shape, side)) for shape in shapes]
         for peer, result in measured(results)
         for side, form in (("baseline", ""), ("compiled", " (actorkit compiled)"))
         if side in result["peak"]["many"] and not peer.is_ours
     ]
     if cases := [case for case in results.get("transfers", {}).get("cases", ()) if case["processes"] == 1]:
         rows += [
-            [way.title, "transfers", *(number(median(transfer_ratios(case, way.name))) for case in cases), "", ""]
+            [way.title, "transfers", *(_division(transfer_pairs(case, way.name)) for case in cases), "", ""]
             for way in WAYS[1:]
         ]
     if "systems" in (jobs := results.get("jobs", {})):
         rows += [
-            [peer.title, f"jobs ({ours.title})", number(median(job_ratios(jobs, ours.name, peer.name))), "", "", ""]
+            [peer.title, f"jobs ({ours.title})", _division(job_pairs(jobs, ours.name, peer.name)), "", "", ""]
             for peer in SYSTEMS
             if peer.is_peer
             for ours in (ISOLATED, SHARED)
@@ -172,12 +205,12 @@ def _summary(results: Results) -> Iterator[str]:
 
 def _throughput(rows: plots.Rows, shape: str, title: str, unit: str) -> str:
     sides = {"baseline": "actorkit ÷ peer"}
-    if any(ratios(result, shape, "compiled") for _, result in rows):
+    if any(peak_pairs(result, shape, "compiled") for _, result in rows):
         sides["compiled"] = "compiled actorkit ÷ this"
 
     def cells(peer: Peer, result: Result) -> Iterator[str]:
         yield from (peer.title, _spread(result["peak"].get(shape, {}).get("own", [])))
-        yield from (_spread(ratios(result, shape, side)) for side in sides)
+        yield from (_division_and_range(peak_pairs(result, shape, side)) for side in sides)
         yield _cpu(result, shape, "own")
 
     head = [title, f"{unit}/s", *sides.values(), "CPU µs each, program + server"]
@@ -210,18 +243,12 @@ def _group(results: Results, images: Path, group: str, heading: str, text: str) 
     shapes = _shapes(rows[0][0])
     plots.throughput(rows, shapes, unit, images / f"compare-{group}-throughput.svg")
     yield f"![{heading}: peak throughput](images/compare-{group}-throughput.svg)"
-    yield "Each figure is the median of the rounds, with their range in parentheses."
     yield from (_throughput(rows, shape, title, unit) for shape, title in shapes.items())
-    if group == "commands":
-        keys = ([peer.title, peer.keys or "None."] for peer in PEERS if peer.group == group)
-        yield _table(["", "idempotency keys"], keys, figures=False)
     plots.latency(rows, images / f"compare-{group}-latency.svg")
     yield f"![{heading}: latency at light, half and full load](images/compare-{group}-latency.svg)"
     yield (
         "Latencies are in milliseconds, as median / 99th percentile. The light load is the same for all, and also has "
-        "the 99.9th percentile. "
-        "Half and full load refer to each system's own capacity through the driver. That capacity is measured once, "
-        "apart from the rounds above, so it can be lower or higher than their median."
+        "the 99.9th percentile. Half and full load refer to each system's own capacity."
     )
     yield _latency(rows)
 
@@ -243,7 +270,7 @@ def _large(result: Result) -> Iterator[str]:
 
     def cells(shape: str) -> Iterator[str]:
         yield from (titles[shape], *(_spread(result["peak"][shape][side]) for side in sides))
-        yield _spread(ratios(result, shape, "large", "empty"))
+        yield _division_and_range(peak_pairs(result, shape, "large", "empty"))
         yield from (*(_cpu(result, shape, side) for side in sides), str(result["checkpoints"][shape]))
 
     head = ["calls to", *(f"commands/s, {side}" for side in sides), "large ÷ empty"]
@@ -272,7 +299,7 @@ def _transfers(result: Result) -> Iterator[str]:
             for name in ("per_second", "mean_ms", "program_cpu_us", "server_cpu_us")
         )
         yield from (way.title, str(case["processes"]), _spread(rates))
-        yield "" if way is WAYS[0] else _spread(transfer_ratios(case, way.name))
+        yield "" if way is WAYS[0] else _division_and_range(transfer_pairs(case, way.name))
         yield from (f"{own['callers']:,}", number(median(waits_ms)))
         yield f"{number(median(program_us))} + {number(median(server_us))}"
 
@@ -280,8 +307,6 @@ def _transfers(result: Result) -> Iterator[str]:
     for load, title in (("uniform", "uniform accounts"), ("fee", "with one fee account")):
         rows = (list(cells(case, way)) for case in result["cases"] if case["load"] == load for way in WAYS)
         yield _table([title, *head, "CPU µs per transfer, program + server"], rows)
-    links = ([f"[{way.title}](../bench/compare/programs/{way.module}.py)", way.setup] for way in WAYS)
-    yield _table(["program", "setup"], links, figures=False)
     yield _measured_on(result, result["versions"])
 
 
@@ -321,7 +346,7 @@ def _jobs(result: Result) -> Iterator[str]:
     def cells(system: JobSystem) -> Iterator[str]:
         yield from (system.title, *_job_rate(systems[system.name]["rounds"]))
         for ours in (ISOLATED, SHARED):
-            yield _spread(job_ratios(result, ours.name, system.name)) if system.is_peer else ""
+            yield _division_and_range(job_pairs(result, ours.name, system.name)) if system.is_peer else ""
         yield f"{systems[system.name]['verified']:,}"
 
     head = ["", *JOB_RATE, "a process per slot ÷ this", "slots in one process ÷ this", "jobs checked"]
@@ -334,13 +359,6 @@ def _jobs(result: Result) -> Iterator[str]:
         f"step starts again after {_spread(result['reruns_s'])} s. The pool has been up for at least "
         f"{result['plan']['pool_age_s']:g} s. The peers are not measured."
     )
-    yield "### Programs and settings"
-    rows = (
-        [f"[{system.title}](../bench/compare/programs/{system.module}.py)", system.setup]
-        + [_settings(each["settings"]) for each in (systems[system.name], systems[system.name]["latency"])]
-        for system in SYSTEMS
-    )
-    yield _table(["program", "setup", "for jobs/s", "for the time to start"], rows, figures=False)
     yield _measured_on(result, {name: value for own in systems.values() for name, value in own["versions"].items()})
 
 
@@ -404,10 +422,28 @@ def _recovery(rows: plots.Rows, images: Path) -> Iterator[str]:
     yield _table(head, (list(cells(*row)) for row in rows))
 
 
+def _transfer_setups() -> Iterator[str]:
+    yield "## Transfers"
+    links = ([f"[{way.title}](programs/{way.module}.py)", way.setup] for way in WAYS)
+    yield _table(["program", "setup"], links, figures=False)
+
+
+def _job_setups(systems: Results) -> Iterator[str]:
+    yield "## Jobs"
+    rows = (
+        [f"[{system.title}](programs/{system.module}.py)", system.setup]
+        + [_settings(each["settings"]) for each in (systems[system.name], systems[system.name]["latency"])]
+        for system in SYSTEMS
+    )
+    yield _table(["program", "setup", "for jobs/s", "for the time to start"], rows, figures=False)
+
+
 def _setups(rows: plots.Rows) -> Iterator[str]:
     yield "## How the setups differ"
-    links = ([f"[{peer.title}](../bench/compare/programs/{peer.source})", peer.setup] for peer, _ in rows)
+    links = ([f"[{peer.title}](programs/{peer.source})", peer.setup] for peer, _ in rows)
     yield _table(["program", "setup"], links, figures=False)
+    keys = ([peer.title, peer.keys or "None."] for peer in PEERS if peer.group == "commands")
+    yield _table(["", "idempotency keys"], keys, figures=False)
     yield "## Versions and settings"
 
     def cells(peer: Peer, result: Result) -> Iterator[str]:
@@ -421,17 +457,20 @@ def _setups(rows: plots.Rows) -> Iterator[str]:
         )
         yield f"{result['warm_up_calls']:,}" if "warm_up_calls" in result else ""
         yield " + ".join(map(str, result["checkpoints"].values()))
+        yield "{date}, at commit {commit}".format(**result["machine"])
 
     head = ["", "versions", "settings", "measurement", "calls in the warm-up", "checkpoints in the rounds, by load"]
-    yield _table(head, (list(cells(*row)) for row in rows), figures=False)
+    yield _table([*head, "measured on"], (list(cells(*row)) for row in rows), figures=False)
+
+
+def _machine(rows: plots.Rows) -> Iterator[str]:
+    yield "## The machine"
     machines = [result["machine"] for _, result in rows]
     facts = {
         "hardware": (f"{each['cores']} cores of {each['processor']}, {each['memory_gib']} GiB" for each in machines),
         "system": (f"{each['system']}, {each['file_system']}" for each in machines),
         "one disk sync": [f"{_spread([each['sync_ms'] for each in machines])} ms"],
         "PostgreSQL": (", ".join(f"`{name}={value}`" for name, value in each["postgres"].items()) for _, each in rows),
-        "actorkit commit": (each["commit"] for each in machines),
-        "measured on": (each["date"] for each in machines),
     }
     yield _table(["machine", ""], ([name, _distinct(values)] for name, values in facts.items()), figures=False)
 
@@ -439,7 +478,7 @@ def _setups(rows: plots.Rows) -> Iterator[str]:
 def _measured_advantages(result: Result, ours: Result | None) -> Iterator[str]:
     for shape, text in (("many", "higher peak throughput"), ("one", "higher throughput on one entity")):
         for name, suffix in ((shape, ""), (f"{shape}_keyed", " with keys")):
-            if name in result["peak"] and median(ratios(result, name)) < 1:
+            if name in result["peak"] and ratio(median_pair(peak_pairs(result, name))) < 1:
                 yield text + suffix
     if ours is None:
         return
@@ -482,7 +521,7 @@ def _blocks(results: Results, images: Path) -> Iterator[str]:
         "A command takes units from a stock, or is rejected if too few are left. It stores one event, and replies "
         "after the commit. Peak throughput is measured inside the program, with {in_flight:,} calls in flight. The "
         "latency runs use {entities:,} entities and no keys. In the loads with keys, every command has a new random "
-        "idempotency key.",
+        "idempotency key. [The setups differ](../bench/compare/README.md#how-the-setups-differ) in what they store.",
     )
     if "peak" in results.get("large", {}):
         yield from _large(results["large"])
@@ -511,17 +550,30 @@ def _blocks(results: Results, images: Path) -> Iterator[str]:
     if rows := measured(results):
         yield from _recovery(rows, images)
     yield from _advantages(results)
-    yield METHOD
     if rows:
-        yield from _setups(rows)
+        yield from _machine(rows)
     yield REPEAT
 
 
-def write_page(results: Results, docs: Path) -> Path:
-    """Writes the pages into ``docs`` and their plots into ``docs/images``. Returns the main page's path."""
-    images, page = docs / "images", docs / "benchmarks.md"
-    images.mkdir(exist_ok=True)
-    page.write_text("\n\n".join(_blocks(results, images)) + "\n")
+def _method_blocks(results: Results) -> Iterator[str]:
+    yield METHOD_INTRODUCTION
+    yield METHOD
+    if rows := measured(results):
+        yield from _setups(rows)
+    if "cases" in results.get("transfers", {}):
+        yield from _transfer_setups()
+    if "systems" in results.get("jobs", {}):
+        yield from _job_setups(results["jobs"]["systems"])
+
+
+def write_page(results: Results, root: Path) -> Path:
+    """Writes the pages and their plots below ``root``, as they lie in the repository. Returns the main page's path."""
+    images = root / "docs/images"
+    images.mkdir(parents=True, exist_ok=True)
+    pages = {PAGE: _blocks(results, images), METHOD_PAGE: _method_blocks(results)}
     if "figures" in results.get("report", {}):
-        (docs / "benchmarks-ray.md").write_text(f"{GENERATED}\n\n{section(results['report']['figures'], images)}")
-    return page
+        pages[REPORT_PAGE] = iter([GENERATED, section(results["report"]["figures"], images, "../../docs/images")])
+    for name, blocks in pages.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text("\n\n".join(blocks).rstrip() + "\n")
+    return root / PAGE

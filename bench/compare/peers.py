@@ -180,7 +180,7 @@ PEERS = (
         _python("dbos", "dbos_workflows"),
         "dbos_workflows.py",
         "Asynchronous workflows and steps, called directly instead of through a queue.",
-        "A step can share a transaction with your own tables. Supports several languages, and has a managed service.",
+        "Application state stays in your own SQL tables. Supports several languages, and has a managed service.",
     ),
     Peer(
         "temporal",

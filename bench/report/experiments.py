@@ -20,9 +20,6 @@ from bench.report.driver import Implementation, time_run
 from bench.report.local_ray import local_ray
 from bench.report.with_ray import RayActors
 
-TARGET: Final = 0.2
-"""The wanted ratio of actorkit's time to Ray's."""
-
 # Seconds in plain Python and on Ray, by snapshot interval (0 is none) and by the number of actors.
 _PUBLISHED_BANK: Final = {
     100: (7.106, 32.914),
@@ -124,7 +121,6 @@ def _empty_results(sizes: Sizes, rounds: int, plans: dict[str, dict[int, workloa
         },
         "published_events": {"bank": Sizes.bank_events, "shipping": Sizes.shipping_events},
         "rounds": rounds,
-        "target": TARGET,
         "processors": os.cpu_count(),
         "versions": {
             "actorkit": actorkit.__version__,

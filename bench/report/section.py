@@ -59,21 +59,11 @@ def section(results: dict[str, Any], images: Path, link: str = "images") -> str:
 
 
 def _outcome(results: dict[str, Any]) -> str:
-    target = results["target"]
     lines = [f"- **{name} is missing:** {reason}." for name, reason in results["missing"].items()]
     both = results["bank"] + results["shipping"]
     if "ray" in measured(both):
         for name, where in (("bank", "Figure 3"), ("shipping", "Figure 4"), ("sequential", "One request at a time")):
-            points = results[name]
-            met = sum(_ratio(point, "actorkit", "ray") <= target for point in points)
-            if len(points) > 1:
-                verdict = f"met at {met} of {len(points)} points"
-            else:
-                verdict = "met" if met else "missed"
-            lines.append(
-                f"- {where}: actorkit takes {_span(points, 'ray')} times as long as Ray. "
-                f"The target of at most {target:g} is {verdict}."
-            )
+            lines.append(f"- {where}: actorkit takes {_span(results[name], 'ray')} times as long as Ray.")
         lines.append(
             f"- If Ray's caller packs many requests into one call, actorkit takes {_span(both, 'ray_batched')} times "
             "as long as Ray."

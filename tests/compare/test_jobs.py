@@ -79,8 +79,9 @@ def test_the_page_divides_both_rates_of_actorkit_by_each_peers(tmp_path):
 
     text = write_page({"jobs": jobs}, tmp_path).read_text()
 
-    assert "| procrastinate | jobs (actorkit, a process per slot) | 0.75 |" in text
-    assert "| DBOS queues | 300 (300 to 300) | 300 + 200 + 100 | 1.50 (1.00 to 2.00) | 3.50 (3.00 to 4.00) |" in text
+    assert "| procrastinate | jobs (actorkit, a process per slot) | 300 ÷ 600 = **0.50** |" in text
+    divisions = "300 ÷ 300 = **1.00** (1.00 to 2.00) | 900 ÷ 300 = **3.00** (3.00 to 4.00)"
+    assert f"| DBOS queues | 300 (300 to 300) | 300 + 200 + 100 | {divisions} |" in text
     assert "| DBOS queues | 5.00 | 9.00 | 1 + 20 + 3 |" in text
     assert "| 99,000 jobs | 700 |" in text
     assert all(figure in text for figure in ("by 120 MB", "by 150 MB", "4.00 (3.00 to 6.00) s", "began: jobs."))

@@ -47,10 +47,7 @@ def test_the_page_divides_the_rate_of_transactions_by_that_of_each_other_way(tmp
 
     text = write_page({"transfers": stored | {"machine": machine, "plan": plan, "cases": cases}}, tmp_path).read_text()
 
-    assert "| actorkit sagas | transfers | 3.50 | 1.00 |" in text
-    assert (
-        "| Row locks in one SQL function | 2 | 600 (600 to 600) | 1.75 (1.50 to 2.00) | 128 | 5.00 | 200 + 100 |"
-        in text
-    )
+    assert "| actorkit sagas | transfers | 900 ÷ 300 = **3.00** | 300 ÷ 300 = **1.00** |" in text
+    assert "| 2 | 600 (600 to 600) | 900 ÷ 600 = **1.50** (1.50 to 2.00) | 128 | 5.00 | 200 + 100 |" in text
     assert "measurements began: transfers." in text
     assert "**The comparison of transfers** has not been measured." in write_page({}, tmp_path).read_text()

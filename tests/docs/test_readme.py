@@ -37,8 +37,8 @@ def output_of(block: str, directory: Path) -> dict[str, str]:
     done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     assert not re.search(r"\b(cluster|leases|remoting)\.", done.stderr), "a process alone has nothing to say of others"
-    if "@published" not in block:
-        assert done.stderr == ""
+    logged = [line for line in done.stderr.splitlines() if not re.search(r"\[info +\] readmodel\.", line)]
+    assert logged == []
     return dict(line.split(": ", 1) for line in done.stdout.splitlines() if ": " in line)
 
 
@@ -46,10 +46,10 @@ def output_of(block: str, directory: Path) -> dict[str, str]:
 def test_the_hello_world_runs_as_written_and_remembers(tmp_path: Path) -> None:
     [block] = PYTHON_BLOCKS
     first, second, third = (output_of(block, tmp_path) for _ in range(3))
-    assert (first["free"], second["free"], third["free"]) == ("4", "1", "1")
-    assert first["reserved"] != second["reserved"]
+    assert first["free"] == "{'gpu-a100': 4}"
+    assert second["free"] == third["free"] == "{'gpu-a100': 1}"
     assert third["rejected"] == "sold out"
-    assert first["keyed"] == second["keyed"] == third["keyed"]
+    assert first["keyed"] == second["keyed"] == third["keyed"] == "1"
 
 
 @pytest.mark.slow

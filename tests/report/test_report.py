@@ -37,19 +37,19 @@ async def test_actorkit_and_plain_python_agree_and_the_section_renders(tmp_path,
         assert [point["runs"][name][0]["snapshots"] for point in results["bank"]] == [2, 0]
     text = section(results, tmp_path / "images")
     assert "**Ray is missing:** it could not be imported" in text
-    assert "target" not in text
+    assert "as long as Ray" not in text
     for file in ("report-figure-3.svg", "report-figure-4.svg"):
         assert f"(images/{file})" in text
         assert "actorkit" in ElementTree.parse(tmp_path / "images" / file).getroot().itertext()
 
-    # With invented times for Ray, the verdicts follow the numbers.
+    # With invented times for Ray, the ratios follow the numbers.
     points = results["bank"] + results["shipping"] + results["sequential"]
     for point, factor in zip(points, (10, 2, 8, 0.5), strict=True):
         [ours] = point["runs"]["actorkit"]
         point["runs"]["ray"] = point["runs"]["ray_batched"] = [{**ours, "total_s": ours["total_s"] * factor}]
     text = section({**results, "missing": {}}, tmp_path / "images")
-    assert "takes 0.100 to 0.500 times as long as Ray. The target of at most 0.2 is met at 1 of 2 points." in text
-    assert "takes 2.00 times as long as Ray. The target of at most 0.2 is missed." in text
+    assert "Figure 3: actorkit takes 0.100 to 0.500 times as long as Ray." in text
+    assert "One request at a time: actorkit takes 2.00 times as long as Ray." in text
 
 
 @pytest.mark.slow
