@@ -21,7 +21,7 @@ from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
 from actorkit.readmodel.conditions import Range
-from actorkit.readmodel.ordered import Pairs, SortedKeys, Span, keys_in_order
+from actorkit.readmodel.ordered import Pairs, SortedKeys, Span, keys_in_order, keys_of
 
 __all__ = ["Entry", "Found", "Indexes"]
 
@@ -34,6 +34,8 @@ _SORTED_PER_RESULT_MAX: Final = 8
 """Up to this many keys for each wanted result, sorting all keys of a range is faster than finding the first ones."""
 _SCANNED_PER_RESULT: Final = 4
 """If a range holds one of this many keys, the first keys of the whole view are tried first."""
+_LISTED_PER_CHECK: Final = 16
+"""Listing this many keys of a range costs about as much as checking whether one key is in it."""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -102,6 +104,10 @@ class _Keys:
     def in_order(self, wanted: int) -> Iterable[str]:
         return self._order
 
+    def among(self, keys: Iterable[str]) -> list[str]:
+        """Return the members that are among ``keys``, in ascending order."""
+        return sorted(self._members.intersection(keys))
+
 
 class _KeysInSpans:
     """The keys in some spans of pairs."""
@@ -117,6 +123,9 @@ class _KeysInSpans:
 
     def in_order(self, wanted: int) -> Iterable[str]:
         return keys_in_order(self._spans, lazily=self.size > _SORTED_PER_RESULT_MAX * wanted)
+
+    def unordered(self) -> list[str]:
+        return keys_of(self._spans)
 
 
 class _KeysInRange(_KeysInSpans):
@@ -335,6 +344,15 @@ class _ByWindow:
         )
 
 
+def _switching(keys: Iterable[str], count: int, others: Callable[[], Iterable[str]]) -> Iterator[str]:
+    """Yield ``count`` of the ``keys``, and then the ``others`` from the next key on. Both are in ascending order."""
+    rest = iter(keys)
+    yield from islice(rest, count)
+    following = next(rest, None)
+    if following is not None:
+        yield from dropwhile(lambda key: key < following, others())
+
+
 def _equality_index(field: IndexedField) -> _ByValue:
     if field.keys is not None:
         return _ByPair(field, field.keys)
@@ -456,18 +474,15 @@ class Indexes(Generic[V]):
         candidates = self._overlapping(conditions)
         best = selections[0] if candidates is None or selections[0].steps() <= candidates.steps() else candidates
         if isinstance(best, _KeysInSpans) and best.size * _SCANNED_PER_RESULT > len(self._entries):
-            return self._check(self._scanning_first(best, most), selections, where, most)
-        return self._check(best.in_order(most), [each for each in selections if each is not best], where, most)
-
-    def _scanning_first(self, spans: _KeysInSpans, most: int) -> Iterator[str]:
-        """Yield a superset of the keys of ``spans`` in order: the view's first keys, and then only those of ``spans``.
-
-        For a wide range, the first part usually holds enough matches, and is several times as fast.
-        """
-        first = list(islice(self._order, _SCANNED_PER_RESULT * (most + 1)))
-        yield from first
-        if len(first) < len(self._entries):
-            yield from dropwhile(lambda key: key <= first[-1], spans.in_order(most))
+            # For a wide range, the view's first keys usually hold enough matches, and are several times as fast.
+            keys = _switching(self._order, _SCANNED_PER_RESULT * (most + 1), lambda: best.in_order(most))
+            return self._check(keys, selections, where, most)
+        keys = best.in_order(most)
+        spans = candidates or next((each for each in selections if isinstance(each, _KeysInSpans)), None)
+        if isinstance(best, _Keys) and spans is not None:
+            # If few of these keys lie in the range, intersecting the two is faster than checking each key.
+            keys = _switching(keys, spans.size // _LISTED_PER_CHECK, lambda: best.among(spans.unordered()))
+        return self._check(keys, [each for each in selections if each is not best], where, most)
 
     def _overlapping(self, conditions: Mapping[str, Any]) -> _KeysInSpans | None:
         for window in self._windows:

@@ -108,6 +108,14 @@ class Span:
         return self.last - self.first
 
 
+def keys_of(spans: Iterable[Span]) -> list[str]:
+    """Return the keys of ``spans``, in any order."""
+    keys: list[str] = []
+    for span in spans:
+        span.root.cover(span.first, span.last, keys, None)
+    return keys
+
+
 def keys_in_order(spans: Iterable[Span], *, lazily: bool) -> Iterable[str]:
     """Return the keys of ``spans`` in ascending order.
 

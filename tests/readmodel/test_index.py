@@ -99,6 +99,21 @@ def test_what_is_found_is_what_looking_at_everything_finds(
         assert list(values.find(question, where=lambda slot: slot.price in (0, 1)).entries) == cheap
 
 
+@pytest.mark.parametrize("limit", [1, 5, 30, None])
+def test_a_value_and_a_range_that_are_intersected_midway_miss_no_entry(limit):
+    values = LwwMap(indexed=INDEXED)
+    for number in range(2_000):
+        starts_at = NOON + timedelta(hours=number * 7 % 200)
+        slot = Slot(f"r{number % 11}", number % 97, starts_at, starts_at + timedelta(hours=number % 5))
+        values.publish(f"k{number}", 1, slot)
+    for hours in range(0, 200, 9):
+        begin = NOON + timedelta(hours=hours)
+        window = {"starts_at": before(begin + timedelta(hours=30)), "ends_at": after(begin)}
+        for ranged in (window, {"price": at_most(hours)}, window | {"price": at_least(50)}):
+            question = {"region": f"r{hours % 11}", **ranged}
+            assert list(values.find(question, limit=limit).entries) == all_that_meet(values, question)[:limit]
+
+
 @given(CHANGES)
 def test_nothing_is_left_of_what_has_gone(changes: list[tuple[str, Slot | None]]) -> None:
     values: LwwMap[Slot] = LwwMap(indexed=INDEXED)
