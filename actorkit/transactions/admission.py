@@ -2,7 +2,9 @@
 
 Without a limit, a burst would make every hold last as long as the whole burst. The holds would time out, and their
 retries would leave no room for any transaction to commit. What is too many depends on the machine and its other work,
-so the limit falls while many attempts are slow, and rises again afterwards.
+so the limit falls while many attempts are slow, and rises again afterwards. It falls at most once in the time of a
+hold, because fewer transactions also share fewer commits. Under overload, a transaction gives up while it still has the
+time that attempts take at present. Otherwise the oldest ones would get every turn, and none of them could finish.
 
 Transactions that share two busy entities have a queue of their own, with a low limit. One of the two is held, so more
 of them would only wait at that entity, hold others meanwhile, and keep an order that the load has outdated.
@@ -28,10 +30,12 @@ Bottleneck: TypeAlias = frozenset[str]
 """The two busiest entities of a transaction, if both are busy. Otherwise it is empty."""
 
 _RUNNING_MAX: Final = 256
-_RUNNING_MIN: Final = 8
-_SLOW_S: Final = HOLD_S / 2
+_RUNNING_MIN: Final = 16
+_SLOW_S: Final = HOLD_S * 0.75
 _SLOW_SHARE: Final = 0.25
 """If this share of the attempts that have ended in one tick were slow, the limit is halved."""
+_AVERAGED: Final = 32
+_NEEDED_PER_AVERAGE: Final = 3
 _AT_BOTTLENECK_MAX: Final = 4
 _TICK_S: Final = 0.5
 """An attempt stops counting after one or two ticks, so that those that wait for a failed node block no others."""
@@ -54,8 +58,8 @@ class Applicant(Protocol):
         """Apply again later, or fail for this reason."""
         ...
 
-    def gives_up(self) -> bool:
-        """End the transaction if it has waited too long for an attempt. Return True if it has ended."""
+    def gives_up(self, needed_s: float) -> bool:
+        """End the transaction if waiting has left it too little time for an attempt. Return True if it has ended."""
         ...
 
     def attempt(self, turn: Bottleneck) -> None:
@@ -83,6 +87,9 @@ class Admission:
         self._limit = self._running_max
         self._ended = self._slow = 0
         self._adapt_s = float("-inf")
+        self._lowered_s = float("-inf")
+        self._average_s = 0.0
+        """The moving average of the attempts' durations."""
         self._queues: dict[Bottleneck, _Queue] = {frozenset(): _Queue()}
         self._outages = outages
         self._is_ticking = self._is_watching = self._has_moved = False
@@ -105,10 +112,12 @@ class Admission:
 
     def ended(self, applicant: Applicant, turn: Bottleneck, lasted_s: float) -> None:
         self._has_moved = True
-        if not turn:
+        self._average_s += (lasted_s - self._average_s) / _AVERAGED
+        now_s = self._loop.time()
+        if not turn and now_s - lasted_s >= self._lowered_s:
             self._ended += 1
             self._slow += lasted_s > _SLOW_S
-            if (now_s := self._loop.time()) >= self._adapt_s:
+            if now_s >= self._adapt_s:
                 self._adapt(now_s)
         if (queue := self._queues.get(turn)) is not None:
             queue.new.discard(applicant)
@@ -116,10 +125,15 @@ class Admission:
             self._admit(turn, queue)
 
     def _adapt(self, now_s: float) -> None:
-        limit = self._limit // 2 if self._slow > _SLOW_SHARE * self._ended else self._limit * 3 // 2
+        if self._slow > _SLOW_SHARE * self._ended:
+            limit = self._limit // 2
+            self._lowered_s = now_s
+            self._adapt_s = now_s + HOLD_S
+        else:
+            limit = self._limit * 3 // 2
+            self._adapt_s = now_s + _TICK_S
         self._limit = min(max(limit, _RUNNING_MIN), self._running_max)
         self._ended = self._slow = 0
-        self._adapt_s = now_s + _TICK_S
 
     def _has_room(self, turn: Bottleneck, queue: _Queue) -> bool:
         return len(queue.new) + len(queue.old) < (_AT_BOTTLENECK_MAX if turn else self._limit)
@@ -128,7 +142,7 @@ class Admission:
         while queue.waiting and self._has_room(turn, queue):
             applicant = queue.waiting.popleft()
             self.waiting -= 1
-            if applicant.gives_up():
+            if applicant.gives_up(_NEEDED_PER_AVERAGE * self._average_s):
                 continue
             if self._outages.are_possible and (why := applicant.outage()):
                 applicant.postpone(why)

@@ -179,8 +179,10 @@ class _Transaction:
         self._coordinator.postponed -= 1
         self._apply()
 
-    def gives_up(self) -> bool:
-        if not self._call.has_ended and self._remaining_s() > _ATTEMPT_MIN_S:
+    def gives_up(self, needed_s: float) -> bool:
+        # Other transactions may be slower than this one, so it keeps its place for at least half of its time.
+        waited_s = self._coordinator.services.loop.time() - self._call.begun_s
+        if not self._call.has_ended and self._remaining_s() > max(_ATTEMPT_MIN_S, min(needed_s, waited_s)):
             return False
         self._fail(Unavailable(self._call.pid.id, "too many transactions were waiting until its deadline"))
         return True

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from actorkit.transactions.admission import Admission
 
-FAST_S, SLOW_S = 0.01, 1.5
+FAST_S, SLOW_S = 0.01, 2.0
 
 
 class Node:
@@ -13,9 +13,10 @@ class Node:
     def __init__(self):
         self.now_s = 0.0
         self.running = []
+        self.needed_s = None
         self.admission = Admission(self, SimpleNamespace(are_possible=False), entities_max=100_000)
         for _ in range(10_000):
-            self.admission.enter(Waiting(self.running))
+            self.admission.enter(Waiting(self))
 
     def time(self):
         return self.now_s
@@ -25,7 +26,7 @@ class Node:
 
     def end_all(self, *lasted_s):
         """End the running attempts, which have lasted for these times in turn. Return the number of the next ones."""
-        self.now_s += 0.5
+        self.now_s += 2.0
         ending = self.running.copy()
         self.running.clear()
         for number, each in enumerate(ending):
@@ -34,26 +35,46 @@ class Node:
 
 
 class Waiting:
-    def __init__(self, running):
-        self._running = running
+    def __init__(self, node):
+        self._node = node
 
     def bottleneck(self):
         return frozenset()
 
-    def gives_up(self):
+    def gives_up(self, needed_s):
+        self._node.needed_s = needed_s
         return False
 
     def attempt(self, turn):
-        self._running.append(self)
+        self._node.running.append(self)
 
 
 def test_fewer_transactions_run_while_they_are_slow_and_more_afterwards():
     node = Node()
     assert len(node.running) == 256
-    assert [node.end_all(SLOW_S) for _ in range(6)] == [128, 64, 32, 16, 8, 8]
+    assert [node.end_all(SLOW_S) for _ in range(6)] == [128, 64, 32, 16, 16, 16]
     assert [node.end_all(FAST_S) for _ in range(11)][-1] == 256
 
 
 def test_a_few_slow_transactions_change_nothing():
     node = Node()
     assert {node.end_all(*[FAST_S] * 9, SLOW_S) for _ in range(5)} == {256}
+
+
+def test_the_attempts_of_one_slow_period_lower_the_limit_once():
+    node = Node()
+    first, node.running = node.running, []
+    node.now_s = SLOW_S
+    for each in first:
+        node.now_s += 0.01
+        node.admission.ended(each, frozenset(), node.now_s)
+    assert len(node.running) == 128
+
+
+def test_a_waiting_transaction_needs_more_time_while_attempts_are_slow():
+    node = Node()
+    node.end_all(SLOW_S)
+    assert node.needed_s > SLOW_S
+    for _ in range(3):
+        node.end_all(FAST_S)
+    assert node.needed_s < 0.1

@@ -200,6 +200,18 @@ async def test_a_burst_on_two_busy_entities_keeps_committing(actor_system):
     assert await balances([a, b]) == (1010, 1010)
 
 
+@pytest.mark.slow
+async def test_under_overload_no_transaction_begins_too_late_to_finish(actor_system):
+    system, journal, (a, b, _) = await bank(actor_system)
+    await atomically(a.withdraw(1), b.deposit(1))
+    journal.commit_s = 0.3
+    pairs = [(system.get(Wallet, f"a{n}"), system.get(Wallet, f"b{n}")) for n in range(3000)]
+    transfers = [atomically(payer.deposit(-1), payee.deposit(1), deadline_s=4) for payer, payee in pairs]
+    results = await asyncio.gather(*transfers, return_exceptions=True)
+    assert results[:256] == [(-1, 1)] * 256
+    assert {type(each) for each in results} == {tuple, Unavailable}
+
+
 async def test_a_transaction_commits_on_a_journal_that_is_slower_than_a_hold(actor_system):
     _, journal, (a, b, c) = await bank(actor_system)
     journal.commit_s = 2.5
