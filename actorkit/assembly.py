@@ -57,7 +57,6 @@ if TYPE_CHECKING:
     from actorkit.operations.port import Operated, OperationsPort
     from actorkit.schedules.declared import Declarations
 
-__all__ = ["NodeOptions", "NodeParts", "assemble", "open_store", "store_for"]
 
 _log = structlog.get_logger("actorkit.node")
 _NEWER_SHOWN = 20

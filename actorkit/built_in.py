@@ -13,8 +13,6 @@ from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.workflow.background_jobs import JOB_STEPS, job_named
 
-__all__ = ["BUILT_IN_TYPES", "FIRST_RUN_EVENT", "JOB_TYPES"]
-
 FIRST_RUN_EVENT: Final = "Began"
 """The name of every run's first event. A stored entity type that has this event is a workflow."""
 

@@ -19,8 +19,6 @@ from actorkit._util.spans import tracing
 from actorkit.ids import NO_TRACE, Origin, Trace, request_link
 from actorkit.logs import here
 
-__all__ = ["ambient", "capture", "context", "current_context", "detached", "with_values"]
-
 KEYS_MAX: Final = 16
 SIZE_MAX_BYTES: Final = 1024
 """The limit for all keys and values together, in UTF-8. Every event stores them."""

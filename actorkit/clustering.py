@@ -22,8 +22,6 @@ from actorkit.serialization.encoding import CONTENT_MAX_BYTES
 from actorkit.sharding.incoming import Incoming
 from actorkit.sharding.region import Region
 
-__all__ = ["Clustering", "remoting_for"]
-
 _AROUND_PAYLOAD_BYTES = 1 << 16
 """The room that a message needs beside a journal payload, for names, ids and traces."""
 _VIEWS: Final = "views"

@@ -16,8 +16,6 @@ from actorkit.remoting.settings import RemotingSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workflow.settings import WorkflowSettings
 
-__all__ = ["SystemSettings"]
-
 
 class SystemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings of an `ActorSystem`. The defaults suit most applications.

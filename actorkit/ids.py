@@ -14,24 +14,6 @@ import msgspec
 
 from actorkit.errors import InvalidId
 
-__all__ = [
-    "ENTITY_ID_MAX_CHARS",
-    "LINK_BYTES",
-    "LINK_MARK",
-    "NO_TRACE",
-    "ActorPath",
-    "Epoch",
-    "NodeId",
-    "Origin",
-    "PersistenceId",
-    "ShardId",
-    "Trace",
-    "event_link",
-    "link_time_us",
-    "request_link",
-    "shard_of",
-]
-
 ShardId = NewType("ShardId", int)
 """The number of a shard, from 0 to one less than the number of shards."""
 

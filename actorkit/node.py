@@ -70,7 +70,6 @@ if TYPE_CHECKING:
     from actorkit.workflow.cleanup.retention import Retention
     from actorkit.workflow.runner.host import RunHost
 
-__all__ = ["ActorSystem"]
 
 A = TypeVar("A", bound="PersistentActor[Any, Any]")
 E = TypeVar("E", bound=Event)

@@ -15,8 +15,6 @@ from actorkit import logs
 from actorkit._util.gc_tuning import tune_gc
 from actorkit.errors import JournalFailed
 
-__all__ = ["end_process", "exit_process", "run"]
-
 R = TypeVar("R")
 
 _log = logs.get_logger("actorkit.node")

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from actorkit.errors import ActorkitError, Unavailable
 
-__all__ = ["CallCycle", "CallingOutAfterEmit"]
-
 
 class CallCycle(Unavailable):
     """Never raised: entities do not wait for each other."""

@@ -11,8 +11,6 @@ from actorkit._util.deprecation import DeprecatedName, RemovedName, deprecated_n
 from actorkit.cluster.retired import DEPRECATED_EVENTS, MEMBERSHIP_ADVICE
 from actorkit.persistence.deprecated_declarations import INSTEAD_OF_WAITING
 
-__all__ = ["OLD_MODULES", "OldModuleFinder"]
-
 
 def _moved_to(module: str, *names: str, since: str = "0.2.0", advice: str = "") -> dict[str, DeprecatedName]:
     return {name: DeprecatedName(f"{module}:{name}", since, advice) for name in names}

@@ -14,7 +14,6 @@ from actorkit.persistence.declaration import entity_type_of
 if TYPE_CHECKING:
     from actorkit.sharding.region import Region
 
-__all__ = ["INSTEAD_OF_SINGLETONS", "SINGLETON_ID", "start_singleton", "started_handler"]
 
 INSTEAD_OF_SINGLETONS: Final = "use an entity with a fixed id whose command sets its own reminder"
 SINGLETON_ID: Final = "singleton"

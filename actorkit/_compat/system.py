@@ -14,8 +14,6 @@ from actorkit.persistence.commands import Method
 if TYPE_CHECKING:
     from actorkit.sharding.region import Region
 
-__all__ = ["Message", "ask"]
-
 
 class Message(msgspec.Struct, frozen=True, omit_defaults=True):
     """Deprecated: call the handler on a reference. ``arguments`` is a MessagePack array in the parameters' order."""

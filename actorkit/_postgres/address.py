@@ -15,8 +15,6 @@ from urllib.parse import unquote, unquote_plus
 from actorkit._postgres.dsn import postgres_body
 from actorkit.errors import ConfigurationError
 
-__all__ = ["Address", "Host", "check_schema_name", "parse_address"]
-
 _NAME_MAX_BYTES: Final = 63
 _ENCODE: Final = "Percent-encode special characters in the password, such as / as %2F and @ as %40."
 _PAIR: Final = re.compile(r"\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|((?!')(?:[^\s\\]|\\.)*))\s*", re.DOTALL)

@@ -13,8 +13,6 @@ from typing import Final
 
 from actorkit._postgres.address import Host
 
-__all__ = ["LOOPBACK", "local_host"]
-
 LOOPBACK: Final = "127.0.0.1"
 
 

@@ -6,8 +6,6 @@ from typing import Any, Final, TypeAlias
 
 import asyncpg as _asyncpg  # type: ignore[import-untyped]
 
-__all__ = ["FAILURES", "MISTAKES", "Connection", "asyncpg", "described", "identifier", "literal"]
-
 asyncpg: Any = _asyncpg
 Connection: TypeAlias = Any
 """An ``asyncpg.Connection``."""

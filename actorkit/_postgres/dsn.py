@@ -6,8 +6,6 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
 
-__all__ = ["PasswordSource", "postgres_body"]
-
 PasswordSource: TypeAlias = Callable[[], str | Awaitable[str]]
 """A function that returns the password for a new connection. A plain function runs in a thread, so it may block."""
 

@@ -24,8 +24,6 @@ from actorkit._postgres.session import Session, failed_check
 from actorkit._postgres.settings import Timeouts
 from actorkit.errors import ConfigurationError, JournalUnavailable
 
-__all__ = ["create_engine"]
-
 _SIZE: Final = 2
 _MOST: Final = 15
 _PATIENCE_S: Final = 0.25

@@ -17,8 +17,6 @@ from typing import Any, Final, Protocol
 
 from actorkit._postgres.driver import Connection, asyncpg
 
-__all__ = ["PackedArray", "prepare"]
-
 _MARK: Final = re.compile(r"\$(\d+)\{(packed_\w+)\}")
 _FIND_DOMAIN: Final = """
     SELECT nspname, base.typelem FROM pg_type AS domain

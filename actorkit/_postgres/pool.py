@@ -16,8 +16,6 @@ from actorkit._postgres.session import Session
 from actorkit._postgres.settings import Timeouts
 from actorkit.errors import JournalUnavailable
 
-__all__ = ["Pool"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 _TICK_S: Final = 0.5

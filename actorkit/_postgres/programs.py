@@ -13,8 +13,6 @@ from actorkit._postgres.address import Address
 from actorkit._postgres.session import Session
 from actorkit.errors import ConfigurationError, JournalUnavailable
 
-__all__ = ["Program"]
-
 _ERROR_MAX_BYTES: Final = 2_000
 _TIMEOUTS: Final = {"connect_timeout": 10, "keepalives_idle": 10, "keepalives_interval": 5, "keepalives_count": 3}
 

@@ -24,8 +24,6 @@ from actorkit._postgres.settings import Timeouts
 from actorkit._postgres.succession import Sighting, Succession
 from actorkit.errors import ConfigurationError, JournalUnavailable
 
-__all__ = ["Gate", "Servers"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 _OTHERS_S: Final = 0.25

@@ -29,8 +29,6 @@ from actorkit._postgres.settings import Timeouts
 from actorkit._postgres.tls import context_of
 from actorkit.errors import ConfigurationError, JournalUnavailable
 
-__all__ = ["CONFIRM_SQLSTATE", "NOT_DURABLE", "STARTED_US", "Session", "failed_check", "open_session"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 STARTED_US: Final = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Protocol
 
-__all__ = ["Timeouts"]
-
 
 class Timeouts(Protocol):
     """The time limits of PostgreSQL connections. The public ``PostgresSettings`` supplies and documents them."""

@@ -13,8 +13,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-__all__ = ["EPOCH_STEP", "Sighting", "Succession"]
-
 EPOCH_STEP: Final = 1 << 16
 """The least amount by which a fail-over or a restore raises the epochs, in case the new server's clock is behind."""
 

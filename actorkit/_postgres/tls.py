@@ -20,8 +20,6 @@ from actorkit._postgres.address import Address, Host
 from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError
 
-__all__ = ["context_of"]
-
 _SSL_REQUEST: Final = struct.pack("!ii", 8, 80877103)
 _PROTOCOL: Final = 3 << 16
 _MECHANISM: Final = "SCRAM-SHA-256-PLUS"

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["backoff_s"]
-
 _DOUBLINGS_MAX = 60
 """Enough to reach any maximum, and few enough that the power cannot overflow."""
 

@@ -7,8 +7,6 @@ from concurrent.futures import Executor
 from enum import Enum
 from typing import Any
 
-__all__ = ["BareLoop", "InlineExecutor", "Reach"]
-
 
 class Reach(Enum):
     """The kinds of outside resource that code can request from an event loop."""

@@ -10,8 +10,6 @@ import os
 import time
 from typing import Protocol
 
-__all__ = ["Clock", "Randomness", "SystemClock", "SystemRandomness"]
-
 
 class Clock(Protocol):
     """A source of time. Pass your own to `ActorSystem(clock=...)` in tests."""

@@ -7,8 +7,6 @@ take every coroutine for one of its instances.
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-__all__ = ["CoroutineLike"]
-
 R = TypeVar("R")
 
 if TYPE_CHECKING:

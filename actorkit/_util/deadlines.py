@@ -18,8 +18,6 @@ from contextvars import Context
 from math import ceil
 from typing import Final, Protocol, TypeAlias
 
-__all__ = ["LATE_MAX_S", "Bucket", "Deadlines", "Expirable"]
-
 TICKS_PER_S: Final = 20
 LATE_MAX_S: Final = 2 / TICKS_PER_S
 """An item expires at most this long after a delay that is a whole number of ticks."""

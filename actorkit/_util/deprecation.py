@@ -20,20 +20,6 @@ from collections.abc import Callable, Mapping
 from functools import wraps
 from typing import Any, Final, NamedTuple, NoReturn, ParamSpec, TypeVar
 
-__all__ = [
-    "NOT_PASSED",
-    "DeprecatedConstant",
-    "DeprecatedName",
-    "RemovedAttribute",
-    "RemovedName",
-    "deprecated",
-    "deprecated_names",
-    "deprecation_message",
-    "removal_message",
-    "warn_deprecated",
-    "warn_if_passed",
-]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import shlex
 from typing import Final
 
-__all__ = ["EXTRAS", "missing_package"]
-
 _POSTGRES: Final = ("asyncpg", "scramp")
 _TABLES: Final = (*_POSTGRES, "sqlalchemy[asyncio]")
 

@@ -12,8 +12,6 @@ import sys
 import threading
 from typing import Final, Self
 
-__all__ = ["GCTuning", "tune_gc"]
-
 _YOUNG_OBJECTS: Final = 20_000
 _YOUNG_PASSES: Final = 50
 

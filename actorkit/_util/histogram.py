@@ -6,8 +6,6 @@ from bisect import bisect_left
 from math import fsum
 from typing import Final
 
-__all__ = ["LATENCY_BOUNDS_S", "LONG_BOUNDS_S", "Histogram"]
-
 LATENCY_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """uvloop's clock counts milliseconds, so finer buckets would mean nothing."""
 LONG_BOUNDS_S: Final = (*LATENCY_BOUNDS_S, 30.0, 60.0, 300.0, 1800.0)

@@ -13,8 +13,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import Final
 
-__all__ = ["OutsideProject", "import_from_project"]
-
 _INSTALLED: Final = frozenset({"site-packages", "dist-packages"})
 _ENVIRONMENT_MARKS: Final = ("pyvenv.cfg", "conda-meta")
 

@@ -7,8 +7,6 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-__all__ = ["signature_of", "visible_names"]
-
 _OPTIONS: dict[str, Any] = {}
 if sys.version_info >= (3, 14):
     from annotationlib import Format

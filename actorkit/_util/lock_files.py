@@ -7,11 +7,10 @@ from contextlib import suppress
 from pathlib import Path
 
 try:
-    import fcntl
+    import fcntl as fcntl
 except ImportError:  # pragma: no cover - on Windows, only SQLite's own lock applies
     fcntl = None  # type: ignore[assignment]
 
-__all__ = ["close_file", "fcntl", "open_file"]
 
 _descriptors: set[int] = set()
 

@@ -12,8 +12,6 @@ import threading
 from collections import deque
 from typing import Final, TextIO
 
-__all__ = ["LogWriter"]
-
 _WAITING_MAX: Final = 10_000
 """Lines that wait for the thread; some megabytes."""
 _AT_EXIT_S: Final = 1.0

@@ -8,8 +8,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-__all__ = ["check_loop", "elsewhere", "running_loop"]
-
 running_loop: Callable[[], asyncio.AbstractEventLoop | None] = asyncio._get_running_loop  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
 """Return the loop that runs on this thread, or ``None``. asyncio exports this C function despite its underscore."""
 

@@ -17,8 +17,6 @@ from asyncio import (
 )
 from typing import Any, Final, TypeAlias
 
-__all__ = ["current_loop", "enter_loop", "leave_loop"]
-
 Suspended: TypeAlias = tuple[AbstractEventLoop | None, Task[Any] | None]
 
 current_loop: Final = _get_running_loop

@@ -8,8 +8,6 @@ from typing import Any, SupportsFloat
 
 import msgspec
 
-__all__ = ["convert_numbers"]
-
 
 def convert_numbers(settings: msgspec.Struct) -> None:
     """Convert each number to its field's declared class, so that ``1e6`` and ``math.inf`` work as limits."""

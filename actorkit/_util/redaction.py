@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["redact"]
-
 _PARAMETER: Final = re.compile(r"(?:password|pwd)\s*=", re.IGNORECASE)
 _SCHEME: Final = re.compile(r"""[\s"']*(?:\w+[= ]["']?)?[\w+:]*?:/+""")
 _PORTS: Final = re.compile(r"(?:(?:\[[^\]]*\]|[^:,]*)(?::\d*)?(?:,|$))*")

@@ -14,20 +14,6 @@ import msgspec
 from actorkit._util.deprecation import warn_deprecated
 from actorkit._util.numeric_settings import convert_numbers
 
-__all__ = [
-    "DowningSettings",
-    "GossipSettings",
-    "JoiningSettings",
-    "ProbeSettings",
-    "RetiredClusterSettings",
-    "RetiredNodeSettings",
-    "RetiredPersistenceSettings",
-    "RetiredReadModelSettings",
-    "RetiredShardingSettings",
-    "SuspicionSettings",
-    "retired_defaults",
-]
-
 _MEMBERSHIP: Final = "the journal decides membership, tuned by ClusterSettings.lease_s, announce_s and patience_s"
 
 _ADVICE: Final[dict[str, str]] = {

@@ -6,8 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
-__all__ = ["CommandSpan", "Tracer", "TransactionSpan", "tracing"]
-
 
 class CommandSpan(Protocol):
     """The span of one command or query."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop
 from typing import Protocol
 
-__all__ = ["StallWatch", "stall_watch"]
-
 
 class StallWatch(Protocol):
     """Fails a test that cannot get past a failure."""

@@ -7,8 +7,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["printable", "printable_json"]
-
 # C0 and C1 controls, line and paragraph separators, controls that reorder text, and surrogates, which UTF-8 lacks.
 _UNSAFE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 

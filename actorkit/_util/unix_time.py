@@ -5,8 +5,6 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-__all__ = ["AHEAD_FROM_US", "UNIX_EPOCH", "from_unix_us", "to_unix_us"]
-
 UNIX_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 AHEAD_FROM_US: Final = 1_000_000
 """If the time of an entity or a run is this far ahead of the clock, its delays count from the clock."""

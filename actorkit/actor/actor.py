@@ -14,8 +14,6 @@ from actorkit.actor.supervision import SupervisionStrategy
 from actorkit.actor.timers import Timers
 from actorkit.ids import ActorPath
 
-__all__ = ["Actor", "ActorContext", "Signal", "Terminated", "last_hook"]
-
 M = TypeVar("M")
 N = TypeVar("N")
 

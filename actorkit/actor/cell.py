@@ -29,8 +29,6 @@ from actorkit.actor.timers import Timers
 from actorkit.errors import ConfigurationError, HandlerFailed, OutcomeUnknown, Rejected
 from actorkit.ids import ActorPath
 
-__all__ = ["Cell", "Surroundings"]
-
 N = TypeVar("N")
 
 

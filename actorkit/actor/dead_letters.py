@@ -8,8 +8,6 @@ from enum import Enum
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-__all__ = ["DeadLetter", "DeadLetters", "Reason"]
-
 
 class Reason(Enum):
     """The reason why a message was not delivered."""

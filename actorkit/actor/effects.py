@@ -8,8 +8,6 @@ from typing import Any
 from actorkit._util.deprecation import warn_deprecated
 from actorkit.errors import Overloaded
 
-__all__ = ["tell_when_durable"]
-
 
 class _Done:
     def __await__(self) -> Generator[None, None, None]:

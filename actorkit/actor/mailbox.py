@@ -22,8 +22,6 @@ from actorkit.actor.timers import Timer
 from actorkit.errors import ActorStopped, CallError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import ActorPath
 
-__all__ = ["NOTHING", "Ask", "Mailbox", "StashFull"]
-
 NOTHING: Final = object()
 """Stands for the absence of an item, because ``None`` is a valid message."""
 

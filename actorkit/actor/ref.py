@@ -16,8 +16,6 @@ from actorkit.actor.mailbox import Ask, Mailbox
 from actorkit.errors import Overloaded
 from actorkit.ids import ActorPath
 
-__all__ = ["ActorRef"]
-
 M = TypeVar("M")
 
 

@@ -20,8 +20,6 @@ from actorkit.actor.settings import ActorSettings
 from actorkit.errors import ConfigurationError
 from actorkit.ids import ActorPath
 
-__all__ = ["ActorRuntime"]
-
 N = TypeVar("N")
 
 _CANCEL_GRACE_S: Final = 0.1

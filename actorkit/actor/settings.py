@@ -6,8 +6,6 @@ from dataclasses import dataclass, field
 
 from actorkit.actor.supervision import SupervisionStrategy
 
-__all__ = ["ActorSettings"]
-
 
 @dataclass(frozen=True, slots=True)
 class ActorSettings:

@@ -17,8 +17,6 @@ from typing import NamedTuple
 
 from actorkit._util.backoff import backoff_s
 
-__all__ = ["Directive", "RestartHistory", "Ruling", "SupervisionStrategy", "by_type", "supervise"]
-
 
 class Directive(Enum):
     """What a parent does with a child that has failed."""

@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Any, final
 from actorkit._util.deprecation import RemovedAttribute, deprecated
 from actorkit.errors import Overloaded
 
-__all__ = ["Timer", "Timers"]
-
 
 @final
 class Timer:

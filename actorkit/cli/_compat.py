@@ -18,8 +18,6 @@ from actorkit._util.deprecation import deprecation_message
 from actorkit.cli.opened import print_shards, print_table, table_of
 from actorkit.operations.members import Shards
 
-__all__ = ["also_by_address", "drain_at", "members_at", "shards_at"]
-
 T = TypeVar("T")
 
 _ANSWER_S: Final = 10.0

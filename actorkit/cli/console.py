@@ -33,8 +33,6 @@ from actorkit.queries.cluster import MemberWatch
 from actorkit.queries.entities import count_entities
 from actorkit.sharding.region import declared_types
 
-__all__ = ["console"]
-
 _SHUTDOWN_S: Final = 1.0
 
 

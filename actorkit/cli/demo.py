@@ -9,8 +9,6 @@ import click
 
 from actorkit.cli.modules import import_demo
 
-__all__ = ["demo"]
-
 
 @click.command(add_help_option=False, context_settings={"ignore_unknown_options": True})
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)

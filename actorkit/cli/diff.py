@@ -17,8 +17,6 @@ from actorkit.diff.reading import open_for_reading
 from actorkit.diff.revision import revision
 from actorkit.errors import ActorkitError
 
-__all__ = ["diff"]
-
 
 class _NotCompared(click.ClickException):
     exit_code = 2

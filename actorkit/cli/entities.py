@@ -31,8 +31,6 @@ from actorkit.transactions.history import (
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.model.outcomes import StepOutcome, decode_outcomes, decode_rejection
 
-__all__ = ["entities", "history"]
-
 _EVENTS_AT_ONCE = 1_000
 
 

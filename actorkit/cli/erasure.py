@@ -12,8 +12,6 @@ from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import as_json, print_table, table_of
 from actorkit.erasure import Erasure, Vault
 
-__all__ = ["erase", "erasures"]
-
 _vault = click.option(
     "--vault",
     metavar="URL",

@@ -48,8 +48,6 @@ from actorkit.persistence.known_schemas import MODULE
 from actorkit.serialization.schemas import format_schema
 from actorkit.transactions.verifying import Verified, verify_journal
 
-__all__ = ["journal"]
-
 T = TypeVar("T")
 
 _SNAPSHOTS_AT_ONCE = 100

@@ -22,8 +22,6 @@ from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.node import ActorSystem
 from actorkit.workflow.model.state import Phase
 
-__all__ = ["limits"]
-
 _key = click.option("--key", help="Change the rule of this key instead of the total.")
 _each_key = click.option("--each-key", is_flag=True, help="Change the rule for each key instead of the total.")
 _idempotency_key = click.option("--idempotency-key", help="Repeating the command with this key has no further effect.")

@@ -13,8 +13,6 @@ from actorkit._util.terminal import printable
 from actorkit._util.version import __version__, is_compiled
 from actorkit.errors import ActorkitError
 
-__all__ = ["COMMANDS", "main"]
-
 COMMANDS: Final = {
     "console": ("console:console", "Serve the web console for a journal."),
     "dead-letters": ("projections:letters", "Manage events that a projection failed to process."),

@@ -13,8 +13,6 @@ from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.protocols import Store
 from actorkit.queries.messages import RejectedMessage, rejected_messages, resolve_rejected
 
-__all__ = ["messages"]
-
 _CELL_MAX_CHARS = 2_000
 _ids = click.argument("ids", type=int, nargs=-1)
 _every = click.option("--all", "every", is_flag=True, help="Select all rejected messages.")

@@ -19,8 +19,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.known_schemas import modules_of
 from actorkit.sharding.region import declared_types
 
-__all__ = ["import_demo", "import_entity_class", "import_user_module"]
-
 _DEMO: Final = "examples.capacity_service"
 _DEMO_ENTITIES: Final = f"{_DEMO}.entity"
 _PACKAGE: Final = Path(__file__).parent.parent

@@ -35,9 +35,6 @@ from actorkit.sharding.region import declared_types
 from actorkit.workers import Worker
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["import_modules", "module_name", "node"]
-
-
 _log = structlog.get_logger("actorkit.node")
 
 

@@ -31,8 +31,6 @@ from actorkit.operations.members import MemberView, living_members, members_of, 
 from actorkit.queries.cluster import drain_node
 from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 
-__all__ = ["drain", "members", "shards", "top"]
-
 _ANSWER_S = 10.0
 _POLL_S = 0.2
 _START_IT = "Start it with --operations, ACTORKIT_OPERATIONS or operations="

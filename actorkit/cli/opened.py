@@ -28,20 +28,6 @@ from actorkit.journal.urls import journal_from_url
 if TYPE_CHECKING:
     from actorkit.operations.members import Shards
 
-__all__ = [
-    "as_json",
-    "journal_option",
-    "migrate_sqlite",
-    "print_shards",
-    "print_table",
-    "progress_shown",
-    "store_of",
-    "table_of",
-    "tables_console",
-    "with_journal",
-    "with_listing",
-    "with_store",
-]
 
 _OPERATOR_MAX_CHARS = 100
 _ESTIMATED_BY_S = 600.0

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-__all__ = ["Duration", "JournalCommand", "only_journal_url"]
-
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 _DURATION: Final = re.compile(r"(\d+(?:\.\d+)?) ?([smhd])", re.ASCII | re.IGNORECASE)
 _DURATION_MAX: Final = timedelta(days=50 * 365)

@@ -23,7 +23,6 @@ from actorkit.errors import JournalUnavailable
 if TYPE_CHECKING:
     from actorkit.journal.postgres.partitions.layout import Connector
 
-__all__ = ["accept_loss", "back_up_partitions", "create", "move_partition", "partitions", "restore_partitions"]
 
 _journal_url = click.argument("url", metavar="JOURNAL")
 _number = click.argument("number", metavar="PARTITION", type=click.IntRange(min=0))

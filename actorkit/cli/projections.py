@@ -20,8 +20,6 @@ from actorkit.errors import ActorkitError, JournalError
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import host_and_port
 
-__all__ = ["letters", "projection"]
-
 _VERIFY_AGAIN_S: Final = 60.0
 
 _database = click.option(

@@ -21,8 +21,6 @@ from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import callers_key
 from actorkit.transactions.losses import losses
 
-__all__ = ["check_standby", "diff", "lag", "require"]
-
 
 @click.command(cls=JournalCommand)
 @click.argument("url", metavar="JOURNAL", envvar="ACTORKIT_JOURNAL")

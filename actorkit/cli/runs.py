@@ -25,13 +25,11 @@ from actorkit.queries.operators import described_pauses, pausable_workflows
 from actorkit.queries.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
 from actorkit.queries.run_activity import SLOT_WANTED, shown_phases, stored_activity
 from actorkit.queries.run_timeline import read_run
-from actorkit.queries.runs import RunFilter, matching_runs, newest_runs
+from actorkit.queries.runs import matching_runs
 from actorkit.workers import PoolStatus, list_pools
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
-from actorkit.workflow.storage.listing import PHASES, ListedRun
-
-__all__ = ["runs"]
+from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, newest_runs
 
 _SHOWN_MAX: Final = 1_000
 _OLDER_MAX_H: Final = 24 * 365 * 50

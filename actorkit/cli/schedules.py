@@ -20,8 +20,6 @@ from actorkit.node import ActorSystem
 from actorkit.schedules import Schedule, ScheduleStatus, list_schedules, read_schedule
 from actorkit.schedules.timetable import DECLARED
 
-__all__ = ["schedules"]
-
 _SHOWN_MAX: Final = 1_000
 _names = click.argument("names", metavar="SCHEDULE...", nargs=-1, required=True)
 

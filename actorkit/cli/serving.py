@@ -14,8 +14,6 @@ from actorkit.node import ActorSystem
 from actorkit.remoting.tls import TlsContexts, mutual_tls
 from actorkit.workers import Worker
 
-__all__ = ["Lifetime", "env_option", "member_options", "pool_options", "pop_pool_options", "pop_tls", "slots_by_pool"]
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 _LEVELS: Final = ("debug", "info", "warning", "error", "critical")

@@ -17,8 +17,6 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.tools.usage import Usage, measure_usage
 from actorkit.workflow.model.state import Phase
 
-__all__ = ["archive", "check_archive", "compact", "move_archive", "stats"]
-
 _FINISHED: Final = (Phase.DONE, Phase.REFUSED)
 _TABLES_SHOWN: Final = 6
 

@@ -10,17 +10,8 @@ import click
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import as_json, journal_option, with_listing
 from actorkit.journal.protocols import Store
-from actorkit.queries.lineage import (
-    EVENTS_DEFAULT,
-    EVENTS_MAX,
-    Lineage,
-    TraceEvent,
-    TraceNode,
-    read_lineage,
-    why_not_found,
-)
-
-__all__ = ["trace"]
+from actorkit.queries.lineage import EVENTS_DEFAULT, EVENTS_MAX, Lineage, read_lineage, why_not_found
+from actorkit.queries.lineage_nodes import TraceEvent, TraceNode
 
 _FIELDS_MAX_CHARS: Final = 160
 

@@ -27,8 +27,6 @@ from actorkit.node import ActorSystem
 from actorkit.process import run
 from actorkit.workers import Worker
 
-__all__ = ["worker"]
-
 _log = structlog.get_logger("actorkit.workers")
 
 

@@ -14,8 +14,6 @@ from actorkit.cli.opened import as_json, journal_option, print_table, table_of, 
 from actorkit.journal.protocols import Store
 from actorkit.workers import PoolStatus, list_pools, read_pool
 
-__all__ = ["workers"]
-
 
 @click.command()
 @click.argument("pool", required=False)

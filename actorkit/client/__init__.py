@@ -3,6 +3,4 @@
 `client.py` has the API. `sessions.py` runs an `ActorSystem` on a thread, and handles idleness, fork and exit.
 """
 
-from actorkit.client.client import Client
-
-__all__ = ["Client"]
+from actorkit.client.client import Client as Client

@@ -31,8 +31,6 @@ from actorkit.workflow.function.execution import Follower
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.output import Part
 
-__all__ = ["Client"]
-
 A = TypeVar("A", bound="PersistentActor[Any, Any]")
 E = TypeVar("E", bound=Event)
 T = TypeVar("T")

@@ -20,8 +20,6 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.parts import parts_of
 from actorkit.node import ActorSystem
 
-__all__ = ["Session", "Sessions"]
-
 T = TypeVar("T")
 
 _STOP_MAX_S: Final = 60.0

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from actorkit.journal.protocols import Store
     from actorkit.remoting.remoting import Remoting
 
-__all__ = ["Cluster", "MembersChanged", "ShardOwner"]
-
 
 _log = get_logger("actorkit.cluster")
 _INCARNATION_BYTES = 8

@@ -20,8 +20,6 @@ from actorkit.cluster.retired import GONE_ADVICE, MEMBERSHIP_ADVICE, ROLES_LABEL
 from actorkit.cluster.retired import Reachability as _Reachability
 from actorkit.ids import NodeId
 
-__all__ = ["Member", "MemberChange", "Status", "changes"]
-
 
 class Status(IntEnum):
     """The stage of a member's life cycle. It only moves forward."""

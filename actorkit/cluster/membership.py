@@ -49,8 +49,6 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Presence, Store
 from actorkit.remoting import PROTOCOL_VERSIONS
 
-__all__ = ["Heartbeat", "Membership", "present_members"]
-
 _RETRY_S: Final = 0.25
 """The interval between heartbeats while this node is joining, or while a member cannot be reached."""
 _INTERVAL_MIN_S: Final = 0.01

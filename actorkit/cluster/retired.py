@@ -7,8 +7,6 @@ from typing import Final
 
 from actorkit._util.deprecation import DeprecatedName
 
-__all__ = ["DEPRECATED_EVENTS", "GONE_ADVICE", "MEMBERSHIP_ADVICE", "ROLES_LABEL", "FinalStatus", "Reachability"]
-
 ROLES_LABEL: Final = "roles"
 """The name of the label that lists a node's roles, as given in ``ClusterNode(roles=...)``."""
 GONE_ADVICE: Final = "a member that is gone is simply missing from ActorSystem.members"

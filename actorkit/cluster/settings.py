@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 from actorkit._util.deprecation import DeprecatedName, deprecated_names
 from actorkit._util.retired_settings import RetiredClusterSettings
 
-__all__ = ["ClusterSettings"]
-
 
 class ClusterSettings(RetiredClusterSettings, frozen=True, kw_only=True):
     """Settings for failure detection. Use the same values on all nodes."""

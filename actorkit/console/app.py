@@ -22,8 +22,6 @@ from actorkit.operations.sessions import is_cross_site
 from actorkit.operations.turns import Turns
 from actorkit.problems import Problem
 
-__all__ = ["Console"]
-
 _log = structlog.get_logger("actorkit.console")
 
 _STATIC: Final = {"console.css": "text/css", "console.js": "text/javascript", "logo.svg": "image/svg+xml"}

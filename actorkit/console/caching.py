@@ -9,8 +9,6 @@ from typing import Final, Generic, TypeVar
 
 from actorkit.operations.partitions import missing_partitions
 
-__all__ = ["Cached"]
-
 T = TypeVar("T")
 
 _REUSE_FACTOR: Final = 200

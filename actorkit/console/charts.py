@@ -10,8 +10,6 @@ from typing import Final
 from actorkit.operations.activity import SAMPLE_S, SAMPLES
 from actorkit.queries.values import time_of
 
-__all__ = ["Chart", "Line", "chart_of", "sparkline"]
-
 _HEIGHT: Final = 100
 _SPANS: Final = (24, 60, SAMPLES)
 """The widths of a chart in samples: 2, 5 or 10 minutes. A young cluster gets a short one."""

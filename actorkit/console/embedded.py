@@ -14,8 +14,6 @@ from actorkit.journal.protocols import Store
 from actorkit.operations.activity import ActivityRecorder
 from actorkit.persistence.declaration import EntityType
 
-__all__ = ["console_of"]
-
 
 class Node(Client, Protocol):
     """The parts of a started ``ActorSystem`` that its console needs."""

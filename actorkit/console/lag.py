@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from actorkit.queries.projections import Lag, ProjectionRow
 
-__all__ = ["Database", "LagWatch", "Watched"]
 
 _LOOKS_MAX: Final = 120
 _WINDOW_S: Final = 600.0

@@ -20,8 +20,6 @@ from actorkit.operations.partitions import Survey
 from actorkit.operations.sessions import Session, Signer
 from actorkit.queries.run_actions import KEY_MAX_CHARS
 
-__all__ = ["HEADERS", "Page", "PageError", "Route", "json_response", "redirect"]
-
 _log = structlog.get_logger("actorkit.console")
 HEADERS: Final = {
     "Content-Security-Policy": (

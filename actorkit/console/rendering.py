@@ -20,8 +20,6 @@ from actorkit.ids import link_time_us
 from actorkit.queries.run_activity import shown_phases
 from actorkit.transactions.history import EXPLANATIONS
 
-__all__ = ["ROOT", "counted", "duration", "number", "templates", "url"]
-
 ROOT: Final = "/console"
 _LINES_MAX_CHARS: Final = 20_000
 _NAME_MAX_CHARS: Final = 1_200

@@ -32,7 +32,6 @@ from actorkit.workflow.runner.host import RunHost
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-__all__ = ["CHECKED_MAX", "POOL_ROWS", "Client", "Host", "Source", "first_of"]
 
 T = TypeVar("T")
 

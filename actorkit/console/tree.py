@@ -12,8 +12,6 @@ from actorkit.persistence.history import plain
 from actorkit.queries.fields import members
 from actorkit.queries.values import PLACEHOLDER
 
-__all__ = ["Node", "Path", "brief", "excerpt_of", "path_text", "shortened", "tree_of", "value_at"]
-
 Path: TypeAlias = tuple[str | int, ...]
 
 _TOP_CHILDREN_MAX: Final = 100

@@ -29,8 +29,6 @@ from actorkit.workflow.model.messages import HistorySummary, summary_of
 from actorkit.workflow.model.state import OPEN_PHASES
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["Comparison", "EntityDifference", "HeldRun", "Report"]
-
 _BATCH_STREAMS: Final = 500
 _BATCH_EVENTS: Final = 50_000
 _PAGE_EVENTS: Final = 1_000

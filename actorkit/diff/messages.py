@@ -8,8 +8,6 @@ import msgspec
 
 from actorkit.workflow.model.messages import HistorySummary
 
-__all__ = ["LENGTH_BYTES", "Fold", "Folded", "Load", "Loaded", "Replay", "Request", "framed"]
-
 LENGTH_BYTES: Final = 8
 
 

@@ -8,8 +8,6 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 
-__all__ = ["open_for_reading"]
-
 
 async def open_for_reading(url: str) -> Store:
     """Open a journal without creating or migrating it. A PostgreSQL standby will do. Raises ``ConfigurationError``."""

@@ -17,8 +17,6 @@ import msgspec
 from actorkit.diff.messages import LENGTH_BYTES, Load, Loaded, Request, framed
 from actorkit.errors import ConfigurationError
 
-__all__ = ["Revision", "revision"]
-
 T = TypeVar("T")
 
 _GIT_MAX_S: Final = 300.0

@@ -42,8 +42,6 @@ from actorkit.workflow.model.texts import located_error_text, storable
 from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["main"]
-
 _PAGE_EVENTS: Final = 1_000
 _ACTORKIT: Final = Path(__file__).resolve().parent.parent
 

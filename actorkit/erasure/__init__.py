@@ -3,6 +3,5 @@
 `vault.py` has the API, `cipher.py` the format of a sealed value, and `database.py` the access to SQLite and PostgreSQL.
 """
 
-from actorkit.erasure.vault import Erasure, Vault
-
-__all__ = ["Erasure", "Vault"]
+from actorkit.erasure.vault import Erasure as Erasure
+from actorkit.erasure.vault import Vault as Vault

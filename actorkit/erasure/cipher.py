@@ -21,19 +21,6 @@ from actorkit.errors import ConfigurationError, SealedValueInvalid
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
 from actorkit.serialization.models import dumped
 
-__all__ = [
-    "KEY_BYTES",
-    "SUBJECT_BYTES",
-    "VAULT_ID_BYTES",
-    "Header",
-    "check_installed",
-    "decrypt",
-    "encrypt",
-    "header_of",
-    "plaintext_of",
-    "value_of",
-]
-
 KEY_BYTES: Final = 64
 VAULT_ID_BYTES: Final = 8
 SUBJECT_BYTES: Final = 16

@@ -15,8 +15,6 @@ from actorkit._util.extras import missing_package
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError, VaultError
 
-__all__ = ["Database", "SqliteDatabase", "database_at"]
-
 _BUSY_MAX_S: Final = 10.0
 
 

@@ -15,8 +15,6 @@ from actorkit._postgres.servers import Servers
 from actorkit.errors import JournalUnavailable, VaultError
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["PostgresDatabase"]
-
 _UNUSABLE: Final[tuple[type[Exception], ...]] = (JournalUnavailable, *FAILURES)
 _SETTINGS: Final = PostgresSettings()
 _CREATION_LOCK: Final = 0x7661756C74

@@ -20,8 +20,6 @@ from actorkit.erasure.database import Database, SqliteDatabase, database_at
 from actorkit.errors import ConfigurationError, SealedValueInvalid, SubjectErased, VaultError
 from actorkit.serialization.sealed import Sealed
 
-__all__ = ["Erasure", "Vault"]
-
 T = TypeVar("T")
 
 _FORMAT: Final = 1

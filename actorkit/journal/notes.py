@@ -17,22 +17,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.journal.records import POSTED, Append, Promise, Settlement
 
-__all__ = [
-    "DECISION",
-    "INTENT",
-    "POSTED_BIT",
-    "RECEIPT",
-    "RETRY_STEP",
-    "FoundNotes",
-    "Note",
-    "NoteKey",
-    "first_key",
-    "lies_at_home",
-    "note_of_promise",
-    "receipt_of",
-    "retry_number",
-]
-
 RECEIPT: Final = 0
 INTENT: Final = 1
 DECISION: Final = 2

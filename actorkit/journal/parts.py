@@ -58,38 +58,6 @@ from actorkit.journal.records import (
     Taken,
 )
 
-__all__ = [
-    "FLAT_NAMES",
-    "WRITES",
-    "Appender",
-    "Browser",
-    "BulkReads",
-    "Crossings",
-    "EventReader",
-    "Features",
-    "GapTables",
-    "Inbox",
-    "Leases",
-    "LocalFile",
-    "Log",
-    "Maintenance",
-    "Members",
-    "Outbox",
-    "OwnParts",
-    "Promises",
-    "Removals",
-    "RemovedIds",
-    "RowDeletion",
-    "RunAttributes",
-    "Runs",
-    "Schemas",
-    "Snapshots",
-    "Standby",
-    "StoreParts",
-    "StreamScan",
-    "parts_of",
-]
-
 # ---------------------------------------------------------------------------------------------- required, by shard
 
 

@@ -15,8 +15,6 @@ from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import StoreParts, parts_of
 from actorkit.journal.records import StandbyState
 
-__all__ = ["StandbyWatch"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 _Read: TypeAlias = Callable[[], Awaitable[StandbyState]]

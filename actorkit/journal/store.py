@@ -26,8 +26,6 @@ from actorkit.journal.records import (
     StreamStart,
 )
 
-__all__ = ["ComposedStore"]
-
 
 class ComposedStore:
     """The base of a store that is made of parts. Each ``Store`` method (a *flat* method) calls the responsible part.

@@ -31,8 +31,6 @@ from actorkit.journal.parts import Appender, parts_of
 from actorkit.journal.records import Append, AppendResult
 from actorkit.journal.settings import WriterSettings
 
-__all__ = ["GroupCommit", "Landing", "OnResult"]
-
 _W = TypeVar("_W")
 
 OnResult: TypeAlias = Callable[[AppendResult | JournalError], None]

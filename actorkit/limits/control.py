@@ -19,8 +19,6 @@ from actorkit.workflow.attempt.step_region import step_region
 from actorkit.workflow.model.queueing import check_turn
 from actorkit.workflow.model.texts import storable
 
-__all__ = ["LimitControl"]
-
 _FOR_MAX_S: Final = 365 * 86_400
 _REASON_MAX_CHARS: Final = 200
 

@@ -16,8 +16,6 @@ from actorkit.persistence.state import State, applies
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.names import start_call, workflow_named
 
-__all__ = ["Debounce", "Debouncer"]
-
 P = ParamSpec("P")
 
 _ID_MAX_CHARS: Final = 230

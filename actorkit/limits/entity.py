@@ -51,8 +51,6 @@ from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.steering import require_steering
 
-__all__ = ["Answer", "LimitEntity", "batches", "is_full"]
-
 T = TypeVar("T")
 Answer: TypeAlias = Literal["granted", "queued", "full"]
 

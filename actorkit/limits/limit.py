@@ -15,8 +15,6 @@ from actorkit.workflow.function.execution import current_execution
 from actorkit.workflow.model.queueing import check_name, check_turn
 from actorkit.workflow.run_context import Run
 
-__all__ = ["Limit"]
-
 _HOLD_MIN, _HOLD_MAX = timedelta(seconds=1), timedelta(days=3650)
 
 

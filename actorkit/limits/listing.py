@@ -21,17 +21,6 @@ from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = [
-    "ExpiredPermit",
-    "KeyStatus",
-    "LimitStatus",
-    "OverriddenRule",
-    "OverrideStatus",
-    "PermitStatus",
-    "list_limits",
-    "read_limit",
-]
-
 _READS_AT_ONCE: Final = 32
 
 

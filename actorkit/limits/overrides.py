@@ -14,8 +14,6 @@ from msgspec.structs import replace
 
 from actorkit.limits.rules import Rule
 
-__all__ = ["EACH_KEY", "KEY", "TOTAL", "Override", "changes_rules", "rule_in_force", "with_override"]
-
 TOTAL: Final = "total"
 EACH_KEY: Final = "each key"
 KEY: Final = "key "

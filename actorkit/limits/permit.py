@@ -21,8 +21,6 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.work import Step, Wait, scopes
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 
-__all__ = ["Permit"]
-
 P = ParamSpec("P")
 
 _HANDLERS: Final = entity_type_of(LimitEntity).by_stored_name

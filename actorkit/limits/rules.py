@@ -10,8 +10,6 @@ import msgspec
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.events import added
 
-__all__ = ["DECLARED", "Rule", "Rules"]
-
 _COUNT_MAX: Final = 100_000
 _RATE_MIN, _RATE_MAX = 1e-7, 1e6
 _LATE_MAX_US: Final = 50_000

@@ -13,25 +13,6 @@ from actorkit.limits.rules import Rule, Rules, after_grant_us, carried_over_us, 
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 
-__all__ = [
-    "LIMIT_TYPE",
-    "Admitted",
-    "Configured",
-    "Granted",
-    "KeyState",
-    "LimitState",
-    "Loaded",
-    "Observed",
-    "Overridden",
-    "Queued",
-    "Released",
-    "Swept",
-    "Ticket",
-    "Unloaded",
-    "WakeSet",
-    "signal_name",
-]
-
 LIMIT_TYPE: Final = "actorkit.limit"
 _EXPIRIES_KEPT: Final = 20
 _UNLIMITED: Final = Rules()

@@ -15,8 +15,6 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 from actorkit.limits.rules import Rule, has_room, token_at_us
 from actorkit.limits.tickets import KeyState, LimitState, Ticket
 
-__all__ = ["Order", "Turns"]
-
 _SLACK: Final = 1_000
 
 

@@ -11,8 +11,6 @@ from functools import lru_cache
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
-__all__ = ["is_foreign_page", "is_local", "is_token", "operator_token"]
-
 
 def operator_token(secret: bytes) -> str:
     """Return the bearer token of a journal's nodes. It is empty for a single-process journal, which has no secret."""

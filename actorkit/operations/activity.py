@@ -13,8 +13,6 @@ import msgspec
 
 from actorkit.operations.metrics import Measured
 
-__all__ = ["SAMPLES", "SAMPLE_S", "ActivityRecorder", "Sample"]
-
 SAMPLE_S: Final = 5
 SAMPLES: Final = 120
 _BLOCKED_MAX: Final = 10

@@ -23,8 +23,6 @@ from actorkit.journal.records import RunSearch
 from actorkit.sharding.region import Region
 from actorkit.workflow.model.state import Phase
 
-__all__ = ["Attention", "Waiting"]
-
 _log = structlog.get_logger("actorkit.operations")
 
 _RUNS_MAX: Final = 1_000

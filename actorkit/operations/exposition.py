@@ -6,8 +6,6 @@ from prometheus_client import REGISTRY, generate_latest
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-__all__ = ["collected", "exposition", "rendered"]
-
 
 def collected(*own: Collector) -> list[Metric]:
     """Collect the node's metrics, and those in the default registry whose names the node does not use.

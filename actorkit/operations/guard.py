@@ -19,20 +19,6 @@ from actorkit.operations.access import is_foreign_page, is_local, is_token, oper
 from actorkit.operations.sessions import Session, Signer
 from actorkit.problems import Problem
 
-__all__ = [
-    "ANSWER_MAX_BYTES",
-    "CONSOLE",
-    "LIVE",
-    "READY",
-    "VISITOR",
-    "Access",
-    "Guard",
-    "Handler",
-    "Visitor",
-    "bracketed",
-    "checked_access",
-]
-
 _log = structlog.get_logger("actorkit.operations")
 
 Access: TypeAlias = Literal["local", "token"]

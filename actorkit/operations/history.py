@@ -15,8 +15,6 @@ from actorkit.persistence.history import HistoryEntry, plain, read_history
 from actorkit.persistence.snapshots import encode_state
 from actorkit.transactions.history import TransactionReader, TransactionSummary, entry_as_json
 
-__all__ = ["history_page"]
-
 _PAGE_EVENTS: Final = 100
 _PAGE_MAX_BYTES: Final = 4 << 20
 """A page ends before the event that would take it past this size, unless that event is its first."""

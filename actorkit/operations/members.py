@@ -15,8 +15,6 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.remoting.security import is_any_address
 
-__all__ = ["MemberView", "Members", "ShardView", "Shards", "living_members", "members_of", "shards_of"]
-
 Standing = Literal["joining", "up", "leaving", "unreachable", "client"]
 
 _STANDING: Final[dict[Status, Standing]] = {

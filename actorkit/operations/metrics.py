@@ -32,8 +32,6 @@ from actorkit.workflow.cleanup.retention import Retention
 from actorkit.workflow.per_node.worker_links import PoolFigures
 from actorkit.workflow.runner.host import RunHost
 
-__all__ = ["Measured", "NodeMetrics"]
-
 _ENTITIES: Final = {
     "commands": "Commands that entities executed.",
     "queries": "Queries that entities answered.",

@@ -15,16 +15,6 @@ from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
 from actorkit.readmodel.read_model import ReadModel
 
-__all__ = [
-    "PartitionHealth",
-    "Survey",
-    "has_other_views",
-    "is_missing",
-    "known_health",
-    "missing_partitions",
-    "surveyed",
-]
-
 
 class PartitionHealth(NamedTuple):
     """One partition. One that has ``no standby`` or is ``stalled`` can be read, but commits nothing."""

@@ -34,8 +34,6 @@ from actorkit.problems import Problem
 from actorkit.process import end_process
 from actorkit.remoting.security import host_and_port
 
-__all__ = ["Handler", "Operated", "OperationsPort", "listen_on"]
-
 _log = structlog.get_logger("actorkit.operations")
 
 _PAGE_IDS: Final = 1_000

@@ -10,8 +10,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["SESSION_S", "Session", "Signer", "is_cross_site"]
-
 SESSION_S: Final = 12 * 3600
 
 

@@ -9,8 +9,6 @@ from typing import Final
 
 from actorkit.problems import Problem
 
-__all__ = ["Turns"]
-
 _AT_ONCE: Final = 4
 _WAITING_MAX: Final = 64
 _REQUEST_MAX_S: Final = 60.0

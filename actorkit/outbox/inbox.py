@@ -33,8 +33,6 @@ from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 
-__all__ = ["Inbox", "message_of"]
-
 _log = structlog.get_logger("actorkit.sharding")
 
 _PAGE: Final = 500

@@ -43,9 +43,10 @@ from actorkit.journal.partitioned.groups import partition_count, router_of
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import ANY, Append, Appended, Due, Lane, Reminder, Sending, Settlement, Store
+from actorkit.journal.records import POSTED
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.calls import NOWHERE, Call
-from actorkit.persistence.messages import DELIVERY, POSTED, delivered
+from actorkit.persistence.messages import DELIVERY, delivered
 from actorkit.persistence.records import (
     StoredReminder,
     decode_stored_reminder,
@@ -57,8 +58,6 @@ from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
-
-__all__ = ["Relay"]
 
 _log = structlog.get_logger("actorkit.sharding")
 

@@ -12,8 +12,6 @@ from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 
-__all__ = ["AnyRelay", "PartitionRelays", "relay_for"]
-
 
 class PartitionRelays:
     """The relays of all partitions, behind the interface of one ``Relay``."""

@@ -33,8 +33,6 @@ from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshots import event_digest, is_large, next_snapshot
 
-__all__ = ["FOLDED_AT_ONCE", "SHORT_EVENTS", "Activator"]
-
 _log = structlog.get_logger("actorkit.persistence")
 
 SHORT_EVENTS: Final = 100

@@ -22,8 +22,6 @@ from actorkit.persistence.reminders import AHEAD_UTC, set_reminder
 from actorkit.persistence.state import State
 from actorkit.persistence.stream_starts import DELETED, Checkpoint, Deleted, StartsStream
 
-__all__ = ["PersistentActor"]
-
 S = TypeVar("S", bound=State)
 E = TypeVar("E", bound=Event)
 A = TypeVar("A", bound="PersistentActor[Any, Any]")

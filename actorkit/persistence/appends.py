@@ -11,8 +11,6 @@ from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.records import decode_metadata, encode_metadata, encode_outcome, encode_rejection, metadata_of
 from actorkit.persistence.services import EntityServices
 
-__all__ = ["append_of", "with_new_position"]
-
 
 def append_of(decision: Decision, shard: ShardOwnership, services: EntityServices) -> Append:
     """Return the append that stores a handler's results. Call this before the entity handles another call."""

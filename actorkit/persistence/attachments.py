@@ -10,8 +10,6 @@ import msgspec
 
 from actorkit.journal.protocols import Append, Feature
 
-__all__ = ["Attachment"]
-
 
 class Attachment(msgspec.Struct, frozen=True, kw_only=True):
     """Extra data that is committed in the same append as a command's events. Add it with ``Decision.attach``.

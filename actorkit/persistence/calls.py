@@ -25,8 +25,6 @@ from actorkit.persistence.kinds import Kind
 from actorkit.persistence.records import CommandOutcome
 from actorkit.serialization.signatures import Signature
 
-__all__ = ["NOWHERE", "Call", "CallTarget", "Handler", "Progress", "RemoteCaller"]
-
 R = TypeVar("R")
 
 _SHARE: Final = "Put code that handlers share in a plain method, and use a @workflow for work that needs replies."

@@ -22,7 +22,6 @@ from actorkit.persistence.kinds import COMMAND, QUERY, Kind
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["Addressed", "EntityReference", "HandlerDeclaration", "Method", "command", "query"]
 
 _DEADLINE_MAX_S: Final = 24 * 3600
 _OMITTED: Final = object()

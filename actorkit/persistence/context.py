@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 else:
     from actorkit.persistence.deprecated_context import DeprecatedContext
 
-__all__ = ["EntityContext"]
-
 
 class EntityContext(msgspec.Struct, DeprecatedContext, eq=False):
     """The time, new ids, the logger and the caller's data for the call that a handler is running."""

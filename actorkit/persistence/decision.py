@@ -25,7 +25,6 @@ from actorkit.serialization.encoding import check_size
 if TYPE_CHECKING:
     from actorkit.persistence.undo.log import UndoLog
 
-__all__ = ["Decider", "Decision", "current_decision", "decision_of", "without_frames"]
 
 _COMMAND_MAX_BYTES: Final = 32_000_000
 """The most bytes that one command may store. They go into one transaction, which delays the node's other entities."""

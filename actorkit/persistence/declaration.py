@@ -26,8 +26,6 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.schemas import Schema, encode_schema, schema_of
 from actorkit.serialization.signatures import Signature
 
-__all__ = ["NO_EVENT", "EntityType", "entity_type_of", "state_and_events"]
-
 NO_EVENT: Final = NewEvent("", 0, b"")
 """The placeholder event of a command that only sends messages or sets reminders.
 

@@ -21,8 +21,6 @@ from actorkit.persistence.records import decode_outcome
 from actorkit.persistence.resent_calls import ResentCalls
 from actorkit.serialization.encoding import UNDECODABLE
 
-__all__ = ["DeduplicatedEntity", "Deduplicator"]
-
 
 class DeduplicatedEntity(Protocol):
     """The members of an active entity that a ``Deduplicator`` uses."""

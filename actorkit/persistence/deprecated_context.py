@@ -24,8 +24,6 @@ from actorkit.persistence.stream_starts import StartsStream
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 
-__all__ = ["DeprecatedContext"]
-
 _DURABLE: Final = "the timer is a reminder now, so it survives restarts"
 _USE_REMIND: Final = f"{_DURABLE}; use self.remind(name, self.command(...), after=timedelta(...))"
 _REMIND_AGAIN: Final = f"{_DURABLE}; let the command call self.remind(...) for its next run"

@@ -8,8 +8,6 @@ from typing import Any, Final
 
 from actorkit._util.deprecation import removal_message, warn_deprecated
 
-__all__ = ["INSTEAD_OF_WAITING", "as_plain_handler", "may_hide"]
-
 INSTEAD_OF_WAITING: Final = (
     'send the call instead, as in self.send(self.get(Wallet, "ann").deposit(5)), delay it with self.remind(...), or '
     "move the code that needs a reply or does I/O into a @workflow"

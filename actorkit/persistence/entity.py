@@ -44,8 +44,6 @@ from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
 from actorkit.persistence.undo.log import UndoLog
 
-__all__ = ["Entity", "entity_of"]
-
 _CALLS_AT_ONCE: Final = 100
 """The number of waiting calls that one entity handles before other work gets a turn of the loop."""
 _ALWAYS_LOGGED_BYTES: Final = 1_000_000

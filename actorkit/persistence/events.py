@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, Final, TypeVar, dataclass_transform, overload
 
 import msgspec
-from msgspec import NODEFAULT, field
+from msgspec import NODEFAULT
+from msgspec import field as field
 
 from actorkit.errors import (
     DeclarationError,
@@ -29,8 +30,6 @@ from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.models import loaded
 from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import find_alteration
-
-__all__ = ["Event", "EventCodec", "added", "downcasts", "field", "unstorable", "upcasts"]
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 U = TypeVar("U", bound=Upcaster)

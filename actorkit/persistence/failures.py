@@ -15,8 +15,6 @@ from actorkit.errors import (
 )
 from actorkit.persistence.records import decode_outcome, encode_rejection
 
-__all__ = ["TEXT_MAX_CHARS", "Failure", "failure_of"]
-
 TEXT_MAX_CHARS = 2_000
 """The length to which an error's text is cut when it is sent to another node."""
 

@@ -12,8 +12,6 @@ from actorkit.journal.partitioned.bulkheads import home_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
 
-__all__ = ["JournalFeatures"]
-
 _log = structlog.get_logger("actorkit.persistence")
 
 _RETRY_AFTER_S: Final = 10.0

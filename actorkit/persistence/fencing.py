@@ -14,8 +14,6 @@ from typing import Any, Final
 from actorkit.persistence.calls import Call
 from actorkit.persistence.ownership import ShardOwnership
 
-__all__ = ["FENCED_OFF", "Fences"]
-
 FENCED_OFF: Final = "its caller has moved to another node"
 """The error text for a fenced call: its node made the call as the owner of a shard, and has lost that shard."""
 

@@ -29,8 +29,6 @@ from actorkit.serialization.model_types import is_model
 from actorkit.serialization.sealed import with_sealed_hidden
 from actorkit.serialization.untyped import restored
 
-__all__ = ["HistoryEntry", "Past", "actor_with", "plain", "read_history", "read_past"]
-
 _PAGE_EVENTS: Final = 200
 
 S = TypeVar("S")

@@ -7,8 +7,6 @@ from typing import Any, Final
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.decision import current_decision
 
-__all__ = ["checkpoint_if_due", "delete_if_possible"]
-
 _CHECKPOINT_EVENTS: Final = 200
 
 

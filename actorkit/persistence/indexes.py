@@ -23,18 +23,6 @@ from actorkit.errors import DeclarationError
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import info_of
 
-__all__ = [
-    "NOTHING_INDEXED",
-    "Declared",
-    "Index",
-    "IndexedField",
-    "by",
-    "by_each",
-    "by_range",
-    "by_window",
-    "declared_indexes",
-]
-
 _RESERVED: Final = frozenset({"where", "ids", "limit"})
 """The parameters of ``View.find``. A field with one of these names cannot be indexed."""
 

@@ -17,8 +17,6 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import UNDECIDED, AskedKey
 
-__all__ = ["KeyAsker", "KeyReads"]
-
 _KEYS_AT_ONCE: Final = 512
 _READS_MAX: Final = 2
 

@@ -21,8 +21,6 @@ from actorkit.journal.records import UNDECIDED, AskedKey
 from actorkit.persistence.calls import Call
 from actorkit.persistence.services import EntityServices
 
-__all__ = ["KeyedEntity", "Keys", "Recalled"]
-
 Recalled: TypeAlias = bytes | Literal["new"] | Overloaded
 """The result of checking whether a call is a repeat.
 

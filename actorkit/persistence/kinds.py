@@ -8,8 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["COMMAND", "FIRST_HOP", "MESSAGES", "NEXT_HOP", "QUERY", "READING_HOP", "SNAPSHOT", "TRANSACTION", "Kind"]
-
 
 @dataclass(frozen=True, kw_only=True, eq=False, slots=True)
 class Kind:

@@ -30,8 +30,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.pending import check_pending, commands_digest
 from actorkit.serialization.schemas import defaulted_fields, incompatibilities
 
-__all__ = ["MODULE", "KnownSchemas", "check_schemas", "modules_of"]
-
 _METHOD_VERSION: Final = 0
 """The version number under which a method's schema is stored, to tell it from events, whose versions start at 1."""
 MODULE: Final = "."

@@ -23,8 +23,6 @@ from actorkit.persistence.kinds import MESSAGES
 from actorkit.persistence.records import StoredReminder, decode_stored_reminder
 from actorkit.serialization.signatures import Signature
 
-__all__ = ["BUILT_IN_COMMANDS", "DELIVERY", "POSTED", "Delivered", "delivered", "posted_call", "settlements_of"]
-
 
 class _Delivery:
     """Declares the parameters of the call that delivers messages, so that nodes can send it like any other call."""

@@ -35,8 +35,6 @@ from actorkit.persistence.keys import Keys
 from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.services import EntityServices
 
-__all__ = ["Answer", "GateOwner", "OutputGate", "land"]
-
 
 class Answer:
     """The outputs of one handled call, which wait at the output gate."""

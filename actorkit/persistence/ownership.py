@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-__all__ = ["ShardOwnership"]
-
 
 class ShardOwnership(Protocol):
     """This node's ownership of the shard that an entity belongs to."""

@@ -10,12 +10,11 @@ from typing import Final
 from actorkit.errors import PendingCallMismatch
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Row, Store
+from actorkit.journal.records import POSTED
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.messages import BUILT_IN_COMMANDS, POSTED
+from actorkit.persistence.messages import BUILT_IN_COMMANDS
 from actorkit.persistence.records import StoredCall, decode_stored_call
 from actorkit.serialization.encoding import UNDECODABLE
-
-__all__ = ["check_pending", "commands_digest"]
 
 _PAGE_ROWS: Final = 500
 _DUE_MAX: Final = 100_000

@@ -22,8 +22,6 @@ from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.signatures import hints_of
 
-__all__ = ["PUBLISHED_MAX_BYTES", "Published", "Shown", "published"]
-
 PUBLISHED_MAX_BYTES: Final = (1 << 16) - 11
 """The maximum encoded size of a published value: 64 KiB, less room for the version that is sent with it. The limit
 applies even without a cluster. It is low because every node holds all values, and a large value would delay the others

@@ -29,8 +29,6 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.output_gate import Answer, OutputGate
 
-__all__ = ["Reconciled", "abandon", "make_final", "reconcile", "sort_answers", "take_over"]
-
 
 class Reconciled(NamedTuple):
     """The unsent answers of a failed activation, split into those to send and those whose calls must run again."""

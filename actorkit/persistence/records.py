@@ -15,25 +15,6 @@ from actorkit.errors import Rejected
 from actorkit.ids import Origin, Trace
 from actorkit.serialization.untyped import restored, tagged
 
-__all__ = [
-    "CommandOutcome",
-    "Metadata",
-    "StoredCall",
-    "StoredReminder",
-    "command_ids_of",
-    "decode_metadata",
-    "decode_outcome",
-    "decode_stored_call",
-    "decode_stored_reminder",
-    "encode_metadata",
-    "encode_outcome",
-    "encode_rejection",
-    "encode_stored_call",
-    "metadata_of",
-    "stamp_of",
-    "with_transaction",
-]
-
 
 class Metadata(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The command that emitted an event, and its causes. The time, epoch and idempotency key are separate columns."""

@@ -21,8 +21,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.snapshots import restore_in_slices
 from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
 
-__all__ = ["Recovery", "recover"]
-
 
 class Recovery(msgspec.Struct):
     """A state that was rebuilt from the journal, with figures about the recovery."""

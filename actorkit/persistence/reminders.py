@@ -15,8 +15,6 @@ from actorkit.journal.protocols import Reminder
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.records import decode_stored_reminder, encode_stored_call
 
-__all__ = ["AHEAD_UTC", "set_reminder"]
-
 AHEAD_UTC: Final = timezone(timedelta(0), "UTC")
 """The zone of ``context.now`` while the entity is ahead. It equals UTC, and marks the times computed from ``now``."""
 

@@ -19,8 +19,6 @@ from actorkit.persistence.messages import settlements_of
 from actorkit.persistence.records import command_ids_of, decode_metadata
 from actorkit.persistence.services import EntityServices
 
-__all__ = ["ResentCalls"]
-
 _GAP_MAX_US: Final = 1_000_000
 """The most that one interval between two events adds to an event's estimated age.
 

@@ -22,8 +22,6 @@ from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.stamps import Stamps
 from actorkit.persistence.undo.policy import UndoPolicy
 
-__all__ = ["Counters", "EntityServices", "MemoryUse", "Publisher", "id_source"]
-
 T = TypeVar("T")
 OnCommit: TypeAlias = Callable[[Append, Appended], None]
 ChannelCheck: TypeAlias = Callable[[int, str, str], None]

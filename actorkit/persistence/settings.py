@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from actorkit._util.retired_settings import RetiredPersistenceSettings
 
-__all__ = ["PersistenceSettings"]
-
 
 class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True):
     """Settings of entities: deadlines, recovery, snapshots and idempotency keys. Higher limits use more memory."""

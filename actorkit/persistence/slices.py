@@ -23,8 +23,6 @@ from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.models import loaded
 from actorkit.serialization.values import SharedObjects, find_alteration, has_more_parts
 
-__all__ = ["decode_in_slices", "encode_in_slices"]
-
 _SLICE_PARTS: Final = 2_000
 _SLICE_BYTES: Final = 200_000
 _ARRAY_32: Final = b"\xdd"

@@ -25,8 +25,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovery import recover
 from actorkit.persistence.snapshots import OTHER_CODE, encode_large_snapshot, encode_snapshot
 
-__all__ = ["Rebuild", "SnapshotWriter"]
-
 _LOGGED_MAX: Final = 1_000
 """The maximum number of distinct snapshot faults that one process logs."""
 _PAUSE_TIMES: Final = 10

@@ -24,22 +24,6 @@ from actorkit.serialization.fingerprint import fingerprint
 from actorkit.serialization.models import dumped, loaded
 from actorkit.serialization.values import find_alteration, find_shared_object, has_more_parts
 
-__all__ = [
-    "OTHER_CODE",
-    "OTHER_HISTORY",
-    "UNDECODABLE_SNAPSHOT",
-    "append_digest",
-    "describe_round_trip_loss",
-    "encode_large_snapshot",
-    "encode_snapshot",
-    "encode_state",
-    "event_digest",
-    "is_large",
-    "next_snapshot",
-    "restore_in_slices",
-    "restore_state",
-]
-
 _CHECKSUM_BYTES = 16
 _BYTES_PER_EVENT = 100
 _NEVER = 1 << 62

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["Stamps"]
-
 
 class Stamps:
     """A hybrid logical clock. Each new value exceeds all that this node has seen, and is at least the wall time."""

@@ -14,8 +14,6 @@ from msgspec import field
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
 
-__all__ = ["Apply", "State", "applies"]
-
 S = TypeVar("S", bound="State")
 E = TypeVar("E", bound=Event)
 

@@ -17,16 +17,6 @@ from actorkit.persistence.events import Event, EventCodec
 from actorkit.persistence.state import Apply, State
 from actorkit.serialization.encoding import Encoding
 
-__all__ = [
-    "DELETED",
-    "STREAM_START_NAMES",
-    "Checkpoint",
-    "Deleted",
-    "EntityCodec",
-    "StartsStream",
-    "stream_start_appliers",
-]
-
 
 class Deleted(Event, name=DELETED_TYPE):
     """The event that ``PersistentActor.delete`` appends. It has no fields.

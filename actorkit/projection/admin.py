@@ -11,8 +11,6 @@ from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
 from actorkit.projection.names import folded, quoted, versioned_name
 from actorkit.projection.views import drop_views, owners, show
 
-__all__ = ["drop", "locked", "rebuild", "rows_of"]
-
 
 def rebuild(db: sa.Connection, name: str, version: int) -> None:
     """Empties a version's tables and resets its cursors, which also clears a stop. Needs ``kept.exclusive``."""

@@ -18,9 +18,8 @@ from typing import Final
 
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import stamp_of
-from actorkit.projection.reading import Cursor, heads_of, read_pages
-
-__all__ = ["CausalReader"]
+from actorkit.projection.cursors import Cursor
+from actorkit.projection.reading import heads_of, read_pages
 
 _BUFFERED_BATCHES: Final = 8
 """The shards' buffers together get this many batches, in equal shares."""

@@ -21,8 +21,6 @@ from actorkit.projection.table import Table
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, loaded_from_json
 
-__all__ = ["Columns", "is_text"]
-
 
 class _Moment(sa.types.TypeDecorator[datetime]):
     """A time with a zone, which SQLite does not know; it comes back in UTC."""

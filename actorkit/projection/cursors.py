@@ -21,8 +21,6 @@ from actorkit.journal.reading.identity import has_lost_nothing
 from actorkit.journal.removal import Gap, last_records
 from actorkit.persistence.records import stamp_of
 
-__all__ = ["BrokenLog", "Cursor", "check_record", "check_removed", "digest_of"]
-
 _REMOVED: Final = "removed-"
 
 

@@ -17,8 +17,6 @@ from actorkit.projection.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING,
 from actorkit.projection.names import versioned_name
 from actorkit.projection.outputs import Output
 
-__all__ = ["forget_deleted"]
-
 _log = structlog.get_logger("actorkit.projection")
 
 _DELETED: Final = Deleted.event_name

@@ -12,8 +12,6 @@ from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["engine_of"]
-
 _LOCKED_MAX_S: Final = 30.0
 """The longest time that SQLite waits for other writers."""
 

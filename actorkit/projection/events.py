@@ -19,8 +19,6 @@ from actorkit.persistence.stream_starts import Deleted
 from actorkit.sharding.region import declared_types
 from actorkit.transactions.records import is_transaction_id
 
-__all__ = ["Cause", "EventHandler", "FailedEvent", "Sources", "cause_of", "handlers_of", "on"]
-
 E = TypeVar("E", bound=Event)
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -10,8 +10,6 @@ from actorkit.projection.columns import Columns
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.table import DeletedKey
 
-__all__ = ["fold"]
-
 
 def fold(
     columns: Columns, sources: Sources, id: str, records: Sequence[Recorded], before: Any

@@ -8,8 +8,6 @@ from typing import Final
 
 from prometheus_client import Gauge
 
-__all__ = ["Gauges"]
-
 _LAG = Gauge(
     "actorkit_projection_lag_seconds",
     "The age of the oldest event that the projection has not processed, in seconds. While the journal cannot be read, "

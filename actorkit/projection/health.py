@@ -17,15 +17,14 @@ from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import is_journal, journal_id
+from actorkit.projection.cursors import BrokenLog, Cursor
 from actorkit.projection.gauges import Gauges
 from actorkit.projection.kept import LETTER, STATE, WAITING, Followed, exclusive, storable
 from actorkit.projection.letters import DeadLetters, Letter
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress, covers
-from actorkit.projection.reading import BrokenLog, Cursor, check_cursors, has_consumed_from, heads_of
+from actorkit.projection.reading import check_cursors, has_consumed_from, heads_of
 from actorkit.projection.views import SwitchFailed, show
-
-__all__ = ["WAITS", "Health", "Problem", "ProjectionStopped", "first_line", "journal_problem", "stored_problem"]
 
 _log = structlog.get_logger("actorkit.projection")
 _CHECKED_AT_ONCE: Final = 16

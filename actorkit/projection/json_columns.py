@@ -10,8 +10,6 @@ from typing import Final
 
 from actorkit.projection.names import quoted
 
-__all__ = ["decoded"]
-
 _POSTGRES_TYPES: Final = {
     "str": "text",
     "int": "bigint",

@@ -12,22 +12,6 @@ from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
-__all__ = [
-    "CURSOR",
-    "KEEPS_ROWS",
-    "LETTER",
-    "OWN",
-    "SCHEMA",
-    "STATE",
-    "WAITING",
-    "Followed",
-    "exclusive",
-    "has_projections",
-    "is_passing",
-    "storable",
-    "upsert",
-]
-
 OWN: Final = sa.MetaData()
 """The bookkeeping beside the tables."""
 SCHEMA: Final = sa.Table(

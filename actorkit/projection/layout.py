@@ -23,8 +23,6 @@ from actorkit.projection.progress import Progress
 from actorkit.projection.reading import heads_of
 from actorkit.projection.views import SwitchFailed, owners, show
 
-__all__ = ["json_columns_of", "prepare"]
-
 _log = structlog.get_logger("actorkit.projection")
 
 _OBJECTS: Final = {

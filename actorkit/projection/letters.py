@@ -27,8 +27,6 @@ from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress
 from actorkit.projection.settings import ProjectionSettings
 
-__all__ = ["DeadLetters", "Letter", "letters_text"]
-
 _log = structlog.get_logger("actorkit.projection")
 _CREATED = Counter("actorkit_projection_dead_letters", "Events that this process has dead-lettered.", ["projection"])
 _TEXT_MAX_CHARS: Final = 20_000

@@ -14,8 +14,6 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 from actorkit.errors import ConfigurationError
 from actorkit.projection.kept import CURSOR, LETTER, OWN, SCHEMA, STATE, exclusive
 
-__all__ = ["SCHEMA_VERSION", "migrate"]
-
 _STEPS: Final = {
     2: (
         # Cursors come first: projectors lock the tables in this order.

@@ -7,8 +7,6 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import Final
 
-__all__ = ["folded", "index_name", "quoted", "versioned_name"]
-
 _POSTGRES_MAX_BYTES: Final = 63
 _ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 

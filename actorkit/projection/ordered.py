@@ -10,15 +10,14 @@ import structlog
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.journal.protocols import Recorded
+from actorkit.projection.cursors import BrokenLog, Cursor
 from actorkit.projection.deletions import forget_deleted
 from actorkit.projection.events import FailedEvent
 from actorkit.projection.letters import Letter
 from actorkit.projection.projector import Projector
-from actorkit.projection.reading import BrokenLog, Cursor, Page
+from actorkit.projection.reading import Page
 from actorkit.projection.transactions import Batch, TransactionMerger
 from actorkit.transactions.shares import transaction_id
-
-__all__ = ["OrderedProjector"]
 
 _log = structlog.get_logger("actorkit.projection")
 

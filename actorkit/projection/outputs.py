@@ -29,8 +29,6 @@ from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table, deletes_rows
 from actorkit.transactions.shares import transaction_id
 
-__all__ = ["Output", "Rows", "by_stream", "is_ended", "output_of"]
-
 _STATEMENT_TIMEOUT: Final = "57014"
 
 

@@ -8,9 +8,8 @@ from typing import Final
 
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import Store
-from actorkit.projection.reading import Cursor, Page, ShardReader
-
-__all__ = ["PartitionReader"]
+from actorkit.projection.cursors import Cursor
+from actorkit.projection.reading import Page, ShardReader
 
 _PATIENCE_S: Final = 0.1
 """A read that takes longer goes on in the background, and joins a later batch."""

@@ -16,8 +16,6 @@ from sqlalchemy.exc import DBAPIError
 from actorkit.projection.kept import is_passing
 from actorkit.projection.names import quoted
 
-__all__ = ["replace"]
-
 _COLUMNS: Final = sa.text(
     "SELECT attname FROM pg_attribute WHERE attrelid = to_regclass(:view) AND attnum > 0 ORDER BY attnum"
 )

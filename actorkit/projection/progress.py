@@ -10,10 +10,9 @@ from typing import Any
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
+from actorkit.projection.cursors import BrokenLog, Cursor
 from actorkit.projection.kept import CURSOR, STATE, Followed, upsert
-from actorkit.projection.reading import BrokenLog, Cursor, Page
-
-__all__ = ["Progress", "covers"]
+from actorkit.projection.reading import Page
 
 
 class Progress:

@@ -12,8 +12,6 @@ from actorkit.persistence.events import Event
 from actorkit.projection.events import EventHandler, handlers_of
 from actorkit.projection.names import versioned_name
 
-__all__ = ["AtLeastOnce", "Projection", "tables_in"]
-
 _DECLARED: Final = "actorkit.declared"
 
 

@@ -32,8 +32,6 @@ from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
 from actorkit.sharding.region import Region
 
-__all__ = ["ProjectionHost", "Projections"]
-
 _STARTS: Final = 5
 """Attempts to create tables."""
 

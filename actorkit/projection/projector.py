@@ -25,18 +25,16 @@ from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.stream_starts import Deleted
-from actorkit.projection.cursors import digest_of
+from actorkit.projection.cursors import BrokenLog, Cursor, digest_of
 from actorkit.projection.deletions import forget_deleted
 from actorkit.projection.health import Health, ProjectionStopped, first_line
 from actorkit.projection.letters import DeadLetters, letters_text
 from actorkit.projection.outputs import Output, is_ended
 from actorkit.projection.partition_reader import PartitionReader
 from actorkit.projection.progress import Progress, covers
-from actorkit.projection.reading import BrokenLog, Cursor, Page, ShardReader, heads_of, oldest_unread
+from actorkit.projection.reading import Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.spans import TracedOutput
-
-__all__ = ["EventSource", "Projector"]
 
 _log = structlog.get_logger("actorkit.projection")
 

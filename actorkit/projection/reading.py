@@ -18,18 +18,6 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import Gap, gaps_in
 from actorkit.projection.cursors import BrokenLog, Cursor, check_record, check_removed, digest_of
 
-__all__ = [
-    "BrokenLog",
-    "Cursor",
-    "Page",
-    "ShardReader",
-    "check_cursors",
-    "has_consumed_from",
-    "heads_of",
-    "oldest_unread",
-    "read_pages",
-]
-
 
 class Page(NamedTuple):
     """The records of one shard that follow a cursor. There may be none, if retention has removed them."""

@@ -17,8 +17,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from actorkit.projection.columns import Columns
 from actorkit.projection.kept import upsert
 
-__all__ = ["RowStore"]
-
 
 class RowStore:
     """The statements for one table. Every id must pass ``is_text``."""

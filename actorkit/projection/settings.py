@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["ProjectionSettings"]
-
 
 class ProjectionSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of ``Projections``."""

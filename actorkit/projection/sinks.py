@@ -19,8 +19,6 @@ from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed, e
 from actorkit.projection.migrations import migrate
 from actorkit.projection.reading import heads_of
 
-__all__ = ["copy_place", "deliver_since"]
-
 
 async def deliver_since(store: Store, engine: AsyncEngine, name: str, version: int, time_us: int) -> int:
     """Moves a sink back to a time, which also clears a stop. Returns the number of records that then lie ahead.

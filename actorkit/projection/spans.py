@@ -12,8 +12,6 @@ from actorkit.journal.protocols import Recorded
 from actorkit.projection.events import FailedEvent
 from actorkit.projection.outputs import Output
 
-__all__ = ["TracedOutput"]
-
 
 class TracedOutput:
     """Gives events to an output, with spans for those that were stored since this process began to project."""

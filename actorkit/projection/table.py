@@ -18,8 +18,6 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.events import EventHandler, handlers_of
 
-__all__ = ["DeletedKey", "Table", "deletes_rows", "key"]
-
 _OWN: Final = frozenset({"table_name", "table_version", "key_name", "version_name", "handlers", "entity", "indexes"})
 
 

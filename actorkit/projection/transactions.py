@@ -21,13 +21,12 @@ from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.records import stamp_of
 from actorkit.projection.causal import CausalReader
-from actorkit.projection.reading import Cursor, heads_of
+from actorkit.projection.cursors import Cursor
+from actorkit.projection.reading import heads_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import promised
 from actorkit.transactions.records import Share, record_in
 from actorkit.transactions.shares import events_of, promise_of, transaction_id
-
-__all__ = ["Batch", "TransactionMerger"]
 
 _QUEUED_BATCHES: Final = 8
 """How far the merge is read ahead in search of a share. A share that lies further on is read from its stream."""

@@ -33,8 +33,6 @@ from actorkit.projection.table import DeletedKey, Table, deletes_rows
 from actorkit.serialization import models
 from actorkit.serialization.values import canonical
 
-__all__ = ["verify_table"]
-
 _AGAIN_S: Final = 0.25
 _PAGE: Final = 1_000
 _COMPARED = Gauge(

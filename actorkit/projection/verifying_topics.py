@@ -16,8 +16,6 @@ from actorkit.journal.removal import gaps_in
 from actorkit.projection.events import cause_of
 from actorkit.projection.kafka import KafkaSink, Topic, described, options_for
 
-__all__ = ["TopicReport", "verify_topic"]
-
 _PAGE: Final = 1_000
 _FAULTS_MAX: Final = 100
 _SILENT_MAX_MS: Final = 30_000

@@ -13,8 +13,6 @@ from actorkit.projection.json_columns import decoded
 from actorkit.projection.kept import STATE, is_passing
 from actorkit.projection.names import folded, quoted, versioned_name
 
-__all__ = ["SwitchFailed", "drop_views", "owners", "show"]
-
 
 class SwitchFailed(ConfigurationError):
     """The views cannot be switched without losing something of the user's. Roll the transaction back."""

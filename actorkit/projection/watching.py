@@ -18,8 +18,6 @@ from actorkit.projection.letters import letters_text
 from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import heads_of
 
-__all__ = ["wait_for"]
-
 _POLL_S: Final = 0.25
 _STALLED_S: Final = 30.0
 """The time without progress after which no process seems to run the projection."""

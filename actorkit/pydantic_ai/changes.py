@@ -27,8 +27,6 @@ from actorkit.workflow.function.variables import (
     overwrite,
 )
 
-__all__ = ["apply_changes", "stored_changes"]
-
 _MISSING: Final = object()
 
 

@@ -17,8 +17,6 @@ from actorkit.pydantic_ai.changes import stored_changes
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.variables import Snapshot
 
-__all__ = ["Watch", "shared_variables", "take_changes", "watching"]
-
 
 def shared_variables(ctx: RunContext[Any]) -> dict[str, object]:
     """Returns the objects that a step can change for the rest of the agent's run."""

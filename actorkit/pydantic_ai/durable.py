@@ -39,8 +39,6 @@ from actorkit.pydantic_ai.waiting import SignalWaiter
 from actorkit.workflow.attempt.scope import current_attempt
 from actorkit.workflow.run_context import in_workflow
 
-__all__ = ["Durable", "record_messages"]
-
 
 class Durable(BaseDurabilityCapability[Any]):
     """Makes each model request and tool call of an agent a step, when the agent runs in a workflow function.

@@ -20,8 +20,6 @@ from actorkit.errors import StepFailed
 from actorkit.workflow.model.rejections import treat_as_rejection
 from actorkit.workflow.model.texts import error_text, storable
 
-__all__ = ["AgentFailed", "OperationFailed", "is_permanent", "stored_failure"]
-
 _RESTORED: Final = (AgentRunError, UserError)
 _RETRIED_4XX: Final = (408, 409, 425, 429)
 _FIELD_MAX_BYTES: Final = 10_000

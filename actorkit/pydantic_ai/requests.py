@@ -41,8 +41,6 @@ from actorkit.workflow.function.step_inputs import request_of
 from actorkit.workflow.function.variables import Memory, class_of
 from actorkit.workflow.model.outcomes import Request
 
-__all__ = ["request_about", "request_for"]
-
 _request: Final = partial(request_of, values_max=1_000_000)
 
 

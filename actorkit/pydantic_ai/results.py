@@ -21,8 +21,6 @@ from actorkit.pydantic_ai.values import UNREADABLE, Reader, Writer
 from actorkit.serialization.untyped import restored
 from actorkit.workflow.function.variables import Memory, class_of
 
-__all__ = ["Codec", "as_sent", "originals_of", "unstorable", "with_originals"]
-
 _FILES: Final = (BinaryContent, FileUrl, UploadedFile)
 _MEMORY: Final = Memory(None)
 _AS_SENT: Final = TypeAdapter[Any](Any, config=ConfigDict(ser_json_bytes="base64"))

@@ -26,8 +26,6 @@ from actorkit.workflow.model.failures import permanent_cause
 from actorkit.workflow.model.outcomes import Request, decode_rejection, encode_checked_rejection
 from actorkit.workflow.run_context import digest_of
 
-__all__ = ["run_operation", "run_step", "this_execution"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

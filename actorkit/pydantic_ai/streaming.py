@@ -11,8 +11,6 @@ from pydantic_ai import AgentStreamEvent, PartDeltaEvent, PartStartEvent, RunCon
 from actorkit.workflow.output import ChannelBusy, checked_channel
 from actorkit.workflow.steps import publish
 
-__all__ = ["publish_text"]
-
 _PART_MAX_CHARS: Final = 16_000
 """At four bytes each, these fit into one part."""
 _BUSY_WAIT_S: Final = 0.05

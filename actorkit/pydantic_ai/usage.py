@@ -23,8 +23,6 @@ from pydantic_ai.durable_exec import (
 
 from actorkit.pydantic_ai.results import as_sent, originals_of, with_originals
 
-__all__ = ["ToolCallWithUsage"]
-
 _Params: TypeAlias = ToolsetCallToolParams | DynamicToolsetCallToolParams
 _Operation: TypeAlias = DurableOperation[Any, Any, Any]
 _Result: TypeAlias = tuple[Any, RunUsage | None]

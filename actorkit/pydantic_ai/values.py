@@ -23,8 +23,6 @@ from pydantic import BaseModel
 from actorkit.serialization.untyped import tagged
 from actorkit.workflow.function.variables import ATOMS, Memory, Place, all_contents, class_of, overwrite
 
-__all__ = ["UNREADABLE", "UNWRITABLE", "Reader", "Writer"]
-
 UNWRITABLE: Final = (TypeError, ValueError, OverflowError, RecursionError)
 UNREADABLE: Final = (LookupError, TypeError, ValueError)
 

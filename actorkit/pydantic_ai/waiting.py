@@ -17,8 +17,6 @@ from pydantic_core import to_json
 from actorkit.pydantic_ai.steps import run_operation
 from actorkit.workflow.run_context import current_run
 
-__all__ = ["Answer", "SignalWaiter"]
-
 
 @dataclass(frozen=True)
 class Answer:

@@ -10,8 +10,6 @@ from typing import Any, Final, Literal, cast
 
 import msgspec
 
-__all__ = ["Change", "changes"]
-
 Path = tuple[str | int, ...]
 _ABSENT: Final = object()
 

@@ -20,8 +20,6 @@ from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
 from actorkit.operations.members import MemberView
 from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 
-__all__ = ["ClusterActivity", "MemberWatch", "NodeActivity", "Point", "drain_node", "percentile"]
-
 _SILENT_S: Final = 3.0
 _SAMPLES_TIMEOUT_S: Final = 1.5
 _DRAIN_TIMEOUT_S: Final = 10.0

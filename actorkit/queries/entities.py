@@ -26,24 +26,6 @@ from actorkit.transactions.history import TransactionReader, TransactionSummary,
 from actorkit.transactions.records import is_transaction_id
 from actorkit.workflow.declaration import Workflow
 
-__all__ = [
-    "EntityRow",
-    "EntityTypeCount",
-    "Timeline",
-    "TimelineEvent",
-    "apply_record",
-    "count_entities",
-    "entity_ids",
-    "find_entities",
-    "known_promise",
-    "read_timeline",
-    "stream_types",
-    "timeline_events",
-    "transactions_of",
-    "version_at",
-    "workflow_names",
-]
-
 _IDS_AT_ONCE: Final = 10_000
 _PROBED_AT_ONCE: Final = 1_000
 

@@ -12,8 +12,6 @@ from actorkit.persistence.snapshots import encode_state
 from actorkit.queries.changes import Change, changes
 from actorkit.serialization.sealed import Sealed
 
-__all__ = ["CHANGES_MAX", "STATE_MAX_BYTES", "FieldChange", "field_changes", "members", "size_of"]
-
 CHANGES_MAX: Final = 50
 """The most changes that one comparison lists."""
 STATE_MAX_BYTES: Final = 4 << 20

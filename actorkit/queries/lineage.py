@@ -23,7 +23,6 @@ from actorkit.operations.partitions import is_missing, missing_partitions
 from actorkit.persistence.records import decode_metadata
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.lineage_nodes import (
-    TraceEvent,
     TraceNode,
     participant_node,
     stored_node,
@@ -36,17 +35,6 @@ from actorkit.transactions.history import StoredTransaction, read_transaction
 from actorkit.transactions.shares import transaction_id
 from actorkit.workflow.events import Rewound, Signalled
 from actorkit.workflow.storage.entity import RunEntity
-
-__all__ = [
-    "DEPTH_MAX",
-    "EVENTS_DEFAULT",
-    "EVENTS_MAX",
-    "Lineage",
-    "TraceEvent",
-    "TraceNode",
-    "read_lineage",
-    "why_not_found",
-]
 
 EVENTS_DEFAULT: Final = 1_000
 EVENTS_MAX: Final = 100_000

@@ -29,8 +29,6 @@ from actorkit.workflow.events import (
 from actorkit.workflow.model.outcomes import decode_outcomes, decode_rejection
 from actorkit.workflow.storage.entity import RUN_CODEC, RunEntity
 
-__all__ = ["TraceEvent", "TraceNode", "participant_node", "stored_node", "transaction_node", "unhandled_nodes"]
-
 _FIELDS_MAX_BYTES: Final = 4_096
 
 Via = Literal["call", "message", "reminder", "step", "run", "transaction"]

@@ -15,15 +15,6 @@ from actorkit.journal.records import PendingRow
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.queries.values import decoded, time_of
 
-__all__ = [
-    "PendingCall",
-    "RejectedMessage",
-    "failing_messages",
-    "pending_calls",
-    "rejected_messages",
-    "resolve_rejected",
-]
-
 _PAGE: Final = 1_000
 
 

@@ -13,8 +13,6 @@ from actorkit.queries.entities import version_at, workflow_names
 from actorkit.queries.values import time_of
 from actorkit.workflow.storage.pause_list import PAUSE_LIST, PauseList, WorkflowPaused, paused_workflows
 
-__all__ = ["described_pauses", "operator_of", "pausable_workflows"]
-
 _EVENTS_MAX: Final = 1_000
 
 

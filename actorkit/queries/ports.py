@@ -22,8 +22,6 @@ from actorkit.operations.access import is_local, operator_token
 from actorkit.operations.guard import ANSWER_MAX_BYTES
 from actorkit.operations.members import MemberView, members_of
 
-__all__ = ["NotAnswered", "ask_node", "operations_session"]
-
 _ADDRESS: Final = re.compile(r"([\w.-]+|\[[\w:.%]+\]):\d{1,5}", re.ASCII)
 _SERVED_BY: Final = re.compile(r'<p class="served">Served by (.*?)<br>')
 _DETAIL_MAX_CHARS: Final = 500

@@ -17,17 +17,6 @@ from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
 from actorkit.projection.reading import oldest_unread
 from actorkit.queries.values import decoded, time_of
 
-__all__ = [
-    "DeadLetter",
-    "Lag",
-    "ProjectionRow",
-    "dead_letters",
-    "list_projections",
-    "projection_lags",
-    "resolve_dead_letters",
-    "set_paused",
-]
-
 _ID_MAX: Final = (1 << 63) - 1
 
 

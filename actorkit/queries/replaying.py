@@ -15,8 +15,6 @@ from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.snapshots import event_digest, next_snapshot, restore_in_slices
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
 
-__all__ = ["Replayer"]
-
 _PAGE_EVENTS: Final = 2_500
 _CACHE_MAX_BYTES: Final = 32 << 20
 _ENTRY_BYTES: Final = 500

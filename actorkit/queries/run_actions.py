@@ -28,26 +28,6 @@ from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.listing import ListedRun
 from actorkit.workflow.storage.status import paused_text
 
-__all__ = [
-    "FINISHED",
-    "FORKED_AS",
-    "KEY_MAX_CHARS",
-    "RESUMABLE",
-    "Action",
-    "Outcome",
-    "Target",
-    "act_on",
-    "cancel",
-    "fork",
-    "is_forked_with",
-    "pause",
-    "resume",
-    "retry",
-    "rewind",
-    "signal",
-    "terminate",
-]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

@@ -24,8 +24,6 @@ from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["SLOT_WANTED", "RunActivity", "live_activity", "shown_phases", "stored_activity"]
-
 SLOT_WANTED: Final = slot_wanted("\0", "").partition("\0")[0]
 """The words with which the wait for any pool begins."""
 _LIVE_MAX_S: Final = 2.0

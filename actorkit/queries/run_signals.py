@@ -17,8 +17,6 @@ from actorkit.serialization.models import validated
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.model.state import RunState
 
-__all__ = ["AwaitedSignal", "SignalField", "awaited_signals", "encode_signal"]
-
 _WAITS_MAX: Final = 200
 _BUILT_IN: Final[dict[str, type]] = {cls.__name__: cls for cls in (str, int, float, bool, list, dict)}
 _MODULE: Final = re.compile(r"""('[^']*'|"[^"]*")|(?:[^\W\d]\w*\.)+""")

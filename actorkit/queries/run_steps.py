@@ -9,8 +9,6 @@ from actorkit.queries.run_timeline import read_run
 from actorkit.queries.runs import run_name
 from actorkit.workflow.storage.listing import ListedStep
 
-__all__ = ["list_steps"]
-
 _STEPS_MAX: Final = 10_000
 
 

@@ -30,8 +30,6 @@ from actorkit.workflow.model.state import RunState
 from actorkit.workflow.model.step_names import is_transaction
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["RunTimeline", "TimelineEntry", "find_transaction", "read_run"]
-
 _PAGE_EVENTS: Final = 1_000
 _TURN_BYTES: Final = 4 << 20
 """After decoding this much, other tasks get a turn."""

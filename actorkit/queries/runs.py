@@ -13,9 +13,7 @@ from actorkit.journal.reading.browsing import browser_of
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.model.attributes import checked_attributes
 from actorkit.workflow.reference import RunReference
-from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, RunListing, newest_runs
-
-__all__ = ["RunCount", "RunFilter", "checked_filter", "count_runs", "matching_runs", "newest_runs", "run_name"]
+from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, RunListing
 
 _NO_PHASE: Final = ("",)
 """Phases that match no run. An empty tuple would match all."""

@@ -30,8 +30,6 @@ from actorkit.workflow.model.outcomes import StepOutcome
 from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
 from actorkit.workflow.storage.entity import HANDLERS
 
-__all__ = ["StepArguments", "step_arguments"]
-
 _REPLAY_MAX_S: Final = 1.0
 """In processor time of the event loop's thread, which a node also needs for its commands."""
 _ARGUMENT_MAX_BYTES: Final = 4_096

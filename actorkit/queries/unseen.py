@@ -10,8 +10,6 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import gaps_in
 
-__all__ = ["has_archived", "has_removed"]
-
 _ARCHIVE_READS_MAX: Final = 16
 _FIRST_WINDOW: Final = 64
 

@@ -13,8 +13,6 @@ from actorkit.persistence.history import plain
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.untyped import restored
 
-__all__ = ["PLACEHOLDER", "decoded", "microseconds_of", "time_of"]
-
 PLACEHOLDER: Final = re.compile(r"<sealed [0-9a-f]{8}>|<[\d,]+ bytes, (not shown|cannot be decoded)>")
 """Matches the texts that stand for a value which is not displayed."""
 _LAST_US: Final = to_unix_us(datetime.max.replace(tzinfo=UTC))

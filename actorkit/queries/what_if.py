@@ -18,8 +18,6 @@ from actorkit.queries.replaying import Replayer
 from actorkit.serialization.models import validated
 from actorkit.serialization.sealed import Sealed
 
-__all__ = ["EDITS_MAX", "Edit", "WhatIf", "checked_edits", "what_if"]
-
 EDITS_MAX: Final = 20
 _SEALED: Final = re.compile(r'\{"__sealed__":"[A-Za-z0-9+/=]*"\}')
 _PAGE_EVENTS: Final = 2_500

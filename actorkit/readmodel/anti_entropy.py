@@ -34,8 +34,6 @@ from actorkit.readmodel.messages import Digest, DigestRequest, DocumentVersion, 
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.tables import ReadModelCounters
 
-__all__ = ["AntiEntropy", "Changed", "Discarded", "Effect", "Send"]
-
 _DIGEST_SHARDS: Final = 8_192
 """The maximum number of shards whose versions one ``Digest`` message lists. More shards take several messages."""
 

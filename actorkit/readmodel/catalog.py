@@ -20,8 +20,6 @@ from actorkit.readmodel.documents import NOTHING, Copy, Document, Update, Versio
 from actorkit.readmodel.messages import DocumentVersion
 from actorkit.readmodel.replica import Replica
 
-__all__ = ["Catalog", "Voucher"]
-
 _NEVER: Final = float("-inf")
 _ALL_VIEWS: Final = ("",)
 

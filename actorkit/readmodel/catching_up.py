@@ -34,8 +34,6 @@ from actorkit.ids import shard_of
 from actorkit.journal.archive.log import NeedsArchive
 from actorkit.readmodel.journal_reader import JournalReader
 
-__all__ = ["CatchingUp", "Goal", "start_task"]
-
 _log = structlog.get_logger("actorkit.readmodel")
 _RETRY_FIRST_S: Final = 0.1
 _RETRY_MAX_S: Final = 2.0

@@ -13,8 +13,6 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Protocol
 
-__all__ = ["ChangeLog"]
-
 
 class Reader(Protocol):
     """A reader of a ``ChangeLog``."""

@@ -11,8 +11,6 @@ from typing import Any, Generic, NamedTuple, Self, TypeVar
 from actorkit.readmodel.index import Entry
 from actorkit.readmodel.lww_map import LwwMap
 
-__all__ = ["Change", "Changes"]
-
 V = TypeVar("V")
 
 

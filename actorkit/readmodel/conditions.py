@@ -7,8 +7,6 @@ from typing import Any, NamedTuple
 
 from actorkit.persistence.indexes import Declared
 
-__all__ = ["Range", "after", "at_least", "at_most", "before", "between", "is_condition"]
-
 
 class Range(NamedTuple):
     """A range condition for `View.find`. Create it with `before`, `at_most`, `after`, `at_least` or `between`.

@@ -34,8 +34,6 @@ from pycrdt import Doc, Map, Subscription, merge_updates, write_var_uint
 
 from actorkit.errors import UpdateRefused
 
-__all__ = ["NOTHING", "REMOVED", "Copy", "Document", "Update", "Version"]
-
 _ROOT: Final = "m"
 _WRITER: Final = 1
 """The Yjs client id of all CRDT documents. One id is enough, as a document has one writer at a time."""

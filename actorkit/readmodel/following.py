@@ -19,8 +19,6 @@ from actorkit.journal.protocols import Store
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.catching_up import CatchingUp, Goal
 
-__all__ = ["Following"]
-
 _log = structlog.get_logger("actorkit.readmodel")
 _POLL_S: Final = 0.02
 _PAUSE_MAX_S: Final = 5.0

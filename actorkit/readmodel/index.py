@@ -23,8 +23,6 @@ from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
 from actorkit.readmodel.conditions import Range
 from actorkit.readmodel.ordered import Pairs, SortedKeys, Span, keys_in_order, keys_of
 
-__all__ = ["Entry", "Found", "Indexes"]
-
 V = TypeVar("V")
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset)

@@ -28,8 +28,6 @@ from actorkit.persistence.published import Shown
 from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.settings import PersistenceSettings
 
-__all__ = ["JournalReader", "ReadViews"]
-
 _log = structlog.get_logger("actorkit.readmodel")
 _STREAMS_AT_ONCE: Final = 1_000
 _RECORDS_AT_ONCE: Final = 1_000

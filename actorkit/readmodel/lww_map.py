@@ -21,8 +21,6 @@ from actorkit.readmodel.index import Entry, Found, Indexes
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.value_versions import sequence_of, value_version_of
 
-__all__ = ["Entry", "LwwMap"]
-
 V = TypeVar("V")
 
 _DEFAULTS: Final = ReadModelSettings()

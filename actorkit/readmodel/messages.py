@@ -12,8 +12,6 @@ import msgspec
 
 from actorkit.readmodel.documents import Version
 
-__all__ = ["Digest", "DigestRequest", "DocumentVersion", "Message", "Updates", "Want"]
-
 
 class DigestRequest(msgspec.Struct, frozen=True, array_like=True, tag="readmodel-ask"):
     """A request for a ``Digest``. It asks the receiver which version of each shard's published values it has."""

@@ -24,8 +24,6 @@ from actorkit.readmodel.value_versions import (
     view_version_of,
 )
 
-__all__ = ["Missing", "placeholder"]
-
 _log = structlog.get_logger("actorkit.readmodel")
 
 

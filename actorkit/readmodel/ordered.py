@@ -12,8 +12,6 @@ from itertools import chain, repeat
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
-__all__ = ["Pairs", "SortedKeys", "Span", "keys_in_order"]
-
 _CHUNK_MAX: Final = 512
 _NODE_MAX: Final = 64
 

@@ -18,8 +18,6 @@ from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.readmodel.catalog import Catalog
 
-__all__ = ["Positions"]
-
 _log = structlog.get_logger("actorkit.readmodel")
 _POLL_S: Final = 0.05
 _DELETIONS_KEPT_S: Final = 10.0

@@ -43,8 +43,6 @@ from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.readmodel.view import View
 from actorkit.remoting.remoting import Remoting
 
-__all__ = ["ReadModel"]
-
 _log = structlog.get_logger("actorkit.readmodel")
 _UNKNOWN: Final = float("inf")
 

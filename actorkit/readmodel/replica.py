@@ -23,8 +23,6 @@ from typing import Final
 from actorkit.readmodel.documents import REMOVED, Copy, Document
 from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES
 
-__all__ = ["Replica"]
-
 _BEHIND_ALL: Final = 1
 """The position of a partial document that may hold values of entities that were deleted at any time."""
 

@@ -29,9 +29,6 @@ from actorkit.readmodel.tables import ReadModelCounters
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 
-__all__ = ["OwnedShards", "Replicator"]
-
-
 _log = structlog.get_logger("actorkit.readmodel")
 _PEERS_AT_ONCE: Final = 10
 _AGE_KEPT_S: Final = 0.05

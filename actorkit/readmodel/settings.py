@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from actorkit._util.retired_settings import RetiredReadModelSettings
 
-__all__ = ["ReadModelSettings"]
-
 
 class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     """Settings for replicating published values to all nodes of a cluster."""

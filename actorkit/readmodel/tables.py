@@ -19,8 +19,6 @@ from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_in, view_version_of
 
-__all__ = ["ReadModelCounters", "Tables", "ViewTable"]
-
 _PROGRAMS_MAX: Final = 64
 
 

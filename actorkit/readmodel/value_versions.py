@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["VALUE_VERSION_BYTES", "sequence_of", "value_version_in", "value_version_of", "versioned", "view_version_of"]
-
 VALUE_VERSION_BYTES: Final = 10
 """The size of an encoded value version: eight bytes for the sequence number, and two for the view version."""
 

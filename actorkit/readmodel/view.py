@@ -13,8 +13,6 @@ from actorkit.readmodel.conditions import is_condition
 from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.lww_map import LwwMap
 
-__all__ = ["Derived", "View"]
-
 T = TypeVar("T")
 V = TypeVar("V")
 

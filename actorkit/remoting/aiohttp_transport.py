@@ -24,8 +24,6 @@ from actorkit.remoting.transport import Acceptor, Link, LinkHandler
 from actorkit.remoting.websocket_link import WebSocketLink
 from actorkit.wire.frames import frame_max_bytes
 
-__all__ = ["PATH", "AiohttpTransport"]
-
 PATH: Final = "/actorkit/remoting"
 """The URL path at which a node accepts its peers' WebSockets."""
 

@@ -16,8 +16,6 @@ import msgspec
 
 from actorkit.ids import NodeId
 
-__all__ = ["Applicant", "Existing", "admits"]
-
 
 class Applicant(msgspec.Struct, frozen=True):
     """An authenticated peer that asks for a connection."""

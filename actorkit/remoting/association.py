@@ -40,8 +40,6 @@ from actorkit.remoting.settings import RemotingSettings
 from actorkit.wire.codec import Codec
 from actorkit.wire.frames import FrameKind, Opener, Sealer, batch_body, handshake_frame, open_handshake
 
-__all__ = ["Association", "AssociationState"]
-
 Body = bytes | memoryview
 
 

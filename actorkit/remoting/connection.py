@@ -12,8 +12,6 @@ from actorkit.errors import WireError
 from actorkit.remoting.association import Association, AssociationState
 from actorkit.remoting.transport import Link
 
-__all__ = ["Connection", "ConnectionOwner", "RemotingCounters"]
-
 
 class RemotingCounters(msgspec.Struct):
     """Monotonic counters over all connections of a node, for metrics."""

@@ -6,8 +6,6 @@ import msgspec
 
 from actorkit.ids import NodeId
 
-__all__ = ["Connected", "Disconnected", "Peer", "PeerEvent", "Unreachable"]
-
 
 class Peer(msgspec.Struct, frozen=True):
     """The authenticated node at the other end of a connection."""

@@ -29,23 +29,6 @@ import msgspec
 from actorkit.errors import FrameError
 from actorkit.ids import NodeId
 
-__all__ = [
-    "NONCE_BYTES",
-    "PROTOCOL_VERSIONS",
-    "SECRET_MIN_BYTES",
-    "Accepted",
-    "Challenge",
-    "Hello",
-    "Local",
-    "Proof",
-    "Refusal",
-    "RefusalReason",
-    "Secrets",
-    "common_version",
-    "decode",
-    "encode",
-]
-
 PROTOCOL_VERSIONS: Final = (1, 4)
 """The oldest and newest protocol versions that this release supports. A release never raises both at once.
 

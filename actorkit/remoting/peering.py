@@ -27,8 +27,6 @@ from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.transport import Link, LinkHandler, Transport
 from actorkit.wire.codec import Codec
 
-__all__ = ["Peering", "Upper"]
-
 _OPEN = AssociationState.OPEN
 _BACKOFF = RouteState.BACKOFF
 

@@ -32,8 +32,6 @@ from actorkit.remoting.settings import RemotingSettings
 from actorkit.remoting.transport import Transport
 from actorkit.wire.codec import Codec
 
-__all__ = ["Remoting"]
-
 M = TypeVar("M", bound=msgspec.Struct)
 
 _log = get_logger("actorkit.remoting")

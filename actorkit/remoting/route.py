@@ -20,8 +20,6 @@ from actorkit._util.backoff import backoff_s
 from actorkit.remoting.send_queue import SendQueue
 from actorkit.remoting.settings import RemotingSettings
 
-__all__ = ["Backoff", "Route", "RouteInput", "RouteState"]
-
 
 class Backoff:
     """Computes how long to wait between attempts to reach one peer.

@@ -8,7 +8,6 @@ from ipaddress import ip_address
 from actorkit.errors import ConfigurationError
 from actorkit.remoting.handshake import SECRET_MIN_BYTES
 
-__all__ = ["Admission", "checked_secret", "host_and_port", "is_any_address", "is_loopback"]
 _HOSTS_MAX = 1_000
 
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 
-__all__ = ["SendQueue"]
-
 
 class SendQueue:
     """A first-in, first-out queue of encoded messages, in which urgent messages overtake the others."""

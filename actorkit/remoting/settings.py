@@ -6,8 +6,6 @@ import msgspec
 
 from actorkit.wire.frames import WireSettings
 
-__all__ = ["RemotingSettings"]
-
 
 class RemotingSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Buffers, timeouts and admission limits for connections between nodes."""

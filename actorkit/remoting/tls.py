@@ -7,8 +7,6 @@ from pathlib import Path
 
 import msgspec
 
-__all__ = ["TlsContexts", "mutual_tls"]
-
 
 class TlsContexts(msgspec.Struct, frozen=True):
     """The TLS configuration of a node.

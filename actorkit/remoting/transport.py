@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-__all__ = ["Acceptor", "Link", "LinkHandler", "Transport"]
-
 
 class Link(Protocol):
     """A connection that carries frames between two nodes."""

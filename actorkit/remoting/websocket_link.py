@@ -11,8 +11,6 @@ import aiohttp
 
 from actorkit.remoting.transport import LinkHandler
 
-__all__ = ["WebSocketLink"]
-
 _AT_ONCE_MAX_BYTES: Final = 32 << 10
 """The size of the largest frame that is written synchronously.
 

@@ -17,8 +17,6 @@ import msgspec
 
 from actorkit.cluster.member import Member
 
-__all__ = ["Summary", "is_in_force", "labels_of", "nodes_by_summary", "summary_of"]
-
 _DIGEST_LABEL: Final = "actorkit.schedules"
 """A digest of all declarations. Nodes of 0.2.0 publish and read only this label."""
 _SUMMARY_LABEL: Final = "actorkit.schedule-plans"

@@ -22,8 +22,6 @@ from actorkit.serialization.models import dumped
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.run_context import digest_of
 
-__all__ = ["Cron", "Overlap", "SchedulePlan", "first_tick_from", "is_tick", "newest_ticks", "ticks_after", "with_tick"]
-
 P = ParamSpec("P")
 Overlap: TypeAlias = Literal["skip", "queue", "cancel", "allow"]
 

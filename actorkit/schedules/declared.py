@@ -32,8 +32,6 @@ from actorkit.schedules.timetable import DECLARED
 from actorkit.serialization.encoding import check_size
 from actorkit.workflow.storage.steering import require_steering
 
-__all__ = ["Catalog", "Declarations"]
-
 _log = structlog.get_logger("actorkit.schedules")
 
 _DECLARED_MAX: Final = 1_000

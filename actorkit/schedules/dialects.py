@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["EVERY", "SHORTHANDS", "Line", "interval_s", "read_line"]
-
 SHORTHANDS: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",

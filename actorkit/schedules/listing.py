@@ -16,8 +16,6 @@ from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = ["list_schedules", "read_schedule"]
-
 _PAGE: Final = 32
 
 

@@ -45,8 +45,6 @@ from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.steering import require_steering
 
-__all__ = ["ID_MAX_CHARS", "SCHEDULE_TYPE", "Schedule"]
-
 SCHEDULE_TYPE: Final = "actorkit.schedule"
 ID_MAX_CHARS: Final = 220
 """Leaves room for the tick in the id of a run."""

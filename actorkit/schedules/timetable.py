@@ -12,23 +12,6 @@ from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
 from actorkit.schedules.cron import SchedulePlan
 
-__all__ = [
-    "DECLARED",
-    "Blocked",
-    "Paused",
-    "Planned",
-    "Resumed",
-    "RunFinished",
-    "RunStarted",
-    "RunTimedOut",
-    "ScheduleStatus",
-    "Skipped",
-    "Tick",
-    "Ticked",
-    "Timetable",
-    "Triggered",
-]
-
 DECLARED: Final = "declared:"
 """The id prefix of the schedules that a program passes to ``ActorSystem``."""
 

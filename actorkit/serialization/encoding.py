@@ -25,18 +25,6 @@ from actorkit.serialization.models import dumped, layout_of, loaded, parts_of_ty
 from actorkit.serialization.shared_defaults import is_frozen, reject_shared_defaults
 from actorkit.serialization.values import find_alteration, is_deeper_than, named_values_in, values_in
 
-__all__ = [
-    "CONTENT_MAX_BYTES",
-    "DEPTH_MAX",
-    "UNDECODABLE",
-    "Encoding",
-    "are_plain",
-    "check_size",
-    "encoder_of",
-    "plain_fields",
-    "read_json",
-]
-
 CONTENT_MAX_BYTES: Final = 1_000_000
 """The maximum encoded size of an event, or of a call's arguments, reply or rejection. It applies to local calls too,
 and leaves room for the envelope in a journal record or a message between nodes.

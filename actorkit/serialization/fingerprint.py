@@ -34,8 +34,6 @@ from actorkit.serialization.model_types import Choice, is_model
 from actorkit.serialization.models import described, info_of
 from actorkit.serialization.values import fields_of
 
-__all__ = ["fingerprint", "is_own_module"]
-
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
 _OBJECTS_MAX: Final = 100_000
 """The most Python objects that one fingerprint covers. A single constant can refer to much of the program."""

@@ -25,19 +25,6 @@ from typing import (
 import msgspec
 from msgspec import NODEFAULT
 
-__all__ = [
-    "Choice",
-    "Foreign",
-    "field_type",
-    "generic_base",
-    "is_field_info",
-    "is_model",
-    "is_same_model",
-    "name_of",
-    "storable",
-    "without_validators",
-]
-
 
 def _is_model(cls: Any) -> bool:
     main = sys.modules.get("pydantic.main")

@@ -41,21 +41,6 @@ from actorkit.serialization.model_types import (
 )
 from actorkit.serialization.shapes import flattened, reshaped
 
-__all__ = [
-    "CLASS_KEY",
-    "Layout",
-    "described",
-    "dumped",
-    "info_of",
-    "layout_of",
-    "loaded",
-    "loaded_from_json",
-    "parts_of_type",
-    "shown",
-    "type_info",
-    "validated",
-]
-
 CLASS_KEY: Final = "__model__"
 """The key under which a stored Pydantic model has its class name. The name tells the members of a union apart."""
 _UNSET_KEY: Final = "__unset__"

@@ -26,17 +26,6 @@ from msgspec import NODEFAULT, inspect, structs
 from actorkit.serialization.model_types import Foreign, is_field_info, is_model
 from actorkit.serialization.models import CLASS_KEY, described, dumped, layout_of, type_info
 
-__all__ = [
-    "Added",
-    "Incompatibility",
-    "Schema",
-    "defaulted_fields",
-    "encode_schema",
-    "format_schema",
-    "incompatibilities",
-    "schema_of",
-]
-
 
 class Added:
     """The default factory of a field declared with ``added``. A field with this factory may be missing from events."""

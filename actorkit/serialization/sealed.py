@@ -8,8 +8,6 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 import msgspec
 
-__all__ = ["Sealed", "with_sealed_hidden"]
-
 T_co = TypeVar("T_co", covariant=True)
 
 _KEY: Final = "__sealed__"

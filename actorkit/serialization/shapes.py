@@ -19,8 +19,6 @@ from uuid import UUID
 
 import msgspec
 
-__all__ = ["flattened", "reshaped"]
-
 _SINGLE: Final[dict[str, type[Any]]] = {cls.__name__: cls for cls in (datetime, date, time, timedelta, Decimal, UUID)}
 _COLLECTIONS: Final[dict[str, type[Any]]] = {cls.__name__: cls for cls in (dict, list, tuple, set, frozenset)}
 _SHAPED: Final = frozenset({*_SINGLE.values(), *_COLLECTIONS.values()})

@@ -11,8 +11,6 @@ import msgspec
 from actorkit.errors import DeclarationError
 from actorkit.serialization.values import fields_of, named_values_in
 
-__all__ = ["is_frozen", "reject_shared_defaults"]
-
 _FIELD: Final[type[Any]] = type(msgspec.field(default=0))
 
 

@@ -27,8 +27,6 @@ from actorkit.serialization.models import dumped, type_info
 from actorkit.serialization.values import NO_DEFAULT, canonical, fields_of
 from actorkit.serialization.varying_defaults import earlier_defaults
 
-__all__ = ["Signature", "hints_of"]
-
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
 _CONCRETE_CLASSES: Final[dict[Any, type[Any]]] = {

@@ -16,8 +16,6 @@ from uuid import UUID
 
 import msgspec
 
-__all__ = ["restored", "tagged"]
-
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))
 _CODES: Final[tuple[type[Any], ...]] = (
     *(tuple, set, frozenset),

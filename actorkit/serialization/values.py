@@ -26,20 +26,6 @@ from msgspec import inspect
 from actorkit.serialization.model_types import is_model, is_same_model
 from actorkit.serialization.models import info_of, layout_of
 
-__all__ = [
-    "NO_DEFAULT",
-    "SharedObjects",
-    "canonical",
-    "factories_of",
-    "fields_of",
-    "find_alteration",
-    "find_shared_object",
-    "has_more_parts",
-    "is_deeper_than",
-    "named_values_in",
-    "values_in",
-]
-
 NO_DEFAULT: Final = object()
 """The placeholder that ``fields_of`` gives as the default of a required field."""
 

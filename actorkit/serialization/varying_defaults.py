@@ -18,8 +18,6 @@ from typing import Any, Final
 
 from actorkit.serialization.values import NO_DEFAULT, canonical, factories_of, values_in
 
-__all__ = ["earlier_defaults"]
-
 _GUESSES_MAX: Final = 32
 """The most combinations of earlier defaults to try for one call. Each costs one hash of the arguments."""
 

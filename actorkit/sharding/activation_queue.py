@@ -22,8 +22,6 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.sharding.shard import Shard
 
-__all__ = ["ActivationQueue"]
-
 _INTERVALS: Final = 30
 """The rate of activations is estimated from this many recent intervals. Each ``tick`` ends one interval."""
 _HORIZON: Final = 2

@@ -27,8 +27,6 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 from actorkit.transactions.holds import queue_by_age
 
-__all__ = ["Entities"]
-
 _SWEEP_MIN_S: Final = 0.001
 _SWEEP_MAX_S: Final = 1.0
 """The longest interval between scans for entities to passivate. Memory use can grow without any new activation."""

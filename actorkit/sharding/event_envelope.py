@@ -8,8 +8,6 @@ from typing import Generic, TypeVar
 
 from actorkit.persistence.stream_starts import Deleted
 
-__all__ = ["EventEnvelope"]
-
 E_co = TypeVar("E_co", covariant=True)
 
 

@@ -28,9 +28,6 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 from actorkit.sharding.subscribers import EntitiesChanged, EntitiesFollowed, Subscribers
 
-__all__ = ["Following"]
-
-
 _PAGE_EVENTS: Final = 100
 _READS_MAX: Final = 2
 """The maximum number of concurrent reads of a partition, so that followers leave connections free for commands."""

@@ -16,8 +16,6 @@ from collections.abc import Callable, Iterable, Sequence
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 
-__all__ = ["Handoffs"]
-
 
 class Handoffs:
     """The hand-offs in progress on one node.

@@ -21,12 +21,11 @@ from actorkit._util.deadlines import LATE_MAX_S, Bucket, Deadlines
 from actorkit.errors import CallError, ConfigurationError, HandlerFailed, OutcomeUnknown, Unavailable, WireError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
+from actorkit.persistence.failures import failure_of
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
-from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, failure_of
+from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn
 from actorkit.sharding.region import Region
-
-__all__ = ["Incoming"]
 
 _SMALL_BYTES: Final = 1_000
 """Replies up to this size are sent even if the send queue is full, because an error would be as large."""

@@ -41,8 +41,6 @@ from actorkit.sharding.placement import place
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 
-__all__ = ["Leases"]
-
 T = TypeVar("T")
 
 _log = structlog.get_logger("actorkit.sharding")

@@ -30,9 +30,7 @@ from typing import Annotated
 import msgspec
 
 from actorkit.ids import ENTITY_ID_MAX_CHARS, Trace
-from actorkit.persistence.failures import Failure, failure_of
-
-__all__ = ["Failure", "RemoteCall", "RemoteReply", "RemoteReturn", "ShardGivenUp", "ShardsOwned", "failure_of"]
+from actorkit.persistence.failures import Failure
 
 REMAINING_MAX_S = 1e9
 """The longest deadline that a remote call may carry."""

@@ -17,8 +17,6 @@ from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import blake2b
 
-__all__ = ["LOAD_SLACK", "place"]
-
 LOAD_SLACK = 0.1
 """The fraction by which a member may exceed its fair share of shards (ε in Mirrokni et al.). With a smaller value the
 load is more even, and more shards move when a node joins or leaves.

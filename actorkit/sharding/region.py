@@ -47,8 +47,6 @@ from actorkit.transactions.holds import Holds
 from actorkit.transactions.participant import HOPS
 from actorkit.transactions.promises import PromiseKeeper
 
-__all__ = ["Region", "Views", "declared_types"]
-
 _log = structlog.get_logger("actorkit.sharding")
 
 _POLL_S: Final = 0.01

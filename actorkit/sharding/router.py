@@ -20,8 +20,6 @@ from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
 from actorkit.sharding.shard import Shard
 from actorkit.transactions.participant import EXPIRY_MARGIN_S, HOPS
 
-__all__ = ["Router"]
-
 _HOPS_SINCE: Final = 3
 """The first version of the wire protocol that has transactions."""
 

@@ -38,8 +38,6 @@ from actorkit.persistence.calls import Call
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
 
-__all__ = ["TICK_S", "Dispatch", "Routing", "Shed"]
-
 TICK_S: Final = 0.25
 """The interval at which ``Routing.tick`` must be called while calls are waiting."""
 _NUMBER_BYTES: Final = 6

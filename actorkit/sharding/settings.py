@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from actorkit._util.retired_settings import RetiredShardingSettings
 
-__all__ = ["ShardingSettings"]
-
 
 class ShardingSettings(RetiredShardingSettings, frozen=True, kw_only=True):
     """Settings for shard ownership, routing, passivation, and the delivery of messages and reminders."""

@@ -16,8 +16,6 @@ from typing import Any
 
 from actorkit.persistence.calls import Call
 
-__all__ = ["Shard"]
-
 
 class Shard:
     """One shard, owned by this node or another. Implements ``ShardOwnership`` for its entities."""

@@ -9,8 +9,6 @@ import msgspec
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
 from actorkit.remoting.remoting import Remoting
 
-__all__ = ["EntitiesChanged", "EntitiesFollowed", "Subscribers"]
-
 
 class EntitiesFollowed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="entities-followed"):
     """A message that changes which entities its sender follows. A lost connection ends all of its subscriptions."""

@@ -21,8 +21,6 @@ from actorkit.workflow.steps import step_key
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = ["KEEP", "SqlTransaction", "run_blocking"]
-
 T = TypeVar("T")
 R = TypeVar("R")
 

@@ -16,8 +16,6 @@ from actorkit.sql.table import Entry, Outcome, Table
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.model.outcomes import decode_rejection, encode_checked_rejection
 
-__all__ = ["Once"]
-
 _ENDS_TRANSACTION: Final = re.compile(r"\s*(COMMIT|END|ABORT|ROLLBACK(?!(\s+\w+)?\s+TO\b))\b", re.IGNORECASE)
 
 

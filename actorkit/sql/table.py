@@ -9,8 +9,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from actorkit.errors import HoldRun
 
-__all__ = ["CREATE_STATEMENTS", "Entry", "NoTable", "Outcome", "Table"]
-
 CREATE_STATEMENTS: Final = (
     """CREATE TABLE IF NOT EXISTS actorkit_step_outcomes (
     journal TEXT NOT NULL,

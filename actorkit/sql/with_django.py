@@ -17,8 +17,6 @@ from actorkit.sql.table import Table
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.threads import in_thread
 
-__all__ = ["DjangoTransaction"]
-
 R = TypeVar("R")
 
 

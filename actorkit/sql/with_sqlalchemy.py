@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession  # noqa: F401 - named in a base class
     from sqlalchemy.orm import Session  # noqa: F401
 
-__all__ = ["AsyncTransaction", "Transaction"]
 
 R = TypeVar("R")
 

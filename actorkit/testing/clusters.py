@@ -42,8 +42,6 @@ from actorkit.workflow.per_node.answer_watcher import stored_answer
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["SimulatedClient", "SimulatedCluster", "SimulatedClusters"]
-
 A = TypeVar("A", bound=PersistentActor[Any, Any])
 R = TypeVar("R")
 T = TypeVar("T")

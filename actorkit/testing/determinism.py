@@ -14,8 +14,6 @@ from actorkit._util.bare_loop import Reach
 from actorkit.testing.simulation.guards import guarded
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop, function_loop
 
-__all__ = ["determinism_checked", "line_in_workflow", "line_where_it_waits"]
-
 _INSTEAD: Final = {
     Reach.CLOCK: "use run.now",
     Reach.WAITING: "await asyncio.sleep(...)",

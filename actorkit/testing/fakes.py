@@ -8,8 +8,6 @@ from typing import Any, ParamSpec, TypeVar
 
 from actorkit.workflow.steps import StepFunction
 
-__all__ = ["faked"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

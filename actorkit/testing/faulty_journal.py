@@ -30,8 +30,6 @@ from actorkit.journal.protocols import (
 )
 from actorkit.testing.forwarding import ForwardingStore
 
-__all__ = ["BatchFault", "FaultyJournal", "Spoil"]
-
 
 class BatchFault(enum.Enum):
     """The faults that can hit a whole batch."""

@@ -23,8 +23,6 @@ from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.models import loaded
 from actorkit.testing.rendering import differences, indented, shown
 
-__all__ = ["check_foldings", "encoded_state", "fold", "same_state"]
-
 _CALLER: Final = 5
 """The test that has asked for ``check_foldings``, by frames up from there."""
 

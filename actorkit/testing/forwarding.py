@@ -14,8 +14,6 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append, AppendResult, Presence
 from actorkit.journal.store import ComposedStore
 
-__all__ = ["ForwardingStore"]
-
 _FLAT_PARTS: Final = ("log", "outbox", "runs", "snapshots", "leases", "members", "schemas", "removals")
 """The parts whose operations have released flat names."""
 

@@ -33,8 +33,6 @@ from actorkit.testing.outcomes import Expectations
 from actorkit.testing.rehearsal import Setting, rehearse
 from actorkit.testing.requests import call_of
 
-__all__ = ["OLD_NAMES", "START_US", "Given", "Then", "given"]
-
 START_US = 1_767_225_600_000_000
 """The time when every test begins, unless it says otherwise: 2026-01-01, 00:00 UTC."""
 

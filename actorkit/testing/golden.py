@@ -25,8 +25,6 @@ from actorkit.persistence.events import Event
 from actorkit.serialization import models
 from actorkit.testing.rendering import shown
 
-__all__ = ["GoldenEvent", "GoldenFile", "GoldenHistory", "golden_events"]
-
 _UPDATE = "Run pytest with --golden-update, review what it added, and commit the file."
 _READ_OLD = (
     "Journals hold such events. Give new fields a default with added(default=...). For any other change, raise the "

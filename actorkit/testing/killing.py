@@ -14,8 +14,6 @@ from actorkit.testing.requests import expected_call
 from actorkit.testing.systems import logging_set_up
 from actorkit.workflow.attempt.dependencies import Override
 
-__all__ = ["Deaths", "killed_everywhere"]
-
 
 class Deaths(msgspec.Struct, frozen=True, kw_only=True):
     """The report of `killed_everywhere`. The run finished and passed the check after every crash."""

@@ -36,8 +36,6 @@ from actorkit.workflow.attempt.work import FunctionCall
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.model.state import Phase
 
-__all__ = ["Acts", "Lives", "Part", "Story"]
-
 _TIME_MAX_S: Final = 400 * 24 * 3600.0
 _SHARDS: Final = 4
 _TRIES_MAX: Final = 1_000

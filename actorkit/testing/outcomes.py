@@ -18,8 +18,6 @@ from actorkit.testing.rehearsal import Rehearsed, Reminded, Setting
 from actorkit.testing.rendering import differences, indented, mismatch, numbered, shown
 from actorkit.testing.requests import call_of, expected_call, same_call, told
 
-__all__ = ["Expectations"]
-
 A = TypeVar("A")
 S = TypeVar("S", bound=State)
 E = TypeVar("E", bound=Event)

@@ -23,7 +23,6 @@ from actorkit.testing.rendering import differences, indented, numbered, shown
 if TYPE_CHECKING:
     from actorkit.node import ActorSystem
 
-__all__ = ["Probe"]
 
 T = TypeVar("T")
 

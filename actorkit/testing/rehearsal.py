@@ -28,8 +28,6 @@ from actorkit.persistence.stream_starts import DELETED
 from actorkit.testing.foldings import check_foldings, fold
 from actorkit.testing.requests import told
 
-__all__ = ["Rehearsed", "Reminded", "Setting", "rehearse"]
-
 
 class Setting(msgspec.Struct, frozen=True, kw_only=True):
     """All that a handler can depend on, and the reminders that the entity has set."""

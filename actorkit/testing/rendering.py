@@ -7,8 +7,6 @@ from typing import Any
 
 import msgspec
 
-__all__ = ["differences", "indented", "mismatch", "numbered", "shown"]
-
 _VALUE_MAX_CHARS = 300
 
 

@@ -40,8 +40,6 @@ from actorkit.workflow.replaying.fork_points import new_run
 from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.storage.entity import RUN_CODEC
 
-__all__ = ["replay_as_asked", "replayed_everywhere"]
-
 _HASH_SEEDS: Final = (1, 2, 3)
 """The other processes' hash seeds. Two strings in a set most often have another order in one of them."""
 _PROCESS_MAX_S: Final = 120.0

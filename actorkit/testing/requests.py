@@ -11,8 +11,6 @@ from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.commands import Addressed, EntityReference
 from actorkit.persistence.declaration import EntityType, entity_type_of
 
-__all__ = ["call_of", "expected_call", "same_call", "to", "told"]
-
 A = TypeVar("A", bound=PersistentActor[Any, Any])
 S = TypeVar("S")
 

@@ -28,8 +28,6 @@ from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.workflow.attempt.dependencies import Override
 
-__all__ = ["ALONE", "ActorSystems", "logging_set_up"]
-
 R = TypeVar("R")
 
 _DAY_S = 24 * 3600.0

@@ -14,8 +14,6 @@ from actorkit.projection.outputs import Rows
 from actorkit.projection.table import Table
 from actorkit.testing.given import START_US
 
-__all__ = ["TableRows"]
-
 T = TypeVar("T", bound=Table)
 
 

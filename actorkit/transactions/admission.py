@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
     from actorkit.journal.partitioned.bulkheads import Outages
 
-__all__ = ["Admission", "Applicant", "Bottleneck"]
 
 Bottleneck: TypeAlias = frozenset[str]
 """The two busiest entities of a transaction, if both are busy. Otherwise it is empty."""

@@ -21,19 +21,6 @@ from actorkit.persistence.kinds import SNAPSHOT, TRANSACTION
 from actorkit.serialization.encoding import CONTENT_MAX_BYTES, Encoding
 from actorkit.serialization.signatures import Signature
 
-__all__ = [
-    "ATOMICALLY_METHOD",
-    "CALLS_MAX",
-    "SIZE_MAX_BYTES",
-    "TRANSACTION_TYPE",
-    "Atomically",
-    "Item",
-    "Of",
-    "atomically",
-    "digest_of",
-    "size_of",
-]
-
 CALLS_MAX: Final = 64
 SIZE_MAX_BYTES: Final = CONTENT_MAX_BYTES
 """The limit on a transaction's arguments, events, messages and replies together. They travel in one message."""

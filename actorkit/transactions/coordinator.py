@@ -34,8 +34,6 @@ from actorkit.transactions.order import KnownLevels
 from actorkit.transactions.participant import AWAITED_HOLDERS, FIRST, READ
 from actorkit.transactions.records import ID_PREFIX, TransactionRecord
 
-__all__ = ["Coordinator"]
-
 _REORDERINGS_MAX: Final = 8
 """A busy entity may send back this many attempts of a transaction. It must take the later ones in their order."""
 _BACKOFF_FIRST_S: Final = 0.001

@@ -17,18 +17,6 @@ from actorkit.transactions.promises import promised
 from actorkit.transactions.records import Share, TransactionRecord, is_transaction_id, record_in
 from actorkit.transactions.shares import promise_of, transaction_id
 
-__all__ = [
-    "EXPLANATIONS",
-    "Participant",
-    "StoredTransaction",
-    "TransactionReader",
-    "TransactionSummary",
-    "callers_key",
-    "entry_as_json",
-    "promised_records",
-    "read_transaction",
-]
-
 Status = Literal["stored", "unchanged", "promised", "removed", "unreadable"]
 
 EXPLANATIONS: Final[dict[Status, str]] = {

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
     from actorkit.journal.partitioned.store import PartitionedStore
 
-__all__ = ["Holds", "queue_by_age"]
 
 _TICK_S: Final = 0.02
 _WIND_DOWN_S: Final = 1.0

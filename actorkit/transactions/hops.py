@@ -21,8 +21,6 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
 from actorkit.transactions.records import CallRecord, Share, TransactionRecord, decode_record
 
-__all__ = ["HOLD_S", "HOP_SIGNATURE", "Hop", "Rank", "Request", "Stop", "Verdict", "stored_verdict"]
-
 HOLD_S: Final = 2.0
 """How long a held entity waits for its verdict at first. The caller's deadline shortens it by half at most, because
 a hold that times out may raise an epoch.

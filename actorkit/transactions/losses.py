@@ -21,8 +21,6 @@ from actorkit.transactions.history import promised_records
 from actorkit.transactions.promises import promised
 from actorkit.transactions.records import TransactionRecord, is_transaction_id, record_in
 
-__all__ = ["losses"]
-
 _PAGE_PROMISES: Final = 64
 
 

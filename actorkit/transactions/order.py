@@ -15,8 +15,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["KnownLevels", "Loads"]
-
 _WINDOW_S: Final = 1.0
 _BUSY_FROM: Final = 32
 """The load at which level 1 begins. Each further level begins at twice the load."""

@@ -52,7 +52,6 @@ from actorkit.transactions.work import Work
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["AWAITED_HOLDERS", "EXPIRY_MARGIN_S", "FIRST", "HOPS", "NEXT", "READ"]
 
 _log = structlog.get_logger("actorkit.transactions")
 

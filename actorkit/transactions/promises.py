@@ -27,8 +27,6 @@ from actorkit.persistence.services import EntityServices
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.records import TransactionRecord, decode_record
 
-__all__ = ["PromiseKeeper", "committed", "completed", "encode_draft", "promised"]
-
 _log = structlog.get_logger("actorkit.transactions")
 
 _PAGE: Final = 256

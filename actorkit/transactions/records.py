@@ -15,17 +15,6 @@ import msgspec
 from actorkit.errors import Rejected
 from actorkit.persistence.records import decode_outcome
 
-__all__ = [
-    "ID_PREFIX",
-    "CallRecord",
-    "Share",
-    "TransactionRecord",
-    "decode_record",
-    "encode_record",
-    "is_transaction_id",
-    "record_in",
-]
-
 ID_PREFIX: Final = "tx:"
 
 

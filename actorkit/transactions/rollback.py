@@ -10,8 +10,6 @@ from typing import Final
 from actorkit.persistence.entity import Entity
 from actorkit.persistence.undo.log import UndoLog
 
-__all__ = ["Rollback"]
-
 _COPIED_MAX_BYTES: Final = 100_000
 """A larger state is not copied, because copying costs every transaction, and recovering costs only the aborted ones."""
 

@@ -17,8 +17,6 @@ from actorkit.persistence.records import decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.records import ID_PREFIX, Share, is_transaction_id
 
-__all__ = ["events_of", "promise_of", "promises_in", "transaction_id"]
-
 _MARK: Final = ID_PREFIX.encode()
 _PROMISES_AT_ONCE: Final = 32
 

@@ -26,8 +26,6 @@ from actorkit.transactions.promises import promised
 from actorkit.transactions.records import Share, TransactionRecord, record_in
 from actorkit.transactions.shares import events_of, promise_of, promises_in, transaction_id
 
-__all__ = ["Verified", "verify_journal"]
-
 _SUMS: Final = 1 << 20
 """The size of each table of sums, which take 8 bytes each."""
 _PAGE: Final = 2_000

@@ -26,8 +26,6 @@ from actorkit.transactions.promises import encode_draft
 from actorkit.transactions.records import CallRecord, Share
 from actorkit.transactions.rollback import Rollback
 
-__all__ = ["Work"]
-
 _log = structlog.get_logger("actorkit.persistence")
 
 _STAMP_BYTES: Final = 8

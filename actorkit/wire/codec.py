@@ -28,8 +28,6 @@ from msgspec import inspect
 from actorkit.errors import DeclarationError, FrameError, MessageTooLarge, UndecodableMessage, UnknownMessage, WireError
 from actorkit.wire.frames import WireSettings
 
-__all__ = ["TAG_MAX_CHARS", "Codec"]
-
 TAG_MAX_CHARS: Final = 32
 """The longest tag: it travels with every message."""
 

@@ -26,19 +26,6 @@ import msgspec
 
 from actorkit.errors import FrameError
 
-__all__ = [
-    "HANDSHAKE_BODY_MAX_BYTES",
-    "HEADER_BYTES",
-    "FrameKind",
-    "Opener",
-    "Sealer",
-    "WireSettings",
-    "batch_body",
-    "frame_max_bytes",
-    "handshake_frame",
-    "open_handshake",
-]
-
 HEADER_BYTES: Final = 28
 HANDSHAKE_BODY_MAX_BYTES: Final = 2048
 """More than any honest handshake needs; nothing larger is looked at before the peer is known."""

@@ -8,8 +8,6 @@ from typing import Final, NamedTuple
 from actorkit.limits.turns import Order
 from actorkit.workers.state import PoolState, StepTicket
 
-__all__ = ["Backlog", "Need", "need_of"]
-
 _SLACK: Final = 1_000
 _SUSPECT_LOSSES: Final = 3
 

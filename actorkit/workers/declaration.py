@@ -11,8 +11,6 @@ from actorkit.limits.rules import Rule, Rules
 from actorkit.workflow.model.queueing import check_name
 from actorkit.workflow.steps import StepFunction
 
-__all__ = ["POOLS", "DeclaredPool", "Workers"]
-
 
 @dataclass(slots=True)
 class DeclaredPool:

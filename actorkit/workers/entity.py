@@ -44,8 +44,6 @@ from actorkit.workflow.per_node.worker_links import PoolFigures, WorkerLinks
 from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["PoolEntity"]
-
 _AT_ONCE: Final = 500
 _NEAR_MAX: Final = 500
 """While the queue is this short, a run stays in memory for a few seconds. Otherwise it is passivated at once."""

@@ -19,8 +19,6 @@ from actorkit.logs import get_logger
 from actorkit.workers.progress_cells import ProgressCells, shared_file
 from actorkit.workers.slot_messages import READ_BYTES, Message, MessageBuffer, Setup, framed
 
-__all__ = ["GuardedProcess", "Launch"]
-
 _log = get_logger("actorkit.workers")
 
 _GUARD: Final = str(Path(__file__).with_name("slot_guard.py"))

@@ -11,8 +11,6 @@ from actorkit.workers.slots import AttemptListener, RunningAttempt
 from actorkit.workflow.attempt.invocation import StepServices
 from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 
-__all__ = ["InlineSlots"]
-
 _CANCEL_AGAIN_S: Final = 1.0
 """There is no process to kill, so a stopped step is cancelled again at this interval."""
 

@@ -10,8 +10,6 @@ from typing import ParamSpec, TypeVar
 
 from actorkit.workflow.attempt.scope import Attempt, current_attempt
 
-__all__ = ["WatchedExecutor", "has_new_threads", "has_programs"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from actorkit.journal.protocols import Store
     from actorkit.workers.state import PoolState, StepTicket
 
-__all__ = ["PoolKey", "PoolStatus", "PoolStep", "UnservedStep", "WorkerStatus", "list_pools", "read_pool"]
 
 T = TypeVar("T")
 

@@ -27,8 +27,6 @@ from actorkit.workflow.model.texts import error_text
 from actorkit.workflow.output import ChannelBusy, Channels, TooManyParts
 from actorkit.workflow.steps import StepFunction
 
-__all__ = ["LocalAttempt", "step_names"]
-
 _log = get_logger("actorkit.workers")
 _decode_trace: Final = msgspec.msgpack.Decoder(Trace).decode
 

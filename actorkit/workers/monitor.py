@@ -23,8 +23,6 @@ from actorkit.workflow.per_node.worker_links import PoolFigures, WorkerLinks
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["SYNC_S", "Heard", "PoolMonitor", "monitor_of"]
-
 _log = get_logger("actorkit.workers")
 
 SYNC_S: Final = 1.0

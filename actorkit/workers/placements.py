@@ -14,8 +14,6 @@ from actorkit.workers.slots import RunningAttempt, Slots
 from actorkit.workflow.attempt.pools import Attach, AttemptEnd, Report, StepCall
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 
-__all__ = ["Placements"]
-
 _log = get_logger("actorkit.workers")
 
 _REPORT_S: Final = 0.02

@@ -28,8 +28,6 @@ from actorkit.workflow.attempt.pools import AttemptEnd, StepCall
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.settings import WorkflowSettings
 
-__all__ = ["ProcessSlots"]
-
 _log = structlog.get_logger("actorkit.workers")
 
 _RESPAWN_FIRST_S: Final = 0.2

@@ -15,8 +15,6 @@ from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
-__all__ = ["ProgressCells", "shared_file"]
-
 _HEADER: Final = struct.Struct("<II")
 """The checksum and the size of the rest of a record."""
 _VERSION: Final = struct.Struct("<QQ")

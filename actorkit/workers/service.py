@@ -16,8 +16,6 @@ from actorkit.workers.slots import Slots
 from actorkit.workers.state import WorkerOffer
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 
-__all__ = ["PoolService"]
-
 _log = get_logger("actorkit.workers")
 
 _HURRIED_S: Final = 0.1

@@ -16,8 +16,6 @@ from actorkit.errors import ConfigurationError
 from actorkit.workers.slot_messages import Setup
 from actorkit.workflow.attempt.dependencies import Dependency, Override, overrides_by_dependency
 
-__all__ = ["check_not_importing", "import_steps", "main_script"]
-
 _SCRIPT: Final = "__mp_main__"
 """The name under which multiprocessing also imports a script, so that a step can pass its functions to a pool."""
 _GUARD_IT: Final = "Put its program under `if __name__ == '__main__':`."

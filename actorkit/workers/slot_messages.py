@@ -10,23 +10,6 @@ from actorkit.workers.slot_settings import SlotSettings
 from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 from actorkit.workflow.settings import WorkflowSettings
 
-__all__ = [
-    "READ_BYTES",
-    "Accepted",
-    "Close",
-    "Ended",
-    "LimitSet",
-    "Loaded",
-    "Message",
-    "MessageBuffer",
-    "Published",
-    "Reject",
-    "Setup",
-    "Start",
-    "Stop",
-    "framed",
-]
-
 READ_BYTES: Final = 1 << 16
 _HEADER_BYTES: Final = 4
 

@@ -13,8 +13,6 @@ from actorkit.workers.guarded_process import GuardedProcess, Launch
 from actorkit.workers.slots import AttemptListener
 from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 
-__all__ = ["ProcessAttempt", "SlotProcess"]
-
 _log = get_logger("actorkit.workers")
 
 _TICK_S: Final = 0.1

@@ -31,8 +31,6 @@ from actorkit.workflow.attempt.pools import AttemptEnd
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.attempt.work import FunctionCall
 
-__all__ = ["main"]
-
 _WORKERS_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _RSS_UNITS_PER_MB: Final = 1 << (20 if sys.platform == "darwin" else 10)
 

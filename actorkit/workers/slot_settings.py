@@ -9,8 +9,6 @@ import msgspec
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["SlotSettings", "check_count", "check_seconds"]
-
 
 class SlotSettings(msgspec.Struct, frozen=True, kw_only=True):
     """``Worker`` describes the fields that it has as arguments."""

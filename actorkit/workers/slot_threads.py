@@ -13,8 +13,6 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, ParamSpec, TypeAlias, TypeVar
 
-__all__ = ["SlotThreads"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 _Call: TypeAlias = tuple[Future[Any], Callable[[], object]]

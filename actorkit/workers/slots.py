@@ -6,8 +6,6 @@ from typing import Protocol
 
 from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 
-__all__ = ["AttemptListener", "RunningAttempt", "Slots"]
-
 
 class AttemptListener(Protocol):
     """Receives the news of one attempt, on the worker's event loop and never inside a call to the slots."""

@@ -12,23 +12,6 @@ from actorkit.limits.tickets import KeyState
 from actorkit.persistence.events import Event, field
 from actorkit.persistence.state import State, applies
 
-__all__ = [
-    "Configured",
-    "Loaded",
-    "Placed",
-    "Placement",
-    "PoolState",
-    "Queued",
-    "Released",
-    "Requeued",
-    "StepTicket",
-    "Unloaded",
-    "WakeSet",
-    "WorkerChanged",
-    "WorkerLeft",
-    "WorkerOffer",
-]
-
 
 class StepTicket(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
     """Tickets sort in the order in which one key's steps start."""

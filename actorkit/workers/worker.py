@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from actorkit.workers.slots import Slots
     from actorkit.workflow.runner.host import RunHost
 
-__all__ = ["Worker"]
-
 
 class System(Protocol):
     """The part of an `ActorSystem` that a worker uses."""

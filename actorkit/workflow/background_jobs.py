@@ -27,8 +27,6 @@ from actorkit.workflow.model.queueing import check_turn
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run
 
-__all__ = ["JOB_STEPS", "JobOptions", "JobWithOptions", "declare_job", "delay_in_seconds", "job_named", "register"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

@@ -24,7 +24,6 @@ from actorkit.workflow.storage.calls import run_entity
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["Workflow", "check_keep", "name_of", "workflow"]
 
 P = ParamSpec("P")
 R = TypeVar("R")

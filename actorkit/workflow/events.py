@@ -17,30 +17,6 @@ import msgspec
 from actorkit.persistence.events import Event, added, field
 from actorkit.workflow.output import Cut, Mark
 
-__all__ = [
-    "PIECE_BYTES",
-    "Answered",
-    "Attempts",
-    "Began",
-    "Committed",
-    "Ended",
-    "NotCompensated",
-    "PartsPublished",
-    "PauseRequested",
-    "Paused",
-    "PendingSignal",
-    "Progressed",
-    "Resumed",
-    "Rewound",
-    "RunHeld",
-    "Segment",
-    "SignalConsumed",
-    "Signalled",
-    "Superseded",
-    "Sweeping",
-    "Waits",
-]
-
 PIECE_BYTES: Final = 1 << 19
 
 

@@ -11,8 +11,6 @@ from actorkit.workflow.background_jobs import JOB_STEPS, job_named
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.storage.calls import run_entity
 
-__all__ = ["start_call", "workflow_named"]
-
 
 def workflow_named(name: str) -> Workflow[..., Any]:
     """Find a workflow by its stored name: `system.get(workflow_named(listed.workflow), listed.id)`.

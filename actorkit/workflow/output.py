@@ -19,24 +19,6 @@ import msgspec
 
 from actorkit.serialization.untyped import restored, tagged
 
-__all__ = [
-    "ChannelBusy",
-    "ChannelParts",
-    "Channels",
-    "Cursor",
-    "Cut",
-    "Mark",
-    "Part",
-    "Position",
-    "Tail",
-    "TooManyParts",
-    "checked_channel",
-    "decode_part",
-    "encode_part",
-    "position_after",
-    "with_cut",
-]
-
 _PART_MAX_BYTES: Final = 1 << 16
 _STEP_MAX_BYTES: Final = 1 << 24
 _CHANNELS_MAX: Final = 256

@@ -24,8 +24,6 @@ from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.storage.calls import run_entity
 
-__all__ = ["PostedCommands"]
-
 _COMMANDS: Final = ("start", "signal", "cancel", "replace", "terminate")
 _DIGEST_BYTES: Final = 16
 

@@ -27,7 +27,6 @@ from actorkit.workflow.storage.calls import run_call, run_entity, run_handler
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["RunReference"]
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")

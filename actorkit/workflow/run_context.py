@@ -32,8 +32,6 @@ from actorkit.workflow.function.execution import Again, FunctionExecution, curre
 from actorkit.workflow.model.attributes import AttributeValue, checked_attributes, merged
 from actorkit.workflow.output import checked_channel, encode_part
 
-__all__ = ["Run", "current_run", "digest_of", "in_workflow"]
-
 A = TypeVar("A")
 P = ParamSpec("P")
 Q = TypeVar("Q", bound=Request[Any])

@@ -8,8 +8,6 @@ import msgspec
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["WorkflowSettings"]
-
 
 class WorkflowSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings for running workflows on this node."""

@@ -31,8 +31,6 @@ from actorkit.workflow.model.queueing import check_turn
 from actorkit.workflow.output import checked_channel, encode_part
 from actorkit.workflow.reference import RunReference
 
-__all__ = ["StepFunction", "publish", "step", "step_cancelled", "step_key"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

@@ -22,7 +22,7 @@ from actorkit.journal.engine.run_attributes import digest_of
 from actorkit.journal.postgres.store import PostgresJournal
 from actorkit.journal.protocols import Store
 from actorkit.journal.sqlite.store import SqliteJournal
-from actorkit.queries.runs import RunFilter, newest_runs
+from actorkit.workflow.storage.listing import RunFilter, newest_runs
 from bench.measure import result, scratch
 from tests.support.postgres import running_server
 

@@ -20,7 +20,8 @@ from actorkit.journal.protocols import Appended, AppendResult, Conflict, Fenced,
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.frames import Receipt, receipt_of, results_of
-from actorkit.testing.contract.journal import JournalSpec, MakeStore, some_append, take_shards
+from actorkit.testing.contract.journal import JournalSpec
+from actorkit.testing.contract.kit import MakeStore, some_append, take_shards
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: the append process needs POSIX signals")
 

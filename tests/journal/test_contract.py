@@ -8,7 +8,8 @@ import pytest
 
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.contract.journal import JournalSpec, MakeStore
+from actorkit.testing.contract.journal import JournalSpec
+from actorkit.testing.contract.kit import MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 from actorkit.testing.forwarding import ForwardingStore
 

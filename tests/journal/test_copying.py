@@ -15,7 +15,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
-from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.support.postgres import PostgresServer
 

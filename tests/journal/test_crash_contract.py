@@ -10,7 +10,7 @@ import pytest
 from actorkit.journal.protocols import Store
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
-from actorkit.testing.contract.journal import MakeStore
+from actorkit.testing.contract.kit import MakeStore
 
 
 class TestSqliteCrashes(JournalCrashSpec):

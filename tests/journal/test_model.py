@@ -44,7 +44,7 @@ from actorkit.journal.protocols import (
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.tools.copying import copy_journal
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 from actorkit.testing.contract.promises import pending
 from tests.support.postgres import PostgresServer
 

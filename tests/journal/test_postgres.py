@@ -20,7 +20,7 @@ from actorkit.journal.protocols import Acquired, Appended, Conflict, Fenced, Ref
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
-from actorkit.testing.contract.journal import MakeStore, some_append, take_shards
+from actorkit.testing.contract.kit import MakeStore, some_append, take_shards
 from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow

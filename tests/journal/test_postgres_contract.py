@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from actorkit.journal.postgres import PostgresJournal
-from actorkit.testing.contract.journal import JournalSpec, MakeStore
+from actorkit.testing.contract.journal import JournalSpec
+from actorkit.testing.contract.kit import MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 from tests.support.postgres import PostgresServer
 

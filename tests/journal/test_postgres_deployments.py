@@ -19,7 +19,7 @@ from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections
 from actorkit.projection.engine import engine_of
-from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.test_postgres import asking, opened, until_waiting
 from tests.node.test_node_of_a_cluster import Purse
 from tests.support.pgbouncer import running_pgbouncer

@@ -23,7 +23,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections, Table, key, on
-from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release
 from tests.journal.test_postgres import asking, until_waiting
 from tests.journal.test_postgres_deployments import journal_at

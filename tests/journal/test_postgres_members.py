@@ -22,7 +22,7 @@ from actorkit.journal.engine import sealed_files as module
 from actorkit.journal.engine.sealed_files import sealed_files
 from actorkit.journal.records import Acquired, Appended, Fenced, Held
 from actorkit.journal.settings import PostgresSettings
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 from tests.journal.test_postgres import asking, opened, some_append
 from tests.support.waiting import block_until, until
 

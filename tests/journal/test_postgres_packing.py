@@ -14,7 +14,7 @@ from actorkit._postgres import packed
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.protocols import Append, Appended, NewEvent, Refused
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 from tests.journal.test_postgres_deployments import journal_at
 from tests.replication.pair import sql
 from tests.support.pgbouncer import running_pgbouncer

@@ -14,7 +14,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended
 from actorkit.projection import Projections
 from actorkit.projection.engine import engine_of
-from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.test_postgres_deployments import journal_at
 from tests.journal.test_postgres_failures import Totals
 from tests.node.test_node_of_a_cluster import Purse

@@ -12,7 +12,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.migrations import REVISIONS
 from actorkit.journal.records import Append, Appended, Fenced, Outdated, Promise
 from actorkit.journal.settings import PostgresSettings
-from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.test_postgres import asking
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.waiting import until

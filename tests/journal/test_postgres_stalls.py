@@ -11,7 +11,7 @@ from actorkit.journal.postgres import PostgresJournal, append, outbox
 from actorkit.journal.records import Appended
 from actorkit.journal.settings import PostgresSettings, WriterSettings
 from actorkit.journal.writer import GroupCommit
-from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.test_postgres import asking, opened
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.waiting import until

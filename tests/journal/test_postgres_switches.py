@@ -13,7 +13,7 @@ from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.append import _APPEND_ONE
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.functions import FUNCTIONS
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 from actorkit.testing.contract.shared import SharedSpec
 from tests.journal import test_postgres as failing
 from tests.support.postgres import PostgresServer

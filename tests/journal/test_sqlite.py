@@ -29,7 +29,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite import connection as sqlite_connection
 from actorkit.journal.sqlite import lock as sqlite_lock
 from actorkit.journal.sqlite import snapshots as sqlite_snapshots
-from actorkit.testing.contract.journal import outcome_of, some_append, take_shards
+from actorkit.testing.contract.kit import outcome_of, some_append, take_shards
 
 SHARDS = 4
 ROOT = Path(__file__).parents[2]

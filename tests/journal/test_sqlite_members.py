@@ -20,7 +20,7 @@ from actorkit.journal.engine import member_files
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Held
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 
 fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")
 

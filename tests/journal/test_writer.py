@@ -13,7 +13,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, AppendResult, Conflict, Fenced, NewEvent, Promise
 from actorkit.journal.settings import WriterSettings
 from actorkit.journal.writer import GroupCommit
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 from actorkit.testing.contract.promises import promising
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import ModuleType
 
 import actorkit
+from tests.compatibility.inventory import PUBLIC_MODULES
 
 
 def modules() -> list[ModuleType]:
@@ -51,6 +52,12 @@ def test_every_exported_name_exists_and_is_listed_once() -> None:
         if count > 1 or not hasattr(module, name)
     ]
     assert wrong == []
+
+
+def test_only_public_modules_list_their_exports() -> None:
+    # The manual documents the Kafka sink in a guide, outside the API reference.
+    public = {*PUBLIC_MODULES, "actorkit.projection.kafka"}
+    assert {module.__name__ for module in modules() if "__all__" in vars(module)} == public
 
 
 def test_every_public_name_of_a_package_is_documented() -> None:

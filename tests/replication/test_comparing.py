@@ -18,7 +18,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import ANY, Append, NewEvent, Sending
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.tools.comparing import lag_of, lost_records
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 from examples.wallet.domain import NotEnoughMoney, Wallet
 from tests.replication.kit import cli
 

@@ -16,7 +16,7 @@ from actorkit.errors import AppendUncertain, JournalUnavailable
 from actorkit.journal.protocols import ANY, Append, Appended, NewEvent, Reminder, RunNote
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.metrics import NodeMetrics
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 from examples.wallet.domain import Wallet
 from tests.replication.kit import cli
 from tests.replication.pair import sql

@@ -26,16 +26,8 @@ from actorkit.errors import (
     UndecodableMessage,
 )
 from actorkit.ids import Trace
-from actorkit.persistence.failures import TEXT_MAX_CHARS
-from actorkit.sharding.messages import (
-    Failure,
-    RemoteCall,
-    RemoteReply,
-    RemoteReturn,
-    ShardGivenUp,
-    ShardsOwned,
-    failure_of,
-)
+from actorkit.persistence.failures import TEXT_MAX_CHARS, Failure, failure_of
+from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardGivenUp, ShardsOwned
 from actorkit.wire.codec import Codec
 
 

@@ -8,7 +8,8 @@ import pytest
 
 from actorkit.journal.protocols import Store
 from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
-from actorkit.testing.contract.journal import JournalSpec, MakeStore
+from actorkit.testing.contract.journal import JournalSpec
+from actorkit.testing.contract.kit import MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 from actorkit.testing.simulation.loop import SimulatedLoop
 from actorkit.testing.simulation.randomness import stream

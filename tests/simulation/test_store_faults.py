@@ -11,7 +11,7 @@ from actorkit.errors import AppendUncertain, JournalFailed, JournalUnavailable
 from actorkit.journal.partitioned.partition import crossings_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Refused, Settlement, StoredSnapshot
-from actorkit.testing.contract.journal import owing, some_append, take_shards
+from actorkit.testing.contract.kit import owing, some_append, take_shards
 from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
 from actorkit.testing.simulation.store import StoreConnection
 

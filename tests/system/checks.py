@@ -23,11 +23,12 @@ from actorkit.queries.entities import count_entities, find_entities, read_timeli
 from actorkit.queries.messages import pending_calls, rejected_messages
 from actorkit.queries.replaying import Replayer
 from actorkit.queries.run_timeline import read_run
-from actorkit.queries.runs import RunFilter, count_runs, matching_runs
+from actorkit.queries.runs import count_runs, matching_runs
 from actorkit.readmodel import at_least
 from actorkit.schedules import list_schedules
 from actorkit.workers import read_pool
 from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.listing import RunFilter
 from actorkit.workflow.storage.pause_list import paused_workflows
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.system import application as app

@@ -8,7 +8,7 @@ import pytest
 from actorkit.errors import JournalUnavailable
 from actorkit.persistence.records import decode_metadata
 from actorkit.projection.causal import CausalReader
-from actorkit.projection.reading import Cursor
+from actorkit.projection.cursors import Cursor
 from actorkit.projection.transactions import TransactionMerger
 from actorkit.transactions.shares import transaction_id
 from tests.support.tiers import slow

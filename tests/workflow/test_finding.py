@@ -10,7 +10,8 @@ import pytest
 from actorkit import ActorSystem, Rejected, Run, step, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.journal.memory import MemoryJournal
-from actorkit.queries.runs import RunFilter, matching_runs
+from actorkit.queries.runs import matching_runs
+from actorkit.workflow.storage.listing import RunFilter
 from tests.support.waiting import until
 
 

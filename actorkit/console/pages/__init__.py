@@ -20,8 +20,6 @@ from actorkit.console.pages import (
     workflow_pauses,
 )
 
-__all__ = ["ROUTES"]
-
 ROUTES: Final = [
     *overview.ROUTES,
     *search.ROUTES,

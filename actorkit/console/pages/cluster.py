@@ -13,8 +13,6 @@ from actorkit.journal.parts import parts_of
 from actorkit.operations.members import MemberView, members_of
 from actorkit.queries.cluster import drain_node
 
-__all__ = ["ROUTES"]
-
 _SHARDS_DRAWN_MAX: Final = 1_024
 _COLOURS: Final = 6
 

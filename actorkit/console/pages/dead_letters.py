@@ -13,8 +13,6 @@ from actorkit.console.rendering import url
 from actorkit.console.source import first_of
 from actorkit.queries.messages import failing_messages, rejected_messages, resolve_rejected
 
-__all__ = ["ROUTES"]
-
 _ROWS: Final = 50
 
 

@@ -28,8 +28,6 @@ from actorkit.transactions.history import TransactionSummary
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = ["ROUTES"]
-
 _ROWS: Final = 50
 _EVENTS: Final = 20
 _LATER_EVENTS: Final = 2

@@ -16,8 +16,6 @@ from actorkit.limits.control import LimitControl
 from actorkit.limits.entity import LimitEntity
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 
-__all__ = ["ROUTES"]
-
 _ROWS: Final = 50
 
 

@@ -25,8 +25,6 @@ from actorkit.schedules import ScheduleStatus
 from actorkit.workers import PoolStatus
 from actorkit.workflow.model.state import Phase
 
-__all__ = ["ROUTES"]
-
 T = TypeVar("T")
 
 _FINDINGS_MAX: Final = 100

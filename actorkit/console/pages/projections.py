@@ -12,8 +12,6 @@ from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.rendering import url
 from actorkit.operations.partitions import surveyed
 
-__all__ = ["ROUTES", "database_of"]
-
 
 async def projections(page: Page) -> web.Response:
     return page.render("projections.html", databases=await page.source.projections.get())

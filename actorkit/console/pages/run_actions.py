@@ -20,13 +20,10 @@ from actorkit.ids import PersistenceId
 from actorkit.queries import run_actions
 from actorkit.queries.run_signals import AwaitedSignal, awaited_signals, encode_signal
 from actorkit.queries.run_timeline import read_run
-from actorkit.queries.runs import newest_runs
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
 from actorkit.workflow.storage.entity import RunEntity
-from actorkit.workflow.storage.listing import PHASES
+from actorkit.workflow.storage.listing import PHASES, newest_runs
 from actorkit.workflow.storage.stored_state import stored_state
-
-__all__ = ["ROUTES"]
 
 _RUNS_MAX: Final = 5_000
 _NAMES_MAX_CHARS: Final = 1 << 19

@@ -17,16 +17,13 @@ from actorkit.journal.protocols import Store
 from actorkit.queries.messages import pending_calls
 from actorkit.queries.run_activity import live_activity, stored_activity
 from actorkit.queries.run_timeline import TimelineEntry, find_transaction, read_run
-from actorkit.queries.runs import RunFilter, newest_runs
 from actorkit.queries.step_arguments import StepArguments, step_arguments
 from actorkit.queries.values import decoded, microseconds_of
 from actorkit.transactions.history import read_transaction
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.failures import EXHAUSTED
 from actorkit.workflow.model.state import OPEN_PHASES, Phase, RunState
-from actorkit.workflow.storage.listing import PHASES, ListedRun
-
-__all__ = ["ROUTES", "by_attributes", "filter_of", "query_of"]
+from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, newest_runs
 
 _ROWS: Final = 50
 _ENTRIES: Final = 200

@@ -12,8 +12,6 @@ from actorkit.console.rendering import url
 from actorkit.console.source import first_of
 from actorkit.schedules import Schedule, list_schedules, read_schedule
 
-__all__ = ["ROUTES"]
-
 _ROWS: Final = 50
 
 

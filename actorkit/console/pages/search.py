@@ -13,9 +13,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.operations.partitions import is_missing
 from actorkit.queries.entities import find_entities, stream_types, version_at, workflow_names
 from actorkit.queries.lineage import read_lineage, why_not_found
-from actorkit.queries.runs import RunFilter, newest_runs
-
-__all__ = ["ROUTES"]
+from actorkit.workflow.storage.listing import RunFilter, newest_runs
 
 _SHOWN_MAX: Final = 10
 

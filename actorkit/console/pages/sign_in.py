@@ -13,8 +13,6 @@ from actorkit.console.rendering import ROOT
 from actorkit.operations.access import is_token, operator_token
 from actorkit.operations.sessions import SESSION_S
 
-__all__ = ["ROUTES"]
-
 _log = structlog.get_logger("actorkit.console")
 _NAME_MAX_CHARS: Final = 64
 

@@ -9,8 +9,6 @@ from aiohttp import web
 from actorkit.console.page import Page, PageError, Route
 from actorkit.queries.lineage import read_lineage, why_not_found
 
-__all__ = ["ROUTES"]
-
 _EVENTS_MAX: Final = 500
 
 

@@ -18,8 +18,6 @@ from actorkit.persistence.history import plain
 from actorkit.queries.entities import TimelineEvent, timeline_events, version_at
 from actorkit.queries.what_if import Edit, checked_edits, what_if
 
-__all__ = ["ROUTES"]
-
 _EVENTS: Final = 15
 _URL_MAX_CHARS: Final = 6_000
 """aiohttp accepts request lines of up to 8,190 bytes, and the sign-in page wraps the URL in its own."""

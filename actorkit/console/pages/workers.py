@@ -10,8 +10,6 @@ from actorkit.console.page import Page, PageError, Route
 from actorkit.console.source import CHECKED_MAX, POOL_ROWS
 from actorkit.workers import read_pool
 
-__all__ = ["ROUTES"]
-
 
 async def pools(page: Page) -> web.Response:
     found = await page.source.pools.get()

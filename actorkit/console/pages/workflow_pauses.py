@@ -10,8 +10,6 @@ from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.rendering import url
 from actorkit.queries.operators import pausable_workflows
 
-__all__ = ["ROUTES"]
-
 
 async def act(page: Page) -> web.Response:
     store, name, action = page.source.store, page.text("workflow"), page.text("action")

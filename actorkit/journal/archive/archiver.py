@@ -29,18 +29,6 @@ from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.removal import gaps_in
 from actorkit.logs import get_logger
 
-__all__ = [
-    "AGE_MIN",
-    "KEEP_REPLACED",
-    "ArchiveResult",
-    "Cutoff",
-    "archive_journal",
-    "archive_of",
-    "check_archive",
-    "move_archive",
-    "segments_of",
-]
-
 _log = get_logger("actorkit.journal")
 
 _T = TypeVar("_T")

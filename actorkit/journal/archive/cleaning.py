@@ -31,8 +31,6 @@ from actorkit.journal.archive.sharing import SILENCE_S, Mark
 from actorkit.journal.protocols import Store
 from actorkit.journal.removal import gaps_in
 
-__all__ = ["Cleaner", "Cleanup"]
-
 _NOTES: Final = "notes/replaced"
 _SEGMENTS_AT_ONCE: Final = 1_000
 _REPORTED_MAX: Final = 20

@@ -19,8 +19,6 @@ from actorkit.journal.archive.segments import SegmentName, check_installed, deco
 from actorkit.journal.records import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = ["ArchiveFiles", "SegmentMissing", "SegmentUnreadable"]
-
 _T = TypeVar("_T")
 _SIZE_MAX_BYTES: Final = 1 << 31
 

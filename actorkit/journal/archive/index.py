@@ -16,8 +16,6 @@ from typing import Any, NamedTuple, Protocol
 
 from actorkit.journal.records import Recorded
 
-__all__ = ["ArchiveIndex", "Block", "Segment", "StreamEntry", "TableSize", "without_mark"]
-
 
 class Segment(NamedTuple):
     """One file of the archive, with the records of a shard from position ``first`` to ``last``."""

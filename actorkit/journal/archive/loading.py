@@ -22,8 +22,6 @@ from actorkit.journal.archive.segments import blocks_in, decode_block
 from actorkit.journal.records import Recorded
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = ["LOCATION_VARIABLE", "Loader", "Substitute"]
-
 LOCATION_VARIABLE: Final = "ACTORKIT_ARCHIVE"
 """The environment variable that makes one process read the archive from another location."""
 

@@ -10,8 +10,6 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["Bucket", "is_endpoint", "parse_location"]
-
 _SCHEME: Final = re.compile(r"([A-Za-z][\w+.-]+):/")
 _BUCKET: Final = re.compile(r"[\w.-]+", re.ASCII)
 _ENDPOINT: Final = re.compile(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", re.ASCII)

@@ -24,8 +24,6 @@ from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import EventReader, parts_of
 from actorkit.journal.records import UNDECIDED, AskedKey, EventPage, Recorded, Skimmed, StreamStart
 
-__all__ = ["ArchivedLog", "DatabaseLog", "NeedsArchive", "without_archive"]
-
 _PAGE_MAX_BYTES: Final = 4 << 20
 
 

@@ -20,8 +20,6 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import gaps_in
 from actorkit.journal.settings import ArchiveSettings
 
-__all__ = ["ArchiveReader", "find_archive"]
-
 _BLOCKS_AT_ONCE_MAX: Final = 8
 
 

@@ -21,8 +21,6 @@ from obstore.store import S3Store
 from actorkit.errors import ConfigurationError
 from actorkit.journal.archive.locations import Bucket, is_endpoint
 
-__all__ = ["S3Storage"]
-
 _RETRIES: Final = 3
 _VARIABLES: Final = {
     "access_key_id": ("AWS_ACCESS_KEY_ID",),

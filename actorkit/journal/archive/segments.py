@@ -24,21 +24,6 @@ from actorkit.errors import ConfigurationError, JournalCorrupt
 from actorkit.journal.archive.index import Segment, StreamEntry
 from actorkit.journal.records import Recorded
 
-__all__ = [
-    "SegmentName",
-    "TypeTotals",
-    "blocks_in",
-    "check_installed",
-    "decode_block",
-    "decode_segment",
-    "decode_summary",
-    "encode_segment",
-    "encode_version",
-    "fingerprint",
-    "has_name",
-    "record_bytes",
-]
-
 MAGIC: Final = b"actorkit segment 1\n"
 _BLOCK_BYTES: Final = 64 << 10
 """The uncompressed size at which a block ends. Recovering one entity decodes a whole block in each of its segments."""

@@ -19,8 +19,6 @@ from typing import Final, NamedTuple
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive.files import ArchiveFiles, SegmentMissing
 
-__all__ = ["SILENCE_S", "Mark", "Sharing"]
-
 SILENCE_S: Final = 30 * 86_400
 """How long another instance's marker file may go without renewal before it is deleted. This applies only to markers
 with this journal's path or database name. They come from a clone, or from this journal before a restore or fail-over.

@@ -8,23 +8,6 @@ from typing import Final
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Append, Outdated, Row
 
-__all__ = [
-    "CHANNEL_MAX_BYTES",
-    "CHANNEL_MAX_CALLS",
-    "INT64_MAX",
-    "NUMBER_BITS",
-    "SHARDS_DEFAULT",
-    "STARTS_MAX_BYTES",
-    "check_finished",
-    "first_calls",
-    "leaves_record",
-    "note_run",
-    "outdated",
-    "refusals",
-    "runs_after",
-    "shards_of_new",
-]
-
 NUMBER_BITS: Final = 12
 """The low bits of a message's number hold its index in its append: the number is ``position << 12 | index``."""
 CHANNEL_MAX_CALLS: Final = 64

@@ -23,17 +23,6 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
 
-__all__ = [
-    "FEATURES_OFFSET",
-    "FeatureMarker",
-    "Heartbeats",
-    "check_stopped",
-    "check_supported",
-    "features_in",
-    "lacks_of",
-    "meta_name",
-]
-
 FEATURES_OFFSET: Final = 1000
 
 Heartbeats: TypeAlias = Mapping[str, int]

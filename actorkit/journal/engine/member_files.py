@@ -18,8 +18,6 @@ from urllib.parse import quote
 
 from actorkit._util.lock_files import close_file, fcntl, open_file
 
-__all__ = ["MemberFiles", "has_members", "status_if_free"]
-
 
 class MemberFiles:
     """The lock files that show which members of a journal are alive. Only one thread may use this object."""

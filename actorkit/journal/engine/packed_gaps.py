@@ -25,15 +25,6 @@ from actorkit.journal.protocols import Row, Store
 from actorkit.journal.records import GapPage, GapRow
 from actorkit.journal.removal import Gap
 
-__all__ = [
-    "WINDOW",
-    "all_rows",
-    "gaps_of_page",
-    "pack_gaps",
-    "window_of",
-    "with_packed",
-]
-
 _log = structlog.get_logger("actorkit.journal")
 
 WINDOW: Final = 8_192

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-__all__ = ["POSITION_BITS", "POSITION_MASK", "log_ranges"]
-
 POSITION_BITS: Final = 40
 """The number of bits of a position. The column ``record.log`` is ``shard << 40 | position``."""
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from itertools import islice
 
-__all__ = ["KnownShard", "KnownStream", "forget_oldest"]
-
 
 class KnownShard:
     """A shard's cached epoch and last position. ``state`` changes whenever another writer has changed the shard."""

@@ -12,8 +12,6 @@ from hashlib import blake2b
 from actorkit.journal.records import Append
 from actorkit.logs import get_logger
 
-__all__ = ["digest_of", "note_attributes", "warn_not_indexed"]
-
 _log = get_logger("actorkit.journal")
 
 

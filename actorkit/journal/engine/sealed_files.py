@@ -25,8 +25,6 @@ from actorkit._util.lock_files import fcntl
 from actorkit.journal.engine.member_files import MemberFiles, status_if_free
 from actorkit.logs import get_logger
 
-__all__ = ["SealedFiles", "sealed_files"]
-
 _log = get_logger("actorkit.cluster")
 _HINT: Final = (
     "If this process crashes, the others wait for its lease to expire. "

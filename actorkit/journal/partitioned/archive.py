@@ -24,7 +24,6 @@ from actorkit.journal.records import GapPage, GapRow, Recorded
 if TYPE_CHECKING:
     from actorkit.journal.partitioned.store import PartitionedStore
 
-__all__ = ["PartitionedArchiveIndex", "PartitionedGapTables"]
 
 _T = TypeVar("_T")
 

@@ -8,8 +8,6 @@ from typing import Final, Generic, TypeVar
 
 from actorkit.journal.partitioned.partition import Partition
 
-__all__ = ["Batcher"]
-
 _T = TypeVar("_T")
 
 _BATCH_MAX: Final = 500

@@ -17,8 +17,6 @@ from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.partitioned.partition import Partition, crossings_of
 from actorkit.journal.protocols import Store
 
-__all__ = ["Outages", "PerPartition", "home_of", "in_partition", "own_generation"]
-
 T = TypeVar("T")
 
 _TICK_S: Final = 0.02

@@ -24,8 +24,6 @@ from actorkit.journal.partitioned.partitions import Partitions, together
 from actorkit.journal.parts import StoreParts
 from actorkit.journal.records import Append, Promise
 
-__all__ = ["PartitionedPromises"]
-
 _RESOLVE_S: Final = 1.5
 """How long newly acquired shards wait for a deciding partition that is not known to be stalled."""
 _RETRY_S: Final = 1.0

@@ -11,7 +11,6 @@ from actorkit.journal.protocols import Store
 if TYPE_CHECKING:
     from actorkit.journal.partitioned.store import PartitionedStore
 
-__all__ = ["by_partition", "generations", "partition_count", "router_of"]
 
 _T = TypeVar("_T")
 

@@ -19,8 +19,6 @@ from actorkit.journal.partitioned.partitions import Partitions, together
 from actorkit.journal.parts import StoreParts
 from actorkit.journal.records import Acquired, Held, ShardStatus
 
-__all__ = ["PartitionedLeases"]
-
 _TRIES_MAX: Final = 5
 
 

@@ -25,8 +25,6 @@ from actorkit.journal.records import (
     StreamRow,
 )
 
-__all__ = ["PartitionedBrowser", "PartitionedRuns"]
-
 _T = TypeVar("_T")
 
 

@@ -27,8 +27,6 @@ from actorkit.journal.partitioned.partitions import Partitions, together
 from actorkit.journal.parts import StoreParts
 from actorkit.journal.records import Append, Due, DuePage, RefusedCall, Settlement
 
-__all__ = ["PartitionedOutbox"]
-
 _INBOX: Final = -1
 """Stands for the sender's shard in the receipts and the mark of the inbox's messages, which lie at home."""
 

@@ -14,8 +14,6 @@ from actorkit.journal.notes import Note, first_key
 from actorkit.journal.parts import Crossings, StoreParts, parts_of
 from actorkit.journal.protocols import Store
 
-__all__ = ["MISSING", "Partition", "Work", "crossings_of", "required"]
-
 _T = TypeVar("_T")
 Work: TypeAlias = Callable[[StoreParts], Awaitable[_T]]
 

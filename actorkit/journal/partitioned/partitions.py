@@ -12,8 +12,6 @@ from actorkit.ids import shard_of
 from actorkit.journal.partitioned.partition import MISSING, Partition, Work
 from actorkit.journal.parts import StoreParts
 
-__all__ = ["Partitions", "partial_reads", "together"]
-
 _T = TypeVar("_T")
 _R = TypeVar("_R")
 

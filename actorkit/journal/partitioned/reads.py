@@ -23,8 +23,6 @@ from actorkit.journal.records import (
     StreamStart,
 )
 
-__all__ = ["PartitionedLog", "PartitionedRecent", "PartitionedRemovals", "PartitionedSnapshots"]
-
 
 class PartitionedRecent:
     """The ``EventReader`` that never waits for the archive."""

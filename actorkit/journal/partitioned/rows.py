@@ -17,7 +17,6 @@ from actorkit.journal.records import Row
 if TYPE_CHECKING:
     from actorkit.journal.partitioned.store import PartitionedStore
 
-__all__ = ["PartitionedRows", "next_gaps"]
 
 _R = TypeVar("_R", bound=Row)
 

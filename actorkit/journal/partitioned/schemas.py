@@ -10,8 +10,6 @@ from typing import Final
 from actorkit.journal.partitioned.partitions import Partitions, together
 from actorkit.journal.records import Feature, StoredForms
 
-__all__ = ["MARKED_EVERYWHERE", "PartitionedSchemas"]
-
 MARKED_EVERYWHERE: Final[frozenset[Feature]] = frozenset({"archive", "packing"})
 """The features whose marks make a partition's reads slower. All partitions but home have the other marks from the
 start, so that a feature's first use needs only home.

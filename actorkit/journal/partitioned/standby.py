@@ -10,8 +10,6 @@ from actorkit.journal.partitioned.partition import required as present
 from actorkit.journal.partitioned.partitions import together
 from actorkit.journal.records import StandbyState
 
-__all__ = ["PartitionedStandby"]
-
 
 class PartitionedStandby:
     """Reads and sets whether the partitions require synchronous standbys."""

@@ -27,8 +27,6 @@ from actorkit.journal.parts import OwnParts
 from actorkit.journal.records import Append, AppendResult, Capabilities, Conflict, Refused
 from actorkit.journal.store import ComposedStore
 
-__all__ = ["PartitionedStore"]
-
 
 class PartitionedStore(ComposedStore):
     """A ``Store`` over several stores that have ``Crossings``. It may be opened again after ``close``."""

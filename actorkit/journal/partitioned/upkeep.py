@@ -13,8 +13,6 @@ from actorkit.journal.notes import Note
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
 
-__all__ = ["keep_probing", "keep_sweeping"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 _PROBE_S: Final = 0.5

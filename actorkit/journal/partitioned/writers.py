@@ -14,8 +14,6 @@ from actorkit.journal.records import Append
 from actorkit.journal.settings import WriterSettings
 from actorkit.journal.writer import GroupCommit
 
-__all__ = ["PartitionWriters", "Writer", "writer_for", "writers_by_shard"]
-
 
 class PartitionWriters:
     """The writers of all partitions. The attributes are those of ``GroupCommit``, for all of them together."""

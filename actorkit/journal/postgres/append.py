@@ -30,8 +30,6 @@ from actorkit.journal.postgres.run_attributes import has_attribute_table
 from actorkit.journal.records import ANY, Append, Appended, AppendResult, Refused
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["FUNCTIONS", "PostgresAppender", "append_function"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 _WAITING_MAX: Final = 64

@@ -16,8 +16,6 @@ from actorkit.journal.postgres.migrations import TABLES
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import DELETED_TYPE, Recorded
 
-__all__ = ["PostgresArchiveIndex"]
-
 _STREAM: Final = "(SELECT id FROM stream WHERE name = $1)"
 _BLOCKS: Final = f"""
     SELECT (SELECT location FROM archive), (SELECT name FROM segment WHERE shard = archived.shard AND last = segment),

@@ -12,8 +12,6 @@ from actorkit.journal.postgres.log import IS_DELETED, recorded
 from actorkit.journal.postgres.runs import run_of
 from actorkit.journal.records import Backlog, PendingRow, Recorded, RunEntry, RunSearch, StreamRow
 
-__all__ = ["PostgresBrowser"]
-
 _TYPE_OF: Final = "SELECT substring(name FOR position('/' IN name) - 1) FROM stream"
 _COUNT_STREAMS: Final = f"""
     WITH RECURSIVE types(type) AS (

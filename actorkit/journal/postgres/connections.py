@@ -21,8 +21,6 @@ from actorkit._postgres.session import NOT_DURABLE, Session, failed_check
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = ["Connections", "Contradiction", "Database", "Unstorable"]
-
 _T = TypeVar("_T")
 
 _PATIENCE_S: Final = 0.1

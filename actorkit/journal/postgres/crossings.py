@@ -20,8 +20,6 @@ from actorkit.journal.postgres.plan import Plan
 from actorkit.journal.postgres.promises import PROMISE_PARAMETERS, STORE_PROMISES
 from actorkit.journal.records import Acquired, ShardStatus
 
-__all__ = ["FUNCTIONS", "TABLES", "PartitionAppender", "PostgresCrossings"]
-
 TABLES: Final = """
 CREATE TABLE note(
     kind integer, shard integer, stream bytea, name bytea, number bigint, peer integer NOT NULL,

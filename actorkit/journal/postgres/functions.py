@@ -11,8 +11,6 @@ from typing import Final
 
 from actorkit.journal.postgres import append, gap_pages, inbox, leases, members, outbox, removal, schemas, snapshots
 
-__all__ = ["FUNCTIONS"]
-
 FUNCTIONS: Final = "".join(
     part.FUNCTIONS for part in (members, leases, append, outbox, inbox, snapshots, schemas, removal, gap_pages)
 )

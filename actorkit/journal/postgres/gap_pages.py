@@ -11,8 +11,6 @@ from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.records import GapPage, GapRow
 
-__all__ = ["FUNCTIONS", "PostgresGapTables"]
-
 _PAGES: Final = """
     SELECT found.* FROM unnest($1::bigint[], $2::bigint[]) AS asked(low, high) CROSS JOIN LATERAL (
         SELECT first, epoch, bits FROM gap_page WHERE first BETWEEN low AND high ORDER BY first LIMIT $3) AS found

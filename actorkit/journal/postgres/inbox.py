@@ -10,8 +10,6 @@ from actorkit.journal.postgres.connections import Connections, Unstorable
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Posted, Taken
 
-__all__ = ["FUNCTIONS", "TAKE_IN_FUNCTION", "PostgresInbox"]
-
 _NAME_MAX: Final = 1100
 """An inbox row's type, id and command are each cut to this many characters when they are read. A cut name is then
 rejected as too long. A valid id has up to 1,024 bytes, and a SQL_ASCII database counts each byte as a character.

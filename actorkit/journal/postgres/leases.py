@@ -9,8 +9,6 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Acquired, Held, ShardStatus
 
-__all__ = ["FUNCTIONS", "PostgresLeases"]
-
 _STATUS: Final = """SELECT shard, coalesce((SELECT member FROM member WHERE member = owner), ''), shard.epoch, head
     FROM shard JOIN lease USING (shard) WHERE $1::integer[] IS NULL OR shard = ANY($1) ORDER BY shard"""
 

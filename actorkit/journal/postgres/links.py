@@ -12,8 +12,6 @@ from typing import Final
 from actorkit._postgres.driver import Connection, identifier
 from actorkit.ids import LINK_BYTES, LINK_MARK
 
-__all__ = ["IS_INDEXED", "LINKS", "READ_LINKED", "build_index"]
-
 _BLOCKING_MAX_RECORDS: Final = 100_000
 _LINK: Final = f"substr(metadata, length(metadata) - {LINK_BYTES - 1})"
 _HAS_LINK: Final = (

@@ -30,8 +30,6 @@ from actorkit.journal.records import (
     StreamStart,
 )
 
-__all__ = ["FROM_ARCHIVE_MARK", "IS_DELETED", "PostgresLog", "recorded"]
-
 _SELECT = """
     SELECT log, stream.name, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
     FROM record"""

@@ -14,8 +14,6 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Presence
 
-__all__ = ["FUNCTIONS", "PostgresMembers"]
-
 _HEARTBEAT: Final = "SELECT * FROM {schema}.announce($1, $2, $3, $4, $5) WHERE {guard}"
 
 FUNCTIONS: Final = """

@@ -12,8 +12,6 @@ from typing import Final
 from actorkit.journal.postgres.links import LINKS
 from actorkit.journal.postgres.old_nodes import OLD_NODES
 
-__all__ = ["REVISIONS", "STEPS", "TABLES"]
-
 
 def _copy_grants(tables: str, *, like: tuple[str, ...] = ("record",)) -> str:
     """Return SQL that copies privileges from the existing tables ``like`` to the new ``tables``.

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-__all__ = ["names_of_type", "stored_name", "stored_names"]
-
 
 def stored_name(text: str) -> bytes:
     """Encode a name for a query. A name that is not valid Unicode was never stored, and so matches no row."""

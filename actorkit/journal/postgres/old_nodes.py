@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["OLD_NODES"]
-
 OLD_NODES: Final = """
 CREATE FUNCTION reject_old_node() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE

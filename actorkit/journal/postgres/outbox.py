@@ -21,8 +21,6 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Due, DuePage, RefusedCall, Settlement
 
-__all__ = ["FUNCTIONS", "PostgresOutbox"]
-
 _READ_REJECTED: Final = (
     "SELECT id, sender, target, call, refusal, time_us FROM refused WHERE id > $1 ORDER BY id LIMIT $2"
 )

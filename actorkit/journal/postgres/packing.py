@@ -12,8 +12,6 @@ from typing import Any, Final, TypeAlias
 
 from actorkit.journal.records import Append, NewEvent
 
-__all__ = ["PackedHeads", "PackedRecords"]
-
 _BYTEA, _INT8, _INT4 = 17, 20, 23
 """The fixed OIDs of these built-in types."""
 _PAIR: Final = struct.Struct(">ii")

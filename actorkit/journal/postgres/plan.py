@@ -25,8 +25,6 @@ from actorkit.journal.records import (
     Row,
 )
 
-__all__ = ["Plan"]
-
 
 class Plan:
     """The results and the rows to store for a batch of appends, computed from the cached shards and streams.

@@ -24,8 +24,6 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Promise
 
-__all__ = ["CHECK_PROMISES", "PROMISE_PARAMETERS", "STORE_PROMISES", "PostgresPromises", "has_promises"]
-
 _TABLE_BYTES: Final = "SELECT pg_relation_size(to_regclass('promise')) FROM meta WHERE name = 'revision' AND value >= 9"
 """Returns no row if the journal lacks the table. The answer is never cached: another process may run the revision at
 any time, and a restore may undo it.

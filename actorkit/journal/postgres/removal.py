@@ -18,8 +18,6 @@ from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.postgres.schemas import PostgresSchemas
 from actorkit.journal.records import Gap, PendingOrigin, Recorded, Removal
 
-__all__ = ["FUNCTIONS", "PostgresRemovals"]
-
 _READ_GAPS: Final = f"""
     SELECT (found.last >> {POSITION_BITS})::integer, found.first & {POSITION_MASK}, found.last & {POSITION_MASK}, epoch
     FROM unnest($1::bigint[], $2::bigint[]) AS asked(after, until) CROSS JOIN LATERAL (

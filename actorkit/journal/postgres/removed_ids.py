@@ -8,8 +8,6 @@ from typing import Final
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.records import IdPage
 
-__all__ = ["PostgresRemovedIds"]
-
 _HAS_TABLE: Final = "SELECT to_regclass('removed_id') IS NOT NULL"
 
 _READ: Final = """

@@ -15,8 +15,6 @@ from actorkit.journal.postgres.run_attributes import has_attribute_table
 from actorkit.journal.postgres.schemas import PostgresSchemas
 from actorkit.journal.records import Row
 
-__all__ = ["PostgresRows"]
-
 
 class _Table(NamedTuple):
     """The SQL that copies one kind of row."""

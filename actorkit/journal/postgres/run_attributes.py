@@ -13,8 +13,6 @@ from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.postgres.runs import run_of
 from actorkit.journal.records import AttributedRun, RunKey
 
-__all__ = ["PostgresRunAttributes", "has_attribute_table"]
-
 _HAS_TABLE: Final = "SELECT to_regclass('run_attribute') IS NOT NULL"
 _RUNS_WITH: Final = """
     SELECT begun_us, stream FROM run_attribute

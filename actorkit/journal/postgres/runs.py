@@ -10,8 +10,6 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import RunEntry
 
-__all__ = ["PostgresRuns", "run_of"]
-
 _ACTIVE_RUNS: Final = """
     SELECT stream FROM unnest($1::integer[]) AS asked(shard) CROSS JOIN LATERAL (
         SELECT stream FROM run WHERE run.shard = asked.shard AND stream > $2 ORDER BY stream LIMIT $3) AS active

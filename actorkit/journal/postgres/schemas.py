@@ -13,8 +13,6 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import EventForm, Feature, StoredForms
 
-__all__ = ["FUNCTIONS", "PostgresSchemas"]
-
 _READ_SCHEMAS: Final = "SELECT type, event, version, form, release FROM form"
 _READ_RELEASES: Final = "SELECT digest, number FROM release"
 _FORGET_SCHEMAS: Final = "DELETE FROM form WHERE type = $1 AND ($2::bytea IS NULL OR event = $2) RETURNING version"

@@ -16,8 +16,6 @@ from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.journal.postgres.migrations import REVISIONS, STEPS
 from actorkit.journal.records import Feature
 
-__all__ = ["MOVED_PREFIX", "Opened", "PartitionFound", "Setup"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 _NAMES: Final = tuple(re.findall(r"CREATE (?:OR REPLACE )?(?:TABLE|FUNCTION) (\w+)", "".join(STEPS) + FUNCTIONS))

@@ -43,8 +43,6 @@ from actorkit.journal.records import Append, AppendResult, Capabilities, Feature
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.store import ComposedStore
 
-__all__ = ["SingleStore"]
-
 
 class _Rows(Protocol):
     async def read_rows(self, table: str, *, after: Row, limit: int) -> Sequence[Row]: ...

@@ -8,8 +8,6 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import names_of_type, stored_name
 from actorkit.journal.records import StoredSnapshot
 
-__all__ = ["FUNCTIONS", "PostgresSnapshots"]
-
 _READ_SNAPSHOTS: Final = """SELECT sequence, time_us, payload FROM snapshot
     WHERE stream = $1 AND ($2::bigint IS NULL OR sequence <= $2) AND ($3::bigint IS NULL OR time_us <= $3)
     ORDER BY sequence DESC LIMIT $4"""

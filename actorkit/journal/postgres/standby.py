@@ -18,8 +18,6 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.records import StandbyState
 
-__all__ = ["PostgresStandby", "check_possible", "set_requirement"]
-
 _TABLES: Final = ("shard", "due", "run")
 """The tables that get the trigger for requiring a synchronous standby. They are listed in the order in which an append
 locks them.

@@ -22,8 +22,6 @@ from actorkit.journal.settings import PostgresSettings
 if TYPE_CHECKING:
     from actorkit.journal.postgres.partitions.journal import PartitionedJournal
 
-__all__ = ["PostgresJournal"]
-
 
 class PostgresJournal(SingleStore):
     """A `Store` in one schema of a PostgreSQL database. It may be opened again after `close`.

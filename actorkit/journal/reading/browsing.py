@@ -16,8 +16,6 @@ from actorkit.journal.parts import Browser, parts_of
 from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
 from actorkit.journal.records import Backlog, PendingRow, RunSearch, StreamRow
 
-__all__ = ["PagingBrowser", "browser_of", "last_sequence"]
-
 _PAGE: Final = 1_000
 _DUE_MAX: Final = 100_000
 

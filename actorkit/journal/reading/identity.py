@@ -10,8 +10,6 @@ from hashlib import sha256
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 
-__all__ = ["has_lost_nothing", "identity_of", "is_journal", "journal_id"]
-
 
 def identity_of(store: Store) -> int:
     """Return the id that a journal shares with its backups, replicas and copies, as a signed 64-bit number."""

@@ -8,9 +8,6 @@ from actorkit.journal.parts import StreamScan, parts_of
 from actorkit.journal.protocols import Journal
 from actorkit.journal.records import ScannedStream
 
-__all__ = ["all_streams", "live_streams", "scan_streams"]
-
-
 _SCANNED_AT_ONCE: Final = 1_000
 
 

@@ -19,8 +19,6 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import IdPage
 
-__all__ = ["MemoryIdPages", "count_removals", "removal_counts"]
-
 _FINGERPRINT_BYTES, _ENTRY_BYTES = 6, 10
 _PAGE_ENTRIES_MAX: Final = 400
 _WRITES_MAX: Final = 20

@@ -17,8 +17,6 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.browsing import browser_of
 from actorkit.journal.records import AttributedRun, RunEntry, RunKey, RunSearch
 
-__all__ = ["Condition", "attribute_index", "search_runs", "with_attributes"]
-
 _PAGE_MIN: Final = 128
 _PAGE_MAX: Final = 2_048
 

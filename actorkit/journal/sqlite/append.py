@@ -44,8 +44,6 @@ from actorkit.journal.sqlite.runs import store_runs
 from actorkit.journal.sqlite.statements import insert_many
 from actorkit.logs import get_logger
 
-__all__ = ["SqliteAppender"]
-
 _log = get_logger("actorkit.journal")
 
 _RECORD = "record(log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)"

@@ -17,9 +17,6 @@ from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.log import MARK, SqliteLog
 from actorkit.journal.sqlite.statements import look_up
 
-__all__ = ["SqliteArchiveIndex"]
-
-
 _STREAM: Final = "(SELECT id FROM stream WHERE name = ?1)"
 _BLOCKS: Final = f"""
     SELECT (SELECT location FROM archive), name, last, start, archived.size_bytes, checksum

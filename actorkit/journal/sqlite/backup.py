@@ -21,8 +21,6 @@ from actorkit.journal.sqlite.files import replacing, sync
 from actorkit.journal.sqlite.setup import check_schema, connect_read_only, stored_schema
 from actorkit.journal.sqlite.upgrade import is_open_elsewhere, outdated_schema
 
-__all__ = ["archive_location", "back_up", "damage_in", "restore"]
-
 _POLL_S = 0.1
 _EPOCH_STEP = 1 << 16
 """The least amount by which a restore raises the epochs, in case the clock has been set back."""

@@ -18,8 +18,6 @@ from actorkit.journal.sqlite.links import READ_LINKED
 from actorkit.journal.sqlite.log import IS_DELETED
 from actorkit.journal.sqlite.setup import connect_read_only
 
-__all__ = ["SqliteBrowser"]
-
 T = TypeVar("T")
 
 _NEXT_STREAM: Final = "SELECT name FROM stream WHERE name >= ? ORDER BY name LIMIT 1"

@@ -14,8 +14,6 @@ from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.setup import touch
 from actorkit.logs import get_logger
 
-__all__ = ["Checkpointer"]
-
 _log = get_logger("actorkit.journal")
 
 

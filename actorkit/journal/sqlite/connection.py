@@ -18,8 +18,6 @@ from actorkit.journal.sqlite.errors import is_fatal, write_error
 from actorkit.journal.sqlite.setup import connect, prepare, touch
 from actorkit.logs import get_logger
 
-__all__ = ["WriterConnection", "inode_of"]
-
 T = TypeVar("T")
 _log = get_logger("actorkit.journal")
 

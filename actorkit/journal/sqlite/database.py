@@ -23,8 +23,6 @@ from actorkit.journal.sqlite.errors import read_error
 from actorkit.journal.sqlite.setup import touch
 from actorkit.journal.sqlite.writer import SqliteWriter
 
-__all__ = ["SqliteDatabase"]
-
 T = TypeVar("T")
 
 

@@ -12,8 +12,6 @@ import sqlite3
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, JournalFailed, JournalUnavailable
 
-__all__ = ["is_busy", "is_fatal", "no_lock", "read_error", "write_error"]
-
 _FATAL = frozenset(
     {
         "SQLITE_IOERR_FSYNC",

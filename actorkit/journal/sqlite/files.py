@@ -8,8 +8,6 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-__all__ = ["replacing", "sync"]
-
 
 @contextmanager
 def replacing(file: Path, *, like: Path) -> Generator[Path]:

@@ -16,21 +16,6 @@ from actorkit.errors import AppendUncertain, JournalCorrupt, JournalError, Journ
 from actorkit.journal.records import Append, Appended, AppendResult, Conflict, Fenced, Gone, Outdated, Refused
 from actorkit.journal.settings import SqliteSettings
 
-__all__ = [
-    "ANSWER_MAX_BYTES",
-    "FORMAT",
-    "HEADER_BYTES",
-    "Receipt",
-    "Setup",
-    "decode_batch",
-    "error_of",
-    "frame",
-    "frame_batch",
-    "length_of",
-    "receipt_of",
-    "results_of",
-]
-
 HEADER_BYTES: Final = 4
 ANSWER_MAX_BYTES: Final = 64 << 20
 """The maximum size of a reply from the append process. The limit detects stray text in the pipe: four bytes of text,

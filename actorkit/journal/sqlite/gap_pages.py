@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     # The append process imports this module, and needs none of the following.
     from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteGapTables", "overlaps_page"]
 
 _PAGES: Final = """
     WITH wanted(n, low, high) AS (VALUES {wanted})

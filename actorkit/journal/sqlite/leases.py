@@ -9,8 +9,6 @@ from collections.abc import Mapping, Sequence
 from actorkit.journal.records import Acquired, Held, ShardStatus
 from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteLeases"]
-
 _OWNERS = "shard JOIN lease USING (shard) LEFT JOIN member ON member.member = lease.owner"
 _STATUS = f"""SELECT json_group_array(json_array(shard, coalesce(member, ''), epoch, head)) FROM {_OWNERS}
     WHERE ?1 IS NULL OR shard IN (SELECT value FROM json_each(?1))"""  # noqa: S608 - our own constant

@@ -14,8 +14,6 @@ from typing import Final
 from actorkit.ids import LINK_BYTES, LINK_MARK
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 
-__all__ = ["LINKS", "READ_LINKED", "index_newest"]
-
 _WITH_ORIGIN: Final = b"\x97"
 """The first byte of a record's metadata if it contains an ``Origin`` (a call's context and cause). All other metadata
 starts with a lower byte.

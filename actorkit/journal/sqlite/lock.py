@@ -29,8 +29,6 @@ from pathlib import Path
 
 from actorkit._util.lock_files import close_file, fcntl, open_file
 
-__all__ = ["FileLock"]
-
 _FAIRNESS_S = 0.001
 """How long a process pauses when it bypasses a stuck ``_Turnstile``. Without the pause, it would always overtake the
 other processes that wait for the file lock.

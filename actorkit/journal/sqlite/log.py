@@ -36,8 +36,6 @@ from actorkit.journal.records import (
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.statements import KEYS_AT_ONCE, look_up
 
-__all__ = ["IS_DELETED", "MARK", "READ_EVENTS", "SqliteLog", "page_of", "starts_of"]
-
 _RANGE = "record.stream = start.stream AND sequence BETWEEN first AND first + ?3 - 1"
 READ_EVENTS = f"""
     WITH start(stream, first, head) AS MATERIALIZED (

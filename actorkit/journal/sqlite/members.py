@@ -9,8 +9,6 @@ from actorkit.journal.engine.member_files import MemberFiles
 from actorkit.journal.records import Presence
 from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteMembers"]
-
 _MEMBERS = "SELECT member, number, beats, record FROM member ORDER BY number"
 
 

@@ -31,8 +31,6 @@ from actorkit.journal.engine.features import FEATURES_OFFSET
 from actorkit.journal.sqlite.links import LINKS
 from actorkit.journal.sqlite.old_nodes import OLD_NODES
 
-__all__ = ["MIGRATIONS", "REVISIONS", "Migration", "Progress", "create_tables", "migrate", "newest_schema", "revise"]
-
 Progress: TypeAlias = Callable[[str, int, int], None]
 """A callback that reports progress. It receives a task's name, the amount done and the total. It may raise to abort the
 task.

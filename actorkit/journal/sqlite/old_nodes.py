@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["OLD_NODES"]
-
 _REJECT: Final = """BEGIN
     SELECT RAISE(ABORT, 'the journal uses features that this actorkit or its store lacks: upgrade this node')
     FROM meta WHERE name LIKE 'feature:%' AND (

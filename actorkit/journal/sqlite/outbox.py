@@ -23,8 +23,6 @@ from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.outbox_changes import set_due_times
 from actorkit.journal.sqlite.statements import look_up
 
-__all__ = ["FIND_DUE", "READ_CALLS", "DueRows", "SqliteOutbox", "find_parameters", "page_of"]
-
 _NOT_SKIPPED = "hex(stream) || '/' || hex(name) || lane NOT IN (SELECT value FROM json_each(?4))"
 FIND_DUE = f"""
     WITH kind(lane) AS (VALUES (0), (1)),

@@ -22,9 +22,6 @@ from actorkit.journal.engine.checks import NUMBER_BITS
 from actorkit.journal.records import Append, Settlement
 from actorkit.journal.sqlite.statements import insert_many, look_up
 
-__all__ = ["OutboxChanges", "set_due_times"]
-
-
 _Name: TypeAlias = tuple[int, str, str]
 """The key of a lane, ``(1, sender, target)``, or of a reminder, ``(0, stream, name)``."""
 _NONE: Final = -(1 << 63)

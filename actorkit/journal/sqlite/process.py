@@ -38,8 +38,6 @@ from actorkit.journal.sqlite.frames import (
 )
 from actorkit.logs import get_logger
 
-__all__ = ["AppendHelper", "AppendProcess"]
-
 _START_MAX_S = 30.0
 """The time that the append process may take to start on a busy machine. The writer thread appends meanwhile."""
 _LARGE_BATCH = 16

@@ -37,8 +37,6 @@ from actorkit.journal.sqlite.frames import (
 from actorkit.journal.sqlite.lock import FileLock
 from actorkit.logs import configure, get_logger
 
-__all__ = ["main"]
-
 _log = get_logger("actorkit.journal")
 
 

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     # The append process imports this module, and does not need the following.
     from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqlitePromises", "store_promises"]
 
 _READ: Final = """SELECT shard, 0, stream, body FROM promise
     WHERE shard IN (SELECT value FROM json_each(?)) AND (shard, stream) > (?, ?) ORDER BY shard, stream LIMIT ?"""

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from actorkit.journal.archive.reader import ArchiveReader
     from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteRemovals", "store_stream_starts"]
 
 _READ_GAPS: Final = f"""
     WITH wanted(n, after, until) AS (VALUES {{wanted}})

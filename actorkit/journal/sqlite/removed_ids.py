@@ -11,8 +11,6 @@ from typing import Final
 from actorkit.journal.records import IdPage
 from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteRemovedIds"]
-
 _READ: Final = """SELECT * FROM removed_id
     WHERE first IN (SELECT (SELECT max(first) FROM removed_id WHERE first <= value) FROM json_each(?)) ORDER BY first"""
 

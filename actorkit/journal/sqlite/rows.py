@@ -16,8 +16,6 @@ from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.gap_pages import SqliteGapTables
 from actorkit.journal.sqlite.links import index_newest
 
-__all__ = ["SqliteRows"]
-
 
 class _Table(NamedTuple):
     """The statements that copy one table."""

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     # The append process imports this module, and needs none of the following.
     from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteRunAttributes", "store_attributes"]
 
 _CLEAR: Final = "DELETE FROM run_attribute WHERE stream IN (SELECT column2 FROM (VALUES {wanted}))"
 _STORE: Final = """

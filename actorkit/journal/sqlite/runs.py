@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     # The append process imports this module, and needs none of the following.
     from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["ACTIVE_RUNS", "READ_RUNS", "SqliteRuns", "store_runs"]
 
 _STORE = """
     WITH wanted(n, stream, type, phase, step, begun_us, changed_us, tries, why, shard) AS (VALUES {wanted})

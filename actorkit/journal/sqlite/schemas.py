@@ -21,8 +21,6 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.records import EventForm, Feature, StoredForms
 from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteSchemas"]
-
 
 class SqliteSchemas:
     """The ``Schemas`` of a SQLite store. ``store`` is needed only to build the ``FeatureMarker``."""

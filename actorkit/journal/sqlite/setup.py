@@ -13,9 +13,6 @@ from actorkit.journal.engine.checks import shards_of_new
 from actorkit.journal.engine.features import FEATURES_OFFSET, features_in
 from actorkit.journal.sqlite.migrations import MIGRATIONS, REVISIONS, create_tables, newest_schema, revise
 
-__all__ = ["APPLICATION_ID", "check_schema", "connect", "connect_read_only", "prepare", "stored_schema", "touch"]
-
-
 APPLICATION_ID = 0x61_6B_6A_31
 """``akj1``: marks the file as a journal of actorkit."""
 _STATEMENTS_CACHED = 512

@@ -10,8 +10,6 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.records import StoredSnapshot
 from actorkit.journal.sqlite.database import SqliteDatabase
 
-__all__ = ["SqliteSnapshots"]
-
 _SNAPSHOTS_AT_ONCE = 256
 
 _READ_SNAPSHOTS = """SELECT stream, sequence, time_us, payload FROM snapshot

@@ -7,8 +7,6 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import chain
 
-__all__ = ["KEYS_AT_ONCE", "insert_many", "look_up"]
-
 KEYS_AT_ONCE = 512
 """The maximum number of keys that one statement looks up."""
 

@@ -40,8 +40,6 @@ from actorkit.journal.sqlite.snapshots import SqliteSnapshots
 from actorkit.journal.sqlite.upgrade import outdated_schema, upgrade
 from actorkit.journal.store import ComposedStore
 
-__all__ = ["SqliteJournal"]
-
 _SQLITE_OLDEST = (3, 37, 1)
 """The oldest supported SQLite. In older versions ``group_concat`` stops at a zero byte, so events could not be read
 back.

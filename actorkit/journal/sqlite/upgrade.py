@@ -24,8 +24,6 @@ from actorkit.journal.sqlite.migrations import MIGRATIONS, Progress, migrate, ne
 from actorkit.journal.sqlite.setup import connect_read_only, stored_schema
 from actorkit.logs import get_logger
 
-__all__ = ["is_open_elsewhere", "outdated_schema", "upgrade"]
-
 _log = get_logger("actorkit.journal")
 
 _TURN_MAX_S: Final = 3600.0

@@ -25,8 +25,6 @@ from actorkit.journal.sqlite.errors import no_lock
 from actorkit.journal.sqlite.lock import FileLock
 from actorkit.logs import get_logger
 
-__all__ = ["SqliteWriter"]
-
 T = TypeVar("T")
 _log = get_logger("actorkit.journal")
 

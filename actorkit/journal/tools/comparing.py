@@ -20,8 +20,6 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.journal.removal import Gap, Gaps, gaps_in, newest_origin
 
-__all__ = ["Lag", "lag_of", "lost_records"]
-
 _RECORDS_AT_ONCE: Final = 256
 
 

@@ -22,8 +22,6 @@ from actorkit.journal.protocols import Recorded, Row, Store
 from actorkit.journal.removal import gaps_in, last_records
 from actorkit.journal.tools.copy_tables import Read, differences, differs, maintenance_of, pages, rows_of
 
-__all__ = ["LogCopy"]
-
 _SAVE_EVERY_RECORDS: Final = 50_000
 _SHARDS_AT_ONCE: Final = 256
 

@@ -16,8 +16,6 @@ from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import Row, Store
 from actorkit.journal.tools.copy_tables import pages, rows_of
 
-__all__ = ["AdaptedOutbox", "last_id_in_use"]
-
 
 async def last_id_in_use(source: Store) -> int:
     """Return the highest dead-letter id that serves as the number of a message, or 0."""

@@ -14,8 +14,6 @@ from actorkit.errors import ConfigurationError, JournalCorrupt
 from actorkit.journal.parts import Maintenance, RowDeletion, parts_of
 from actorkit.journal.protocols import Row, Store
 
-__all__ = ["Read", "compare_table", "differences", "differs", "maintenance_of", "pages", "rows_of", "update_table"]
-
 Read: TypeAlias = Callable[[Row, int], Awaitable[Sequence[Row]]]
 """A function that reads rows. It takes the key after which to start, and the maximum number of rows."""
 

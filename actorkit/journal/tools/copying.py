@@ -27,8 +27,6 @@ from actorkit.journal.tools.copy_logs import LogCopy
 from actorkit.journal.tools.copy_outbox import AdaptedOutbox, last_id_in_use
 from actorkit.journal.tools.copy_tables import Read, compare_table, maintenance_of, pages, rows_of, update_table
 
-__all__ = ["copy_journal"]
-
 _TABLES: Final[dict[str, Row]] = {
     "message": (b"", b"", 0),
     "reminder": (b"", b""),

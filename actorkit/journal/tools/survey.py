@@ -31,8 +31,6 @@ from actorkit.journal.protocols import Recorded, Row, ShardStatus, Store
 from actorkit.journal.reading.run_search import attribute_index
 from actorkit.journal.removal import Gaps, gaps_in, newest_origin
 
-__all__ = ["FAULTS_MAX", "Survey", "retried", "survey"]
-
 _T = TypeVar("_T")
 
 _PAGE: Final = 2_000

@@ -16,8 +16,6 @@ from actorkit.journal.archive.archiver import Cutoff, archive_of, segments_of
 from actorkit.journal.archive.segments import decode_summary, record_bytes
 from actorkit.journal.protocols import Recorded, Store
 
-__all__ = ["TypeUsage", "Usage", "measure_usage"]
-
 _PAGE: Final = 2_000
 
 

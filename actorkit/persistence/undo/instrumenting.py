@@ -16,8 +16,6 @@ from functools import lru_cache
 from types import CodeType, FunctionType
 from typing import Any, Final
 
-__all__ = ["current", "instrumented", "is_instrumented", "syntax_of"]
-
 _PLACEHOLDER: Final = "<actorkit.persistence.undo>"
 """The constant that stands for ``current`` in the compiled code. A global name would need the user's namespace."""
 _CACHED_MAX: Final = 4096

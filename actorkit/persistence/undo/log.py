@@ -26,8 +26,6 @@ from actorkit.persistence.undo.purity import changes_implicitly
 from actorkit.serialization.fingerprint import is_own_module
 from actorkit.serialization.model_types import is_model
 
-__all__ = ["UndoLog"]
-
 _STEPS_MAX: Final = 1_000_000
 _SMALL_MAX: Final = 500
 """A container with at most this many elements is copied whenever a change has no cheaper inverse."""

@@ -12,8 +12,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.undo.log import UndoLog
 from actorkit.persistence.undo.purity import changes_implicitly, classes_in, may_change
 
-__all__ = ["UndoPolicy"]
-
 _CALLS_THAT_COPY = 100
 """After a rollback that needed the copy of a large container, this many calls of the type may make such copies.
 

@@ -19,8 +19,6 @@ from actorkit.persistence.undo.instrumenting import syntax_of
 from actorkit.serialization.fingerprint import is_own_module
 from actorkit.serialization.models import parts_of_type, type_info
 
-__all__ = ["changes_implicitly", "classes_in", "may_change"]
-
 Reached: TypeAlias = tuple[FunctionType, list[ast.AST], dict[str, Any]]
 
 _OPERATORS: Final = ("delattr", "delitem", "iadd", "iand", "iconcat", "imul", "ior", "isub", "ixor", "setitem")

@@ -17,8 +17,6 @@ from actorkit.testing.checkers.linearizability import EntityVerdict, check_linea
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.report import render
 
-__all__ = ["main"]
-
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Prints the verdict. Returns 0 if linearizable, 1 if not or if the search gave up, 2 if nothing was checked."""

@@ -18,8 +18,6 @@ import msgspec
 from actorkit.testing.checkers.history import Operation, Outcome, Violation
 from actorkit.testing.checkers.model import Model
 
-__all__ = ["Effect", "effects_of"]
-
 KEY_REUSED: Final = frozenset({"actorkit.idempotency-key-reused", "idempotency-key-reused"})
 
 

@@ -8,8 +8,6 @@ import msgspec
 
 from actorkit.testing.checkers.history import Violation
 
-__all__ = ["Reading", "check_growth", "check_limits"]
-
 _READINGS_MIN = 8
 
 

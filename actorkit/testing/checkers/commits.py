@@ -20,8 +20,6 @@ from actorkit.testing.checkers.contents import Contents, command_id_of, outcome_
 from actorkit.testing.checkers.history import Operation, Outcome, Violation, plain
 from actorkit.transactions.records import ID_PREFIX, TransactionRecord, is_transaction_id, record_in
 
-__all__ = ["Commit", "Commits", "Place", "stored_id", "stored_result"]
-
 _decode_reply: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 
 

@@ -19,8 +19,6 @@ from actorkit.journal.records import Promise
 from actorkit.journal.removal import Gap, gaps_in
 from actorkit.serialization.untyped import restored
 
-__all__ = ["Contents", "StoredOutcome", "command_id_of", "outcome_of", "read_contents"]
-
 _PAGE: Final = 1_000
 
 

@@ -20,8 +20,6 @@ import msgspec
 from actorkit._util.deprecation import deprecated
 from actorkit.errors import Overloaded, Rejected, Unavailable
 
-__all__ = ["History", "HistoryError", "Operation", "Outcome", "Recorder", "Violation", "plain"]
-
 _FORMAT: Final = 1
 _Calls: TypeAlias = Annotated[list[tuple[str, str, list[Any]]], msgspec.Meta(min_length=1)]
 

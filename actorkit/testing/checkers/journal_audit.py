@@ -28,8 +28,6 @@ from actorkit.testing.checkers.history import History, Operation, Outcome, Viola
 from actorkit.testing.checkers.shares import by_entity
 from actorkit.transactions.records import is_transaction_id
 
-__all__ = ["audit_journal", "check_acknowledged", "check_snapshots"]
-
 _KEYS_WINDOW_US: Final = 24 * 3600 * 1_000_000
 
 

@@ -23,8 +23,6 @@ from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.search import search
 from actorkit.testing.checkers.shares import SharesModel, by_entity
 
-__all__ = ["EntityVerdict", "Verdict", "check_entity", "check_linearizable"]
-
 _STEPS_MAX: Final = 500_000
 """Some 400 bytes of memory and 5 µs each, at most."""
 

@@ -22,8 +22,6 @@ from actorkit.testing.checkers.history import Outcome
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.search import SearchResult, Start, changes_nothing, ordered, search
 
-__all__ = ["WrongHistory", "minimise"]
-
 _WINDOWS: Final = (range(20, 100), range(4, 20))
 """The numbers of answers before the wrong one that are looked at one by one: far back, where that gives something
 short."""

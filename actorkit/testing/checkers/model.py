@@ -26,8 +26,6 @@ from typing import Protocol, TypeVar
 
 from actorkit.testing.checkers.history import Operation
 
-__all__ = ["Model"]
-
 S = TypeVar("S", bound=Hashable)
 
 

@@ -11,8 +11,6 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Mapping
 from typing import Any, Final, TypeVar, cast
 
-__all__ = ["PersistentMap"]
-
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V", bound=Hashable)
 

@@ -16,8 +16,6 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import read_past
 from actorkit.testing.checkers.history import Violation, plain
 
-__all__ = ["Seen", "check_converged", "check_seen", "read_published"]
-
 
 class Seen(msgspec.Struct, frozen=True):
     """One entry of a view, as one node showed it."""

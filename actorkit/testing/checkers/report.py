@@ -13,8 +13,6 @@ from actorkit.testing.checkers.history import Operation, Outcome, Violation
 from actorkit.testing.checkers.linearizability import EntityVerdict, Verdict
 from actorkit.testing.checkers.minimise import WrongHistory
 
-__all__ = ["render", "render_verdict"]
-
 _BAR_COLUMNS: Final = 24
 _VALUE_CHARS: Final = 120
 _STATES_SHOWN: Final = 3

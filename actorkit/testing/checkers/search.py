@@ -28,8 +28,6 @@ from actorkit.testing.checkers.attempts import Effect
 from actorkit.testing.checkers.history import Operation, Outcome
 from actorkit.testing.checkers.model import Model
 
-__all__ = ["SearchResult", "Start", "changes_nothing", "ordered", "search"]
-
 _STATES_KEPT = 16
 
 

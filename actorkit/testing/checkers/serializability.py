@@ -30,8 +30,6 @@ from actorkit.testing.checkers.history import History, Operation, Outcome, Viola
 from actorkit.testing.checkers.model import Model
 from actorkit.testing.checkers.shares import own_calls, share_of, step_of
 
-__all__ = ["check_serializable"]
-
 _Moment: TypeAlias = tuple[float, int]
 
 _EVER: Final[_Moment] = (float("-inf"), 0)

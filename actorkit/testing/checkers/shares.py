@@ -14,8 +14,6 @@ from actorkit.testing.checkers.attempts import KEY_REUSED
 from actorkit.testing.checkers.history import Operation, Outcome
 from actorkit.testing.checkers.model import Model
 
-__all__ = ["SharesModel", "by_entity", "own_calls", "share_of", "step_of"]
-
 
 def by_entity(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
     """Group the operations by entity. A transaction is listed at each of its entities, as that entity's share."""

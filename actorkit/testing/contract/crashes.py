@@ -50,8 +50,6 @@ from actorkit.journal.protocols import (
 from actorkit.testing.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, some_append
 from actorkit.testing.contract.promises import fulfilling, pending, promises_of, promising
 
-__all__ = ["CrashStore", "JournalCrashSpec"]
-
 CrashStore: TypeAlias = Callable[[Store], Awaitable[Store]]
 """Crashes the given store, so that it loses whatever a real crash could lose."""
 

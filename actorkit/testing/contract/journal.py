@@ -37,11 +37,8 @@ from actorkit.testing.contract.kit import (
     OWNER,
     SHARDS,
     MakeStore,
-    StoreSpec,
     outcome_of,
-    owing,
     some_append,
-    take_shards,
 )
 from actorkit.testing.contract.members import MemberSpec
 from actorkit.testing.contract.outbox import DueSpec
@@ -50,8 +47,6 @@ from actorkit.testing.contract.promises import PromiseSpec
 from actorkit.testing.contract.run_attributes import RunAttributeSpec
 from actorkit.testing.contract.runs import RunSpec
 from actorkit.testing.contract.shared import SharedSpec
-
-__all__ = ["JournalSpec", "MakeStore", "StoreSpec", "outcome_of", "owing", "some_append", "take_shards"]
 
 PAYLOADS = (
     *(bytes([byte]) for byte in range(256)),

@@ -22,8 +22,6 @@ from actorkit.journal.protocols import (
     Store,
 )
 
-__all__ = ["OWNER", "SHARDS", "MakeStore", "StoreSpec", "outcome_of", "owing", "some_append", "take_shards"]
-
 MakeStore: TypeAlias = Callable[[], Store]
 """A function that creates a store without opening it. All stores of one test must share the same data."""
 SHARDS: Final = 4

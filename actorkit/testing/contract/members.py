@@ -7,8 +7,6 @@ import pytest
 from actorkit.journal.protocols import Acquired, Appended, Fenced, Held, Store
 from actorkit.testing.contract.kit import OWNER, SHARDS, StoreSpec, some_append
 
-__all__ = ["MemberSpec"]
-
 OTHER = "node-2#b"
 
 

@@ -26,8 +26,6 @@ from actorkit.journal.protocols import (
 )
 from actorkit.testing.contract.kit import OWNER, SHARDS, StoreSpec, outcome_of, owing, some_append
 
-__all__ = ["DueSpec"]
-
 A, B, C = "pool/a", "pool/b", "pool/c"
 FIRST = 1 << 12
 """The number of the first message that the first record of a shard sends."""

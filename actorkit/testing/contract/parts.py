@@ -18,8 +18,6 @@ from actorkit.testing.contract.kit import OWNER, StoreSpec, some_append
 from actorkit.testing.faulty_journal import FaultyJournal
 from actorkit.testing.forwarding import ForwardingStore
 
-__all__ = ["PartsSpec", "present_parts"]
-
 
 def present_parts(store: object) -> set[str]:
     """Return the names of the parts that an open store has."""

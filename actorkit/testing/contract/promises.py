@@ -22,8 +22,6 @@ from actorkit.journal.protocols import (
 )
 from actorkit.testing.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, outcome_of, owing, some_append
 
-__all__ = ["PromiseSpec", "fulfilling", "pending", "promises_of", "promising"]
-
 _FIRST = (-1, "")
 B, C = Promise(1, 1, "pool/b", b"for b"), Promise(2, 1, "pool/c", b"for c")
 

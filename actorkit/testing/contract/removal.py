@@ -27,8 +27,6 @@ from actorkit.journal.records import DELETED_TYPE
 from actorkit.journal.removal import Gap, PendingOrigin, Removal, gaps_of
 from actorkit.testing.contract.kit import StoreSpec, outcome_of, owing, some_append, take_shards
 
-__all__ = ["RemovalSpec"]
-
 A, B = "pool/a", "pool/b"
 _FIRST = PendingOrigin(-1, "", 0)
 

@@ -14,8 +14,6 @@ from actorkit.journal.records import RunKey, RunSearch, StreamOrigin
 from actorkit.testing.contract.kit import StoreSpec, some_append
 from actorkit.testing.contract.runs import HELD, RUNNING, A, B, entry, noting
 
-__all__ = ["RunAttributeSpec", "attributed", "deleting"]
-
 
 def attributed(
     attributes: dict[str, str] | None, *, stream: str = A, time_us: int = 100, run: RunNote = RUNNING

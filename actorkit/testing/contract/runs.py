@@ -21,8 +21,6 @@ from actorkit.journal.protocols import (
 )
 from actorkit.testing.contract.kit import SHARDS, MakeStore, StoreSpec, owing, some_append
 
-__all__ = ["RunSpec"]
-
 A, B = "transfer/a", "transfer/b"
 RUNNING = RunNote("running", active=True)
 HELD = RunNote("held", active=True, step="Wallet.hold", tries=3, why="the step was renamed")

@@ -27,8 +27,6 @@ from actorkit.journal.protocols import (
 from actorkit.testing.contract.kit import OWNER, SHARDS, MakeStore, StoreSpec, owing, some_append, take_shards
 from actorkit.testing.contract.promises import fulfilling, pending, promises_of, promising
 
-__all__ = ["SharedSpec"]
-
 _ROUNDS = 25
 
 

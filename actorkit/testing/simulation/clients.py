@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from actorkit.node import ActorSystem
     from actorkit.testing.simulation.loop import SimulatedLoop
 
-__all__ = ["Client", "Door"]
 
 A = TypeVar("A", bound=PersistentActor[Any, Any])
 

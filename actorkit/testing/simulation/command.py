@@ -21,8 +21,6 @@ from actorkit.testing.simulation.faults import CATALOGUE
 from actorkit.testing.simulation.search import FailedSeed, search, shrunk, simulation_named
 from actorkit.testing.simulation.trial import Simulation, Tally
 
-__all__ = ["main"]
-
 _FAILURES_SHOWN = 50
 _KINDS_SHRUNK = 5
 _LINE_EVERY_S = 60.0

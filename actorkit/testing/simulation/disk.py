@@ -19,8 +19,6 @@ from actorkit.journal.notes import DECISION
 from actorkit.journal.protocols import Append, Conflict, Fenced, Recorded, Settlement, Store, StoredSnapshot
 from actorkit.journal.removal import Gaps
 
-__all__ = ["Disk", "Write", "without_waiting"]
-
 T = TypeVar("T")
 
 

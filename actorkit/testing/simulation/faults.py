@@ -13,9 +13,6 @@ import msgspec
 
 from actorkit.testing.simulation.randomness import stream
 
-__all__ = ["CATALOGUE", "Fault", "FaultKind", "FaultPlan", "swarm"]
-
-
 _LASTS_MAX_S = 10.0
 
 

@@ -32,8 +32,6 @@ from typing import Any, NamedTuple, TypeAlias
 
 from actorkit._util.bare_loop import Reach
 
-__all__ = ["Reached", "guarded"]
-
 _HARMLESS = frozenset(
     {
         *("_pytest", "pytest", "pluggy", "pytest_timeout", "xdist", "execnet", "hypothesis", "coverage", "unittest"),

@@ -14,8 +14,6 @@ from actorkit.testing.simulation.machines import Machines
 from actorkit.testing.simulation.node import Node
 from actorkit.testing.simulation.store import SimulatedStore
 
-__all__ = ["INJECTIONS", "Injector"]
-
 End: TypeAlias = Callable[[], None] | None
 
 _STEPS = 400

@@ -34,8 +34,6 @@ from actorkit.errors import SimulationEscape, SimulationStuck
 from actorkit.testing.simulation.process import MachineClock, Process, ProcessState, ScheduledCall
 from actorkit.testing.simulation.stalls import Stalls
 
-__all__ = ["SimulatedLoop"]
-
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 

@@ -17,8 +17,6 @@ from actorkit.testing.simulation.trace import WorldTrace
 if TYPE_CHECKING:
     from random import Random
 
-__all__ = ["Machines"]
-
 
 class Machines:
     """The parts of a world, on one loop and from one seed. ``World`` adds running, clients and findings."""

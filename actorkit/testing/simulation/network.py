@@ -21,7 +21,6 @@ from actorkit.testing.simulation.process import Process
 if TYPE_CHECKING:
     from random import Random
 
-__all__ = ["Network", "NetworkFaults", "NetworkSettings"]
 
 Receive = Callable[[str, bytes], None]
 """Called with the sender's address and the message."""

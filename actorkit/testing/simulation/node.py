@@ -28,7 +28,6 @@ from actorkit.workflow.attempt.dependencies import Override
 if TYPE_CHECKING:
     from random import Random
 
-__all__ = ["Node", "NodeSettings"]
 
 _REMOTING_PORT = 9080
 

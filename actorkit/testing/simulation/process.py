@@ -16,8 +16,6 @@ from enum import Enum
 from math import inf, nextafter
 from typing import Any
 
-__all__ = ["MachineClock", "Process", "ProcessState", "ScheduledCall"]
-
 WALL_START_US = 1_700_000_000_000_000
 
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 import random
 from hashlib import blake2b
 
-__all__ = ["SeededRandomness", "stream"]
-
 
 def stream(seed: int, name: str) -> random.Random:
     """Returns an independent random generator that is determined by `seed` and `name`."""

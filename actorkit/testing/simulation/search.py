@@ -26,7 +26,6 @@ from actorkit.testing.simulation.trial import Case, Finding, Result, Simulation,
 if TYPE_CHECKING:
     from multiprocessing.synchronize import Event
 
-__all__ = ["FailedSeed", "attempt", "search", "shrunk", "simulation_named"]
 
 _SEEDS_AT_ONCE = 8
 _AHEAD = 3

@@ -17,8 +17,6 @@ import msgspec
 from actorkit.testing.simulation.faults import Fault, FaultPlan
 from actorkit.testing.simulation.trial import Result, Trial
 
-__all__ = ["shrink"]
-
 S = TypeVar("S", bound=msgspec.Struct)
 
 _SHORTEST_S = 0.02

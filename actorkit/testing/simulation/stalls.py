@@ -12,8 +12,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["Stalls"]
-
 _CALLBACKS_MAX: Final = 500_000
 _PATIENCE: Final = 20
 """So many callbacks count as one while a timer may still end the wait."""

@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     import asyncio
     from random import Random
 
-__all__ = ["SimulatedStore", "StoreConnection", "StoreFaults", "StoreSettings", "connect"]
 
 Span = tuple[float, float]
 """The minimum and maximum of a delay, in seconds."""

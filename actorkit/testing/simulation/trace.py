@@ -9,8 +9,6 @@ from collections import deque
 from collections.abc import Callable
 from hashlib import blake2b
 
-__all__ = ["WorldTrace"]
-
 
 class WorldTrace:
     """Collects what the parts of a world note, each line with its virtual time."""

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from actorkit.testing.simulation.loop import SimulatedLoop
     from actorkit.testing.simulation.network import Network
 
-__all__ = ["SimulatedTransport", "TcpSettings"]
-
 
 class TcpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The behaviour of the simulated operating systems."""

@@ -17,8 +17,6 @@ import msgspec
 
 from actorkit.testing.simulation.faults import FaultPlan
 
-__all__ = ["Case", "Finding", "Result", "Simulation", "Tally", "Trial"]
-
 S = TypeVar("S", bound=msgspec.Struct)
 
 

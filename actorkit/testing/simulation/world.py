@@ -42,8 +42,6 @@ from actorkit.testing.simulation.process import Process
 from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import StoreSettings
 
-__all__ = ["World"]
-
 T = TypeVar("T")
 
 _POLL_S = 0.001

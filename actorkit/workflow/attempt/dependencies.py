@@ -17,17 +17,6 @@ from actorkit.logs import get_logger
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.model.failures import mark_permanent
 
-__all__ = [
-    "Dependencies",
-    "Dependency",
-    "Override",
-    "dependency",
-    "inject",
-    "injected_parameters",
-    "overrides_by_dependency",
-    "step_dependencies",
-]
-
 T = TypeVar("T")
 
 _log = get_logger("actorkit.workflow")

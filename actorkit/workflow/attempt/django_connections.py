@@ -9,8 +9,6 @@ from typing import Any, TypeVar
 
 from actorkit.logs import get_logger
 
-__all__ = ["call_with_django", "recover_django"]
-
 T = TypeVar("T")
 
 _log = get_logger("actorkit.workflow")

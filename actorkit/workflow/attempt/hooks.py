@@ -12,8 +12,6 @@ from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.workflow.attempt.scope import Attempt, current_attempt
 
-__all__ = ["StepAttempt", "StepHook", "await_with_hooks", "call_with_hooks", "hooks", "step_attempt", "step_hook"]
-
 T = TypeVar("T")
 
 

@@ -20,8 +20,6 @@ from actorkit.workflow.attempt.threads import StepThreads, step_threads
 from actorkit.workflow.attempt.work import FunctionCall
 from actorkit.workflow.settings import WorkflowSettings
 
-__all__ = ["StepServices", "invoke"]
-
 
 class StepServices(Protocol):
     """The part of ``RunServices`` that a step function needs."""

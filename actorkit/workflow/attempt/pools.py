@@ -13,21 +13,6 @@ from actorkit.persistence.kinds import COMMAND
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.attempt.scope import Claim
 
-__all__ = [
-    "POOL_TYPE",
-    "UNREACHABLE_LEASES",
-    "Attach",
-    "AttemptEnd",
-    "EndKind",
-    "Place",
-    "RejectedChannel",
-    "Report",
-    "StepCall",
-    "leave_messages",
-    "slot_wanted",
-    "why_unserved",
-]
-
 POOL_TYPE: Final = "actorkit.pool"
 UNREACHABLE_LEASES: Final = 5
 """A worker that is a member of the cluster loses a step when it has been out of reach for this many leases."""

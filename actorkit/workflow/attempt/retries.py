@@ -17,8 +17,6 @@ from actorkit.workflow.model.failures import permanent_cause
 from actorkit.workflow.model.texts import error_text, storable
 from actorkit.workflow.settings import WorkflowSettings
 
-__all__ = ["Failure", "Retry", "failure_of", "failure_on_worker", "next_delay_s", "step_failed"]
-
 _DAY_S: Final = 86_400
 _DELAYS_S: Final = 0.001, 365 * _DAY_S
 _RANGES: Final = {"first_s": _DELAYS_S, "max_s": _DELAYS_S, "factor": (1, 1_000), "jitter": (0, 1)}

@@ -10,8 +10,6 @@ import msgspec
 
 from actorkit.workflow.attempt.time_limit import TimeLimit
 
-__all__ = ["Attempt", "Claim", "current_attempt", "publisher", "under_key"]
-
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The data that an attempt needs to store its outcome in the user's database."""

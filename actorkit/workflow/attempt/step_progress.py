@@ -11,8 +11,6 @@ from actorkit.workflow.attempt.scope import current_attempt
 from actorkit.workflow.model.failures import mark_permanent
 from actorkit.workflow.output import decode_part, encode_part
 
-__all__ = ["last_progress", "progress", "shown_progress"]
-
 T = TypeVar("T")
 
 _PROGRESS_MAX_BYTES: Final = 4_096

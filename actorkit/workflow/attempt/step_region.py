@@ -6,8 +6,6 @@ from actorkit.errors import ConfigurationError
 from actorkit.sharding.region import Region
 from actorkit.workflow.attempt.dependencies import dependency
 
-__all__ = ["step_region"]
-
 
 @dependency
 async def step_region() -> Region:

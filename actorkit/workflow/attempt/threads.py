@@ -16,8 +16,6 @@ from actorkit.logs import get_logger
 from actorkit.workflow.attempt.django_connections import call_with_django
 from actorkit.workflow.attempt.scope import publisher
 
-__all__ = ["StepThreads", "in_thread", "step_threads"]
-
 T = TypeVar("T")
 
 _log = get_logger("actorkit.workflow")

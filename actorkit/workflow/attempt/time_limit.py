@@ -7,8 +7,6 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-__all__ = ["TimeLimit"]
-
 _CLEANUP_S: Final = 10.0
 """If an attempt keeps running after its cancellation, it is cancelled again at this interval."""
 

@@ -16,7 +16,6 @@ from actorkit.workflow.model.outcomes import decode_rejection
 if TYPE_CHECKING:
     from actorkit.journal.protocols import Store
 
-__all__ = ["StepTransaction", "transaction_of"]
 
 T = TypeVar("T")
 

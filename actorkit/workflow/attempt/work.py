@@ -20,22 +20,6 @@ from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.outcomes import Request, StepOutcome, decode_rejection
 from actorkit.workflow.model.step_names import transaction_label
 
-__all__ = [
-    "AnswerWait",
-    "ChildWait",
-    "FunctionCall",
-    "PartForwarding",
-    "Pooled",
-    "Slot",
-    "Step",
-    "Wait",
-    "Work",
-    "check_limits",
-    "compensating",
-    "run_rejection",
-    "scopes",
-]
-
 T = TypeVar("T")
 
 scopes: Final[ContextVar[tuple[object, ...]]] = ContextVar("actorkit_scopes", default=())

@@ -26,8 +26,6 @@ from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.listing import ListedRun, RunFilter, RunListing
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = ["Sweeper"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 _SWEEPS_MAX: Final = 10_000

@@ -39,8 +39,6 @@ from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["Retention"]
-
 T = TypeVar("T")
 
 _log = structlog.get_logger("actorkit.retention")

@@ -22,8 +22,6 @@ from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = ["Trimmer"]
-
 _RECORDS_AT_ONCE: Final = 100
 """The most records that retention removes in one transaction. Commands of other entities may have to wait for it."""
 _SMALL_BYTES: Final = 1 << 16

@@ -17,8 +17,6 @@ from actorkit.workflow.model.answers import REQUEST, unanswered
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, encode_checked_rejection
 from actorkit.workflow.model.rejections import as_rejection
 
-__all__ = ["Received", "Request", "request_type"]
-
 R = TypeVar("R")
 Q_co = TypeVar("Q_co", bound="Request[Any]", covariant=True)
 

@@ -13,8 +13,6 @@ from actorkit.workflow.function.step_inputs import request_of
 from actorkit.workflow.function.variables import ATOMS, Memory, attributes, class_of, is_constant
 from actorkit.workflow.model.outcomes import Request
 
-__all__ = ["Captures", "callers"]
-
 _FUNCTIONS_MAX: Final = 100
 
 

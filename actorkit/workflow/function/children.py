@@ -15,8 +15,6 @@ from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.model.outcomes import decode_rejection
 from actorkit.workflow.storage.calls import run_call, run_entity
 
-__all__ = ["Child"]
-
 
 class Parent(CallTarget, Protocol):
     """The members of the parent's ``FunctionExecution`` that a wait for a child uses."""

@@ -16,8 +16,6 @@ from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.step_inputs import VALUES_MAX
 from actorkit.workflow.function.variables import Snapshot
 
-__all__ = ["closure_call", "guarded", "result_encoding"]
-
 
 def closure_call(
     name: str,

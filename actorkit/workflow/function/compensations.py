@@ -18,7 +18,6 @@ from actorkit.workflow.model.texts import error_text, storable
 if TYPE_CHECKING:
     from actorkit.workflow.function.children import Child
 
-__all__ = ["Compensation", "Compensations", "compensation_reason"]
 
 _REASON_MAX_BYTES: Final = 64 * 1024
 """The reason travels to a worker in one message with the step's arguments."""

@@ -22,8 +22,6 @@ from actorkit._util.bare_loop import BareLoop, Reach
 from actorkit._util.nested_loops import current_loop, enter_loop, leave_loop
 from actorkit.workflow.function.generators import Generators
 
-__all__ = ["NEVER_US", "DeterministicLoop", "function_loop"]
-
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 

@@ -49,19 +49,6 @@ from actorkit.workflow.model.step_names import transaction_name
 from actorkit.workflow.model.texts import located_error_text
 from actorkit.workflow.storage.calls import run_entity, run_handler
 
-__all__ = [
-    "Ending",
-    "Failed",
-    "Follower",
-    "FunctionExecution",
-    "FunctionRejected",
-    "NonDeterminismError",
-    "Replaced",
-    "Returned",
-    "current_execution",
-    "leaves",
-]
-
 T = TypeVar("T")
 
 _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")

@@ -11,8 +11,6 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, TypeAlias
 from weakref import ref
 
-__all__ = ["Generators"]
-
 AnyGenerator: TypeAlias = AsyncGenerator[Any, Any]
 
 

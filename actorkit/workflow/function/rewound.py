@@ -10,8 +10,6 @@ from actorkit.workflow.attempt.work import Step
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.outcomes import StepOutcome
 
-__all__ = ["AfterRewind"]
-
 
 class AfterRewind:
     """Adapts a rewound run: holds back steps that need a new permit, and restores results of removed child runs."""

@@ -20,8 +20,6 @@ from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.outcomes import CANCELLED, TIME, StepOutcome
 from actorkit.workflow.model.texts import storable
 
-__all__ = ["Signals", "waiting_for"]
-
 _SLOTS_READ_MAX: Final = 50
 _SHOWN_MAX: Final = 20
 _WAKE_US: Final = 100_000

@@ -29,8 +29,6 @@ from uuid import UUID
 from actorkit.workflow.function.variables import Memory, class_of
 from actorkit.workflow.model.outcomes import Request, StepOutcome
 
-__all__ = ["VALUES_MAX", "Matcher", "fingerprint", "request_of"]
-
 _GENERATED: Final = re.compile(
     r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
     r"|\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d:\d\d)?",

@@ -22,20 +22,6 @@ from types import CellType, FunctionType, MemberDescriptorType, ModuleType, None
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
-__all__ = [
-    "ATOMS",
-    "Contents",
-    "Memory",
-    "Place",
-    "Snapshot",
-    "all_contents",
-    "attributes",
-    "class_of",
-    "is_constant",
-    "is_same",
-    "overwrite",
-]
-
 Contents: TypeAlias = list[Any] | set[Any] | dict[Any, Any]
 """A shallow copy of a sequence, a set or a dict, or the attributes of a dataclass or similar object as a dict."""
 

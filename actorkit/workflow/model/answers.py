@@ -15,8 +15,6 @@ from actorkit.errors import RunEnded, Unanswered
 from actorkit.workflow.events import Answered, PendingSignal
 from actorkit.workflow.model.outcomes import rejection_as_stored
 
-__all__ = ["REQUEST", "Receipt", "closing_answers", "request_id", "unanswered", "with_id"]
-
 REQUEST: Final = "request "
 """The prefix of a request's name as a signal and as a step. The name of its class follows."""
 

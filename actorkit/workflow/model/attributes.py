@@ -10,8 +10,6 @@ from collections.abc import Mapping
 from typing import Final, TypeAlias
 from uuid import UUID
 
-__all__ = ["FORK_OF", "PARENT", "AttributeValue", "checked_attributes", "merged", "without_links"]
-
 AttributeValue: TypeAlias = str | int | UUID | None
 
 PARENT: Final = "actorkit.parent"

@@ -14,8 +14,6 @@ import msgspec
 
 from actorkit.serialization.signatures import Signature
 
-__all__ = ["Beginning", "earlier_beginnings", "has_digest"]
-
 _VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
 """To recognize a repeated ``start``, this many older and newer workflow versions are tried."""
 

@@ -8,8 +8,6 @@ import msgspec
 
 from actorkit.ids import Origin, Trace
 
-__all__ = ["encode_cause", "trace_of_run"]
-
 _decode: Final = msgspec.msgpack.Decoder(tuple[str, Origin | None]).decode
 
 

@@ -16,8 +16,6 @@ from actorkit.errors import (
     ValueTooLarge,
 )
 
-__all__ = ["EXHAUSTED", "KEEPS_DYING", "KEEPS_INTERRUPTING", "mark_permanent", "permanent_cause"]
-
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
 """The prefix of the reason for holding a run, if one of its steps keeps crashing or stalling its node.
 

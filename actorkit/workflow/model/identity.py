@@ -14,8 +14,6 @@ from hashlib import blake2b
 
 from actorkit.workflow.events import Began
 
-__all__ = ["first_seed", "key_scope", "next_seed", "scopes_of", "step_key"]
-
 
 def first_seed(journal: str, stream: str, removals: int) -> int:
     """Return the random seed of a run's first history. It includes the journal's id, so outsiders cannot compute it."""

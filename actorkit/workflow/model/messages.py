@@ -16,20 +16,6 @@ from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.output import ChannelParts, Cut
 
-__all__ = [
-    "TOO_LONG",
-    "Activity",
-    "CancelledBefore",
-    "Expiry",
-    "ForkPlan",
-    "HistorySummary",
-    "RunProgress",
-    "RunStatus",
-    "SignalsFull",
-    "StaleExecution",
-    "summary_of",
-]
-
 TOO_LONG: Final = "its history has grown too long"
 
 

@@ -10,8 +10,6 @@ from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.kinds import COMMAND
 from actorkit.serialization.signatures import Signature
 
-__all__ = ["Observer", "run_continues", "run_ended"]
-
 
 class Observer(Protocol):
     """The commands that a run sends to its observers. A schedule or a limit becomes one by sending ``observe``."""

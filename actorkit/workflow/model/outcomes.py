@@ -13,22 +13,6 @@ from actorkit.errors import Rejected
 from actorkit.persistence.records import decode_outcome, encode_rejection
 from actorkit.serialization.encoding import CONTENT_MAX_BYTES, check_size
 
-__all__ = [
-    "CANCELLED",
-    "FORKED",
-    "GIVEN_MAX_BYTES",
-    "OVERTAKING",
-    "REWOUND",
-    "TIME",
-    "Request",
-    "StepOutcome",
-    "decode_outcomes",
-    "decode_rejection",
-    "encode_checked_rejection",
-    "encode_outcomes",
-    "rejection_as_stored",
-]
-
 TIME: Final = "time"
 """The name of the outcome that advances the workflow function's clock and fires its due timers."""
 CANCELLED: Final = "cancelled"

@@ -6,8 +6,6 @@ from typing import Final
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["check_name", "check_turn"]
-
 _NAME_MAX_CHARS: Final = 100
 _KEY_MAX_CHARS: Final = 256
 _PRIORITY_MAX: Final = 1_000_000

@@ -10,8 +10,6 @@ from typing import Final
 
 from actorkit.errors import Rejected
 
-__all__ = ["as_rejection", "treat_as_rejection"]
-
 _CONVERSIONS: Final[dict[type[BaseException], Callable[[BaseException], Rejected]]] = {}
 
 

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["RULES"]
-
 RULES: Final = 3
 """The replay rules of new runs. Raise the number when the engine makes the same function ask for other steps.
 

@@ -40,8 +40,6 @@ from actorkit.workflow.model.outcomes import decode_rejection
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.output import Cut, with_cut
 
-__all__ = ["OPEN_PHASES", "Phase", "RunState", "chained"]
-
 _WHY_MAX_CHARS: Final = 10_000
 
 

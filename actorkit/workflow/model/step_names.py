@@ -21,8 +21,6 @@ from typing import Any, Final
 from actorkit.persistence.calls import Call
 from actorkit.workflow.model.outcomes import StepOutcome
 
-__all__ = ["called", "is_transaction", "stored_label", "transaction_label", "transaction_name"]
-
 _TRANSACTION: Final = "atomically("
 _SNAPSHOT: Final = "snapshot("
 _OF: Final = " of ("

@@ -6,8 +6,6 @@ from pathlib import Path
 from traceback import extract_tb
 from typing import Final
 
-__all__ = ["error_text", "located_error_text", "storable"]
-
 _TEXT_MAX_CHARS: Final = 1_000
 _OWN_CODE: Final = str(Path(__file__).parents[2] / "_")[:-1]
 

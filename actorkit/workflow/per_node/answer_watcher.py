@@ -26,8 +26,6 @@ from actorkit.workflow.model.outcomes import rejection_as_stored
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RUN_CODEC, RunEntity
 
-__all__ = ["AnswerWatcher", "stored_answer"]
-
 _POLL_FIRST_S, _POLL_MAX_S = 0.1, 5.0
 _PAGE_FIRST, _PAGE_MAX = 16, 1_000
 _WANTED_MAX: Final = 20_000

@@ -14,8 +14,6 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final, Literal, TypeAlias
 
-__all__ = ["Cohorts", "Stages"]
-
 Stages: TypeAlias = Iterator[Literal[True]]
 """A generator that yields between its stages."""
 

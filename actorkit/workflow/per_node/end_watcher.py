@@ -31,8 +31,6 @@ from actorkit.workflow.replaying.rewinding import rewind
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["EndWatcher"]
-
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
 _TICK_S: Final = 0.02

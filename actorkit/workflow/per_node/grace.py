@@ -13,8 +13,6 @@ from typing import Final, Protocol
 
 import structlog
 
-__all__ = ["Grace", "RunSteps"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 _STORE_S: Final = 2.0

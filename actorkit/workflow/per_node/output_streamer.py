@@ -31,8 +31,6 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_output import PAGE_MAX_BYTES, stored_page
 
-__all__ = ["PartStreamer"]
-
 _LISTENERS_MAX: Final = 10_000
 _WAIT_S: Final = 10.0
 """The time that a run's node waits for new parts before it sends an empty reply to a reader."""

@@ -10,8 +10,6 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-__all__ = ["Parking"]
-
 _OUTCOMES_MIN: Final = 32
 """A waiting run is cached only if it has at least this many outcomes. Fewer replay in less than a millisecond."""
 _OUTCOMES_MAX: Final = 200_000

@@ -28,8 +28,6 @@ from actorkit.workflow.model.texts import storable
 from actorkit.workflow.storage.pause_list import PAUSE_LIST, PauseList
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = ["Pauses"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 _FACT: Final = "pauses"

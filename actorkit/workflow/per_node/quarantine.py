@@ -16,8 +16,6 @@ from enum import IntEnum
 from heapq import heappop, heappush
 from typing import Final
 
-__all__ = ["Quarantine", "Standing"]
-
 _GATHER_S: Final = 1.0
 """The delay before the quarantine starts its first step. It lets the runs of other suspects replay and queue up."""
 _ROUND_FIRST_S: Final = 10.0

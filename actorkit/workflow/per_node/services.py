@@ -26,8 +26,6 @@ from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.replaying.history_reads import HistoryReads
 from actorkit.workflow.settings import WorkflowSettings
 
-__all__ = ["RunServices", "Slots"]
-
 _SEEN_ALIVE_MAX: Final = 50_000
 """The size limit of ``RunServices.seen_alive``. Forgetting one of its runs only costs an extra commit."""
 

@@ -18,8 +18,6 @@ from actorkit.cluster.member import Status
 from actorkit.persistence.declaration import EntityType
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["Versions"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 _FACT: Final = "workflows"

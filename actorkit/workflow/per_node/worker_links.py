@@ -20,8 +20,6 @@ from actorkit.sharding.region import Region
 from actorkit.workflow.attempt.pools import POOL_TYPE, Attach, Report
 from actorkit.workflow.settings import WorkflowSettings
 
-__all__ = ["PoolFigures", "WorkerLinks"]
-
 _FACT: Final = "pools"
 _PROBLEMS_MAX: Final = 50
 _CALLS_MAX: Final = 512

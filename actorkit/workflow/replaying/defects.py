@@ -16,8 +16,6 @@ from actorkit.workflow.events import Began
 from actorkit.workflow.function.execution import Failed, FunctionExecution, NonDeterminismError, leaves
 from actorkit.workflow.replaying.replay import HistoryReader, replay
 
-__all__ = ["escaping_defect"]
-
 _CLEANUPS_MAX: Final = 100
 
 

@@ -16,8 +16,6 @@ from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.attributes import FORK_OF
 from actorkit.workflow.run_context import Run
 
-__all__ = ["new_run"]
-
 
 def new_run(execution: FunctionExecution, pid: PersistenceId, began: Began) -> Run:
     """Return the ``Run`` for an execution that has not started."""

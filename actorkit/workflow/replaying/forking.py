@@ -28,8 +28,6 @@ from actorkit.workflow.replaying.rewinding import is_step, listed, place_of
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["derived_id", "fork"]
-
 _PREFIX_MAX_BYTES: Final = 160
 _STARTS: Final = ("start", "start_with", "replace")
 

@@ -12,8 +12,6 @@ from typing import Final
 from actorkit.journal.partitioned.bulkheads import PerPartition
 from actorkit.journal.protocols import EventPage, Journal
 
-__all__ = ["HistoryReads"]
-
 _SHORT_EVENTS: Final = 32
 _STREAMS_MAX: Final = 256
 

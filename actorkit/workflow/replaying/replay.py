@@ -22,8 +22,6 @@ from actorkit.workflow.replaying.history_reads import HistoryReads
 from actorkit.workflow.run_context import Run
 from actorkit.workflow.storage.entity import RUN_CODEC
 
-__all__ = ["HistoryReader", "prepare", "replay"]
-
 _PAGE_EVENTS: Final = 1_000
 _OUTCOMES_AT_ONCE: Final = 200
 """The number of outcomes that a replay delivers before it yields to the event loop."""

@@ -19,8 +19,6 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_output import planned_cuts
 
-__all__ = ["is_step", "listed", "place_of", "rewind"]
-
 _SHOWN_MAX: Final = 10
 _SIGNAL: Final = "signal "
 _OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")

@@ -16,8 +16,6 @@ from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.claims import prepare_claim
 from actorkit.workflow.runner.open_step import Job
 
-__all__ = ["run_attempt"]
-
 
 async def run_attempt(
     services: RunServices,

@@ -14,8 +14,6 @@ from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.open_step import Job
 
-__all__ = ["prepare_claim"]
-
 _log = get_logger("actorkit.workflow")
 
 _SWEEP_EVERY_S: Final = 600.0

@@ -76,8 +76,6 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.status import paused_text
 
-__all__ = ["AGAIN_S", "RunCoordinator"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 AGAIN_S: Final = 0.1

@@ -50,8 +50,6 @@ from actorkit.workflow.storage.entity import RUN_CODEC
 from actorkit.workflow.storage.environment import RunEnvironment
 from actorkit.workflow.storage.pause_list import PAUSE_LIST
 
-__all__ = ["RunHost"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 _PAUSE_LIST: Final = str(PAUSE_LIST)

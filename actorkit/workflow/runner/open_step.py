@@ -12,8 +12,6 @@ from actorkit.workflow.events import Attempts
 from actorkit.workflow.per_node.quarantine import Standing
 from actorkit.workflow.per_node.services import Slots
 
-__all__ = ["Job"]
-
 _SAVE_PROGRESS_S: Final = 5.0
 
 

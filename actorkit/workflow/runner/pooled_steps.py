@@ -36,8 +36,6 @@ from actorkit.workflow.runner.claims import prepare_claim
 from actorkit.workflow.runner.open_step import Job
 from actorkit.workflow.runner.progress_saver import ProgressSaver
 
-__all__ = ["ASK_AGAIN_S", "PooledStep", "RunTickets"]
-
 ASK_AGAIN_S: Final = 15.0
 """How often a step in memory repeats its request, if it is attached to a worker or has no ticket yet."""
 _RETRY_FIRST_S, _RETRY_MAX_S = 0.05, 1.0

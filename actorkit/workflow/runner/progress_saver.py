@@ -22,8 +22,6 @@ from actorkit.workflow.output import ChannelParts, Channels
 from actorkit.workflow.storage.calls import run_handler
 from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["UNSAVED_MAX", "ProgressFields", "ProgressSaver"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 UNSAVED_MAX: Final = 64

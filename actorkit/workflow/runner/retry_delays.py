@@ -11,8 +11,6 @@ from actorkit.workflow.model.texts import storable
 from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.open_step import Job
 
-__all__ = ["describe_delays", "plan_retry", "wait_until_due"]
-
 _STORED_MIN_S: Final = 1.0
 _STORED_FAILURES: Final = 100
 """After so many failures, only a delay above ``retry_max_s`` is stored, or an outage would flood the journal."""

@@ -13,8 +13,6 @@ from typing import Final
 from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.coordinator import RunCoordinator
 
-__all__ = ["StalledRuns"]
-
 _UNLOADED_MAX: Final = 1_000_000
 
 

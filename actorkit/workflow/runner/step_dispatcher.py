@@ -33,8 +33,6 @@ from actorkit.workflow.runner.pooled_steps import PooledStep, RunTickets
 from actorkit.workflow.runner.progress_saver import UNSAVED_MAX, ProgressSaver
 from actorkit.workflow.runner.retry_delays import plan_retry, wait_until_due
 
-__all__ = ["StepDispatcher"]
-
 _log = structlog.get_logger("actorkit.workflow")
 
 _LENT: Final = Slots(0)

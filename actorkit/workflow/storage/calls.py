@@ -16,7 +16,6 @@ from actorkit.persistence.declaration import entity_type_of
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
 
-__all__ = ["run_call", "run_entity", "run_handler", "run_message"]
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -83,8 +83,6 @@ from actorkit.workflow.storage.status import status_of
 from actorkit.workflow.storage.steering import require_steering
 from actorkit.workflow.storage.transitions import WATCHERS_MAX, RunTransitions
 
-__all__ = ["HANDLERS", "RUN_CODEC", "RunEntity"]
-
 P = ParamSpec("P")
 
 _NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING, EXHAUSTED)

@@ -17,8 +17,6 @@ from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.model.messages import Activity
 
-__all__ = ["LiveRun", "RunAttributes", "RunEnvironment", "RunRow"]
-
 _NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
 _KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement RemovedIds."
 _log = get_logger("actorkit.persistence")

@@ -16,8 +16,6 @@ from actorkit.journal.records import AttributedRun, RunKey, RunSearch
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.state import Phase
 
-__all__ = ["PHASES", "ListedRun", "ListedStep", "RunFilter", "RunListing", "RunPage", "newest_runs"]
-
 PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.PAUSED, Phase.DONE, Phase.REFUSED, Phase.STUCK)
 _PAGE_MAX: Final = 1_000
 _LAST_US: Final = to_unix_us(datetime.max.replace(tzinfo=UTC))

@@ -17,8 +17,6 @@ from actorkit.workflow.storage.environment import RunEnvironment
 from actorkit.workflow.storage.steering import require_steering
 from actorkit.workflow.storage.stored_state import stored_state
 
-__all__ = ["PAUSE_LIST", "PauseList", "paused_workflows"]
-
 PAUSE_LIST: Final = PersistenceId("actorkit.pauses", "workflows")
 _PAUSED_MAX: Final = 500
 _REASON_MAX_CHARS: Final = 256

@@ -10,8 +10,6 @@ from actorkit.workflow.model.messages import CancelledBefore, RunProgress, Stale
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import RunState
 
-__all__ = ["check_signals", "has_cancel", "store_progress"]
-
 _RECORDS_PER_EVENT: Final = 100
 
 

@@ -11,8 +11,6 @@ from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.storage.environment import LiveRun
 from actorkit.workflow.storage.progress_events import has_cancel
 
-__all__ = ["paused_text", "status_of"]
-
 
 def paused_text(subject: str, reason: str) -> str:
     return f"{subject} is paused: {reason}" if reason else f"{subject} is paused"

@@ -9,8 +9,6 @@ from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.entity import entity_of
 
-__all__ = ["require_steering"]
-
 
 class _Steering(Attachment, frozen=True):
     """A class of its own, so that the attachment of another feature does not replace it."""

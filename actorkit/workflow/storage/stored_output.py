@@ -13,8 +13,6 @@ from actorkit.workflow.model.messages import HistorySummary
 from actorkit.workflow.output import Cut
 from actorkit.workflow.storage.entity import RUN_CODEC
 
-__all__ = ["PAGE_MAX_BYTES", "planned_cuts", "stored_page"]
-
 PAGE_MAX_BYTES: Final = 1 << 18
 _PAGE_EVENTS: Final = 1_000
 _FIRST_SPAN_EVENTS: Final = 64

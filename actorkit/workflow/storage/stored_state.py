@@ -10,8 +10,6 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovery import recover
 from actorkit.persistence.state import State
 
-__all__ = ["stored_state"]
-
 S = TypeVar("S", bound=State)
 
 _PAGE_EVENTS: Final = 1_000

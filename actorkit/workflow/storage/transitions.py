@@ -50,7 +50,6 @@ from actorkit.workflow.storage.steering import require_steering
 if TYPE_CHECKING:
     from actorkit.persistence.features import JournalFeatures
 
-__all__ = ["WATCHERS_MAX", "RunTransitions"]
 
 S = TypeVar("S", bound=RunState)
 

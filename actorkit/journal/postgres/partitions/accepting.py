@@ -6,8 +6,6 @@ from actorkit.journal.postgres.partitions.counters import leap, read_recorded
 from actorkit.journal.postgres.partitions.journal import PartitionedJournal
 from actorkit.journal.postgres.partitions.layout import Connector, naming, set_meta
 
-__all__ = ["accept_loss"]
-
 
 async def accept_loss(connector: Connector, number: int) -> None:
     """Make the present state of partition ``number`` the valid one. All partitions must be available."""

@@ -13,8 +13,6 @@ from urllib.parse import quote, urlencode
 from actorkit._postgres.address import Address, parse_address
 from actorkit.errors import ConfigurationError
 
-__all__ = ["resolve", "schema_of", "stored_url"]
-
 
 def schema_of(address: Address) -> str:
     return address.schema or "actorkit"

@@ -20,8 +20,6 @@ from actorkit.journal.postgres.partitions.counters import Counters, check_counte
 from actorkit.journal.postgres.partitions.layout import COUNTER, Connector, Layout
 from actorkit.journal.postgres.partitions.store import PartitionStore
 
-__all__ = ["Admission"]
-
 _OTHERS_S: Final = 2.0
 """How long a frozen partition may delay the return of home."""
 

@@ -29,8 +29,6 @@ from actorkit.journal.postgres.partitions.manifest import (
 )
 from actorkit.journal.postgres.partitions.tables import PAUSE
 
-__all__ = ["back_up"]
-
 _T = TypeVar("_T")
 
 _STEP_MAX_S: Final = 0.5

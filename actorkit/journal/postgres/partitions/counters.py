@@ -21,8 +21,6 @@ from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.postgres.partitions.layout import COUNTER, RECORDED, Connector, Layout, naming
 from actorkit.journal.postgres.partitions.store import PartitionStore
 
-__all__ = ["Counters", "check_counter", "leap", "read_recorded", "recorded_in"]
-
 _log = structlog.get_logger("actorkit.journal")
 
 _LEAP: Final = 1 << 24

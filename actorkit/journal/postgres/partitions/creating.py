@@ -37,8 +37,6 @@ from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.standby import check_possible, set_requirement
 from actorkit.journal.records import Feature
 
-__all__ = ["create_partitioned", "look_at_targets"]
-
 
 async def create_partitioned(
     connector: Connector, partitions: Sequence[str], *, shards: int | None = None, standby: bool = True

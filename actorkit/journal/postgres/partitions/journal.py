@@ -19,8 +19,6 @@ from actorkit.journal.postgres.partitions.layout import Connector, Layout, namin
 from actorkit.journal.postgres.partitions.store import PartitionStore
 from actorkit.journal.postgres.single import SingleStore
 
-__all__ = ["PartitionedJournal"]
-
 
 class _Router(PartitionedStore):
     def parts_for(self, outer: SingleStore, rows: PartitionedRows) -> OwnParts:

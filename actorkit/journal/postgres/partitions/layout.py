@@ -20,23 +20,6 @@ from actorkit.journal.postgres.connections import Database
 from actorkit.journal.postgres.partitions.addresses import resolve, schema_of, stored_url
 from actorkit.journal.settings import PostgresSettings
 
-__all__ = [
-    "ADDRESSES",
-    "COUNT",
-    "COUNTER",
-    "ID",
-    "MOVED",
-    "NUMBER",
-    "RECORDED",
-    "UNFINISHED",
-    "Connector",
-    "Layout",
-    "Sight",
-    "naming",
-    "read_sight",
-    "set_meta",
-]
-
 _T = TypeVar("_T")
 
 COUNT: Final = "partitions"

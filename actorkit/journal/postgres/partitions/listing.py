@@ -10,8 +10,6 @@ from actorkit.journal.postgres.partitions.counters import check_counter, read_re
 from actorkit.journal.postgres.partitions.layout import Connector
 from actorkit.journal.postgres.standby import PostgresStandby
 
-__all__ = ["PartitionState", "list_partitions"]
-
 
 class PartitionState(NamedTuple):
     partition: int

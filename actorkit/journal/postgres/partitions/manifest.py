@@ -11,8 +11,6 @@ import msgspec
 
 from actorkit.errors import ConfigurationError
 
-__all__ = ["DUMP_MAX_S", "Dump", "Manifest", "digest_of", "dump_file", "read_manifest", "write_manifest"]
-
 DUMP_MAX_S: Final = 24 * 3600.0
 """The time limit for writing or loading one dump."""
 _NAME: Final = "manifest.json"

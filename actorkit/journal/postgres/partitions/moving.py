@@ -20,8 +20,6 @@ from actorkit.journal.postgres.partitions.layout import COUNTER, MOVED, Connecto
 from actorkit.journal.postgres.partitions.tables import TABLES
 from actorkit.journal.postgres.setup import MOVED_PREFIX
 
-__all__ = ["move_partition"]
-
 _RENAMED: Final = tuple(name for name in TABLES if name not in ("meta", "secret"))
 _POLL_S: Final = 0.1
 _RETRIES: Final = 3

@@ -13,8 +13,6 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.partitions.layout import COUNT, ID, NUMBER, Connector
 from actorkit.journal.postgres.partitions.store import PartitionStore
 
-__all__ = ["Replicas", "find_replicas"]
-
 
 class Replicas(NamedTuple):
     """Two copies of partition ``number``. The stores are not open yet."""

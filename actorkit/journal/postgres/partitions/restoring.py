@@ -21,8 +21,6 @@ from actorkit.journal.postgres.partitions.creating import look_at_targets
 from actorkit.journal.postgres.partitions.layout import COUNTER, ID, NUMBER, Connector, naming
 from actorkit.journal.postgres.partitions.manifest import DUMP_MAX_S, Manifest, dump_file, read_manifest
 
-__all__ = ["restore"]
-
 
 async def restore(connector: Connector, directory: Path, partitions: Sequence[str] = ()) -> Manifest:
     """Restore to home and ``partitions``, or to the backup's addresses. Repeating it resumes an interrupted restore."""

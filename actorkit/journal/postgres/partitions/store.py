@@ -12,8 +12,6 @@ from actorkit.journal.postgres.partitions.tables import CROSSING_TABLES, FUNCTIO
 from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.single import SingleStore
 
-__all__ = ["PartitionStore"]
-
 
 class PartitionStore(SingleStore):
     """A store with ``Crossings``. It keeps one pool until it is closed, however often ``open`` fails."""

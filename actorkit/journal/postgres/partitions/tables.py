@@ -11,8 +11,6 @@ from typing import Final
 
 from actorkit.journal.postgres import crossings, migrations
 
-__all__ = ["CROSSING_TABLES", "FUNCTIONS", "PAUSE", "TABLES"]
-
 CROSSING_TABLES: Final = tuple(re.findall(r"CREATE TABLE (\w+)", crossings.TABLES))
 TABLES: Final = (*migrations.TABLES, *CROSSING_TABLES)
 
