@@ -99,6 +99,8 @@ class Entity:
     """The version of the command that last deleted the entity in this activation. Earlier snapshots are unwanted."""
     size_bytes: int = 0
     """The serialized size of the last snapshot and the events after it, as an estimate of the state's size."""
+    displaced: frozenset[str] = frozenset()
+    """The state's dicts that an undo has left in another order than a replay gives; see ``undo/ordering.py``."""
     used: int = 0
     """When the entity was last used, counted in the node's periodic scans for idle entities."""
     was_idle: bool = False
@@ -396,6 +398,7 @@ class Entity:
 
     def undo(self, log: UndoLog, version: int) -> bool:
         """Reverse the logged changes since ``version``. Return False if the state must be restored in another way."""
+        self.displaced |= log.displaced
         return self.services.undo.undo(self.entity_type, log) and self.go_back(self.state, version)
 
     def go_back(self, state: Any, version: int) -> bool:
@@ -413,7 +416,7 @@ class Entity:
 
     def _take_snapshot(self, answer: Answer, append: Append) -> None:
         """Have the state as of this append stored when the answer is sent, and schedule the next snapshot."""
-        if is_large(self.state):
+        if self.displaced or is_large(self.state):
             answer.effects = (*answer.effects, partial(self.rebuild_snapshot, self.sequence))
         else:
             answer.snapshot = self.services.snapshots.make(

@@ -6,6 +6,7 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
+from itertools import product
 
 import pytest
 
@@ -23,6 +24,10 @@ class Booked(Event, name="growth-booked"):
     count: int
 
 
+class Expired(Event, name="growth-expired"):
+    number: int
+
+
 @dataclass
 class Booking:
     units: int
@@ -37,6 +42,12 @@ CREATED = []
 
 class Bookings(State):
     by_id: dict[str, Booking] = field(default_factory=dict)
+    expired: int = 0
+
+    @applies(Expired)
+    def replaced(self, event: Expired) -> None:
+        self.by_id[f"later-{event.number}"] = self.by_id.pop(f"booking-{event.number}")
+        self.expired += 1
 
     @applies(Booked)
     def booked(self, event: Booked) -> None:
@@ -44,13 +55,19 @@ class Bookings(State):
             self.by_id[f"booking-{number}"] = Booking(1)
 
 
-class Hotel(PersistentActor[Bookings, Booked], name="growth-hotel"):
+class Hotel(PersistentActor[Bookings, Booked | Expired], name="growth-hotel"):
     @command
     def book(self, count: int = 1, events: int = 1, ending: str = "") -> int:
         self.emit(*[Booked(len(self.state.by_id), count)] * events)
         if ending:
             raise Rejected("declined") if ending == "reject" else ValueError("a bug")
         return len(self.state.by_id)
+
+    @command
+    def expire(self, ending: str = "") -> None:
+        self.emit(Expired(self.state.expired))
+        if ending:
+            raise Rejected("declined")
 
     @command
     def clear(self) -> None:
@@ -68,6 +85,12 @@ OPERATIONS = {
     "committed transaction": lambda system, hotel, other: system.atomically(hotel.book(), other.book()),
     "aborted transaction": lambda system, hotel, other: system.atomically(hotel.book(), other.book(ending="reject")),
 }
+DELETING = {
+    "aborted deletion": lambda system, hotel, other: system.atomically(hotel.expire(), other.book(ending="reject")),
+    "committed deletion": lambda system, hotel, other: system.atomically(hotel.expire(), other.book()),
+    "rejection after a deletion": lambda system, hotel, other: hotel.expire("reject"),
+}
+"""Each deletes the oldest key of a dict, after an abort has done so."""
 GROWING = {"state": lambda size: {"count": size}, "history": lambda size: {"count": 1, "events": size}}
 
 
@@ -87,7 +110,7 @@ def costs(growing, size):
         system = await systems(Hotel, journal=journal)
         booked = await system.get(Hotel, "a").book(**GROWING[growing](size))
         measured = {}
-        for name, operation in OPERATIONS.items():
+        for name, operation in (OPERATIONS | DELETING if growing == "state" else OPERATIONS).items():
             await perform(system, operation, 2)
             await asyncio.sleep(2)
             bytes_before = (await stored_bytes(journal)).total()
@@ -113,8 +136,7 @@ def costs(growing, size):
     return systems.run(measure())
 
 
-@pytest.mark.parametrize("growing", GROWING)
-@pytest.mark.parametrize("operation", OPERATIONS)
+@pytest.mark.parametrize(("growing", "operation"), [*product(GROWING, OPERATIONS), *product(["state"], DELETING)])
 def test_a_call_costs_no_more_at_ten_times_the_size(growing, operation):
     small, large = costs(growing, N)[operation], costs(growing, 10 * N)[operation]
     assert small["calls"] > 0

@@ -75,7 +75,10 @@ _HEAPS: Final = frozenset({"heapq", "_heapq", "_bisect"})
 class UndoLog:
     """Records changes until ``undo`` reverses them. Instrumented code calls the methods from ``attribute`` on."""
 
-    __slots__ = ("_copied", "_copies_large", "_sizes", "_state", "_steps", "needs_large_copy", "why_incomplete")
+    __slots__ = (
+        *("_copied", "_copies_large", "_sizes", "_state", "_steps"),
+        *("displaced", "needs_large_copy", "unordered_field", "why_incomplete"),
+    )
 
     def __init__(self, state: Any, *, copies_large: bool) -> None:
         self._state: Any = type(state)
@@ -87,6 +90,10 @@ class UndoLog:
             (each, len(each)) for each in astuple(state) if isinstance(each, dict) and type(each) is not dict
         ]
         """The fields that may be a ``defaultdict``, with their sizes. Any code that reads one may add a key to it."""
+        self.unordered_field: Callable[[Any], str] | None = None
+        """Returns the name of the field that holds a dict if no handler can see that dict's order, or else ""."""
+        self.displaced: frozenset[str] = frozenset()
+        """The fields whose keys ``undo`` leaves in another order than a replay gives."""
         self.needs_large_copy = False
         """True if only a copy of a large container reverses a change, such as a deletion in the middle of a dict."""
         self.why_incomplete = ""
@@ -266,17 +273,25 @@ class UndoLog:
                 # A dict adds keys only at its end, so no other key can be put back in its place.
                 last = next(reversed(target))
                 if args and args[0] != last:
-                    return False
+                    return self._displace(target, args[0])
                 self._add(target.__setitem__, last, target[last])
         else:
             return False
+        return True
+
+    def _displace(self, target: dict[Any, Any], key: Any) -> bool:
+        field = self.unordered_field(target) if self.unordered_field and len(target) > _SMALL_MAX else ""
+        if not field or (stored := _Probe(key).member_of(target)) is _MISSING:
+            return False
+        self.displaced |= {field}
+        self._add(target.__setitem__, stored, target[key])
         return True
 
     def _keep_key(self, target: dict[Any, Any], key: Any) -> None:
         if key in target:
             self._add(target.__setitem__, key, target[key])
         else:
-            self._add(_truncate, target, len(target))
+            self._add(target.pop, key, None)
 
     def _before_set(self, target: Any, method: str, args: list[Any]) -> bool:
         if type(target) is not set or len(args) != 1:
@@ -291,10 +306,7 @@ class UndoLog:
             return True
         removes = method in ("discard", "remove", "difference_update", "__isub__")
         if removes and isinstance(elements, Collection):
-            try:
-                members = [_Probe(each).member_of(target) for each in elements if each in target]
-            except Exception:  # noqa: BLE001 - a user's ``__eq__`` may expect its own class
-                return False
+            members = [_Probe(each).member_of(target) for each in elements if each in target]
             if all(each is not _MISSING for each in members):
                 self._add(target.update, members)
                 return True
@@ -336,7 +348,7 @@ class _Items:
 
 
 class _Probe:
-    """Finds the member of a set that equals a value. It may be of another type, as ``1.0`` is for ``1``."""
+    """Finds the key or member that equals a value. It may be of another type, as ``1.0`` is for ``1``."""
 
     __slots__ = ("_found", "_value")
 
@@ -344,8 +356,11 @@ class _Probe:
         self._value = frozenset(value) if isinstance(value, set) else value
         self._found: Any = _MISSING
 
-    def member_of(self, members: set[Any]) -> Any:
-        return self._found if self in members else _MISSING
+    def member_of(self, members: Collection[Any]) -> Any:
+        try:
+            return self._found if self in members else _MISSING
+        except Exception:  # noqa: BLE001 - a user's ``__eq__`` may expect its own class
+            return _MISSING
 
     def __hash__(self) -> int:
         return hash(self._value)
@@ -400,9 +415,9 @@ def _restore_span(target: list[Any], start: int, after: int, old: list[Any]) -> 
     target[start : len(target) - after] = old
 
 
-def _truncate(target: Any, size: int) -> None:
+def _truncate(target: deque[Any], size: int) -> None:
     while len(target) > size:
-        (target.popitem if isinstance(target, dict) else target.pop)()
+        target.pop()
 
 
 def _restore_copy(target: Any, old: Any) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 import structlog
 
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo.ordering import may_see_order
 from actorkit.persistence.undo.purity import changes_implicitly, classes_in, may_change
 
 _CALLS_THAT_COPY = 100
@@ -38,6 +40,7 @@ class UndoPolicy:
         if copies_large:
             self._copies_left[entity_type] -= 1
         log = UndoLog(state, copies_large=copies_large)
+        log.unordered_field = partial(_unordered_field, entity_type, state)
         for name in handlers:
             obstacle = self._obstacles.get((entity_type, name))
             if obstacle is None and name in entity_type.by_stored_name:
@@ -57,6 +60,11 @@ class UndoPolicy:
             self._reported.add(entity_type)
             _log.info("entity.not_undone", type=entity_type.name, why=f"the call {log.why_incomplete}")
         return False
+
+
+def _unordered_field(entity_type: EntityType, state: Any, target: Any) -> str:
+    field: str = next((name for name in state.__struct_fields__ if getattr(state, name) is target), "")
+    return field if field and not may_see_order(entity_type, field) else ""
 
 
 def _obstacle(entity_type: EntityType, name: str) -> str:

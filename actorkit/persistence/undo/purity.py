@@ -7,19 +7,18 @@ modules. It errs towards finding too much, which costs only a slower rollback.
 from __future__ import annotations
 
 import ast
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache, partial, singledispatchmethod
 from types import FunctionType, ModuleType
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from msgspec import inspect
 
 from actorkit.persistence.undo.instrumenting import syntax_of
 from actorkit.serialization.fingerprint import is_own_module
 from actorkit.serialization.models import parts_of_type, type_info
-
-Reached: TypeAlias = tuple[FunctionType, list[ast.AST], dict[str, Any]]
 
 _OPERATORS: Final = ("delattr", "delitem", "iadd", "iand", "iconcat", "imul", "ior", "isub", "ixor", "setitem")
 _CHANGING: Final = frozenset(
@@ -37,6 +36,7 @@ _MAKERS: Final = frozenset({"list", "dict", "set", "sorted", "Counter", "default
 _NUMBERS: Final = ("int", "float", "Decimal", "timedelta")
 _TALLIES: Final = ("Counter(", *(f"defaultdict({name})" for name in _NUMBERS))
 _INITIALIZERS: Final = frozenset({"__init__", "__post_init__", "__attrs_post_init__", "model_post_init"})
+_SPECIAL: Final = re.compile(r"__(?!annotate|init_subclass)\w+__|model_post_init")
 
 
 @lru_cache(4096)
@@ -54,7 +54,7 @@ def changes_implicitly(cls: Any, state: Any) -> bool:
     for name, member in _members((cls,), state):
         if issubclass(type(member), cached_property):
             return True
-        is_implicit = issubclass(type(member), property) or _is_special(name) or name in validators
+        is_implicit = issubclass(type(member), property) or _SPECIAL.fullmatch(name) or name in validators
         if is_implicit and any(may_change(each, cls, state) for each in _functions(member)):
             return True
     return False
@@ -78,7 +78,7 @@ def may_change(function: FunctionType, owner: Any, state: Any) -> bool:
     return False
 
 
-def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[Reached]:
+def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[Any, list[ast.AST], dict[str, Any]]]:
     """Yield these functions and those that they may run, each with its syntax nodes and its outer variables.
 
     Only the user's own functions count. Raises ``LookupError`` if one of them cannot be followed.
@@ -88,20 +88,20 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[Reached]
     # The constructor comes first, because the other functions may use the objects that it creates.
     found = [each for member in (owner.__init__, *functions) for each in _functions(member)]
     for each in found:
-        if not is_own_module(str(each.__globals__.get("__name__")), state):
+        # Methods that a decorator such as ``dataclass`` has generated have no file.
+        is_generated = each.__code__.co_filename.startswith("<") and each.__name__.startswith("__")
+        if is_generated or not is_own_module(str(each.__globals__.get("__name__")), state):
             continue
         syntax = syntax_of(each.__code__)
         nodes = [] if syntax is None else list(ast.walk(syntax))
-        imports = [node for node in nodes if isinstance(node, ast.ImportFrom)]
-        if not nodes or any(node.level or is_own_module(str(node.module), state) for node in imports):
+        if not nodes or any(isinstance(node, ast.Import | ast.ImportFrom) for node in nodes):
             raise LookupError(each.__qualname__)
         variables = each.__globals__ | dict(_closure(each))
         yield each, nodes, variables
-        used: list[Any] = [variables.get(node.id) for node in nodes if isinstance(node, ast.Name)]
+        used = [value_of(node, variables) for node in nodes]
         attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
-        used += [vars(module).get(name) for module in used if type(module) is ModuleType for name in attributes]
         classes: set[Any] = {value if issubclass(type(value), type) else type(value) for value in used}
-        used += [member for name, member in _members(classes, state) if _is_special(name)]
+        used += [member for name, member in _members(classes, state) if _SPECIAL.fullmatch(name)]
         members += _members(classes, state)
         # A field, or a command of an entity, often has the name of an ``@applies`` method.
         methods = [node.func for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
@@ -109,6 +109,8 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[Reached]
         for name, member in members:
             if name in (called if hasattr(member, "applies_event") else attributes):
                 used.append(member)
+        if any(type(member) is singledispatchmethod for member in used):
+            raise LookupError(each.__qualname__)
         found += {new for member in used for new in _functions(member)} - {*found}
 
 
@@ -136,10 +138,9 @@ def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any]
     aliases |= {node.name for node in nodes if isinstance(node, ast.MatchAs) and node.name is not None}
     outer = {node.id for node in nodes if isinstance(node, ast.Name)} - {node.id for node in stored} - harmless
     for node in nodes:
-        changed: list[ast.expr] = []
         match node:
             case ast.AugAssign() if type(node.op) is ast.Mult or not _is_number(node.value, numbers):
-                changed = [node.target]
+                changed: list[ast.expr] = [node.target]
             case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in _CHANGING:
                 changed = [node.value]
             case ast.Subscript() if type(node.ctx) is not ast.Load or _may_add_key(node.value, state):
@@ -155,6 +156,13 @@ def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any]
         if any(is_shared(each) and (not isinstance(each, ast.Name) or each.id in aliases) for each in changed):
             return True
     return False
+
+
+def value_of(node: ast.AST, variables: dict[str, Any]) -> Any:
+    """Return the value of an outer variable or of a module's attribute, or else ``None``."""
+    if isinstance(node, ast.Attribute) and type(module := value_of(node.value, variables)) is ModuleType:
+        return vars(module).get(node.attr)
+    return variables.get(node.id) if isinstance(node, ast.Name) else None
 
 
 def is_new(node: ast.expr | None) -> bool:
@@ -185,9 +193,7 @@ def _has_defaultdict(state: Any) -> bool:
     builders += [member for name, member in _members(classes_in(state), state) if name in _INITIALIZERS]
     used = [*builders, *classes_in(state)]
     for _, nodes, variables in reach(builders, state, state):
-        if any(_text(node).endswith("defaultdict") for node in nodes if isinstance(node, ast.Name | ast.Attribute)):
-            return True
-        used += [variables.get(node.id) for node in nodes if isinstance(node, ast.Name)]
+        used += [value_of(node, variables) for node in nodes]
     return any(isinstance(each, type) and each is not Counter and hasattr(each, "__missing__") for each in used)
 
 
@@ -201,12 +207,6 @@ def _number_fields(state: Any) -> set[str]:
     kinds = inspect.IntType | inspect.FloatType | inspect.DecimalType | inspect.DateTimeType | inspect.TimeDeltaType
     others = {each.name for _, each in _fields(state) if not isinstance(each.type, kinds)}
     return {f".{each.name}" for _, each in _fields(state) if each.name not in others}
-
-
-def _is_special(name: str) -> bool:
-    """Return whether Python or a library calls a method of this name on an instance by itself."""
-    is_for_classes = name.startswith(("__annotate", "__init_subclass"))
-    return name in _INITIALIZERS or (name[:2] == name[-2:] == "__" and not is_for_classes)
 
 
 def _text(node: ast.AST | None) -> str:
@@ -228,19 +228,14 @@ def _members(classes: Iterable[Any], state: Any) -> Iterator[tuple[str, Any]]:
 def _functions(member: Any) -> list[FunctionType]:
     if issubclass(type(member), property):
         return [*_functions(member.fget), *_functions(member.fset)]
-    if type(member) in (staticmethod, classmethod):
-        return _functions(member.__func__)
+    if type(member) in (staticmethod, classmethod, type(lru_cache(print))):
+        return _functions(member.__wrapped__)
     if type(member) in (partial, cached_property):
         return _functions(member.func)
     if type(member) in (dict, list, tuple):
         table = cast("Iterable[object]", member.values() if type(member) is dict else member)
         return [each for each in table if type(each) is FunctionType]
-    # Methods that a decorator such as ``dataclass`` has generated have no file.
-    if type(member) is not FunctionType or (
-        member.__code__.co_filename.startswith("<") and member.__name__[:2] == "__"
-    ):
-        return []
-    return [member, *_functions(getattr(member, "__wrapped__", None))]
+    return [member, *_functions(getattr(member, "__wrapped__", None))] if type(member) is FunctionType else []
 
 
 def _closure(function: FunctionType) -> Iterator[tuple[str, Any]]:
