@@ -111,8 +111,8 @@ DEPENDENCY_TESTS += tests/console/test_pages.py # jinja2
 DEPENDENCY_TESTS += tests/cli/test_running_node.py tests/cli/test_options.py # click, rich, aiosqlite
 DEPENDENCY_TESTS += tests/journal/test_contract.py::TestSqliteJournal # SQLite
 DEPENDENCY_TESTS += tests/operations # prometheus-client
-DEPENDENCY_TESTS += tests/journal/test_postgres_failures.py::$(SCRAM_TEST) # scramp
-DEPENDENCY_TESTS += tests/journal/test_postgres_contract.py # asyncpg
+DEPENDENCY_TESTS += tests/journal/postgres/test_failures.py::$(SCRAM_TEST) # scramp
+DEPENDENCY_TESTS += tests/journal/postgres/test_contract.py # asyncpg
 DEPENDENCY_TESTS += tests/projection/test_tables.py tests/projection/test_kafka.py # SQLAlchemy, aiokafka
 DEPENDENCY_TESTS += tests/sql/test_steps.py # SQLAlchemy's sessions
 DEPENDENCY_TESTS += tests/serialization/test_pydantic.py tests/agents/test_agents.py # pydantic, pydantic-ai
@@ -148,7 +148,7 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 	@touch $@
 
 COMPILED_TESTS ?= tests/compiled tests/persistence tests/workflow tests/compatibility tests/serialization \
-	tests/transactions tests/cpython tests/journal/test_postgres_contract.py tests/partitions/test_isolation.py
+	tests/transactions tests/cpython tests/journal/postgres/test_contract.py tests/partitions/test_isolation.py
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \

@@ -25,8 +25,8 @@ from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections, Table, key, on
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release
-from tests.journal.test_postgres import asking, until_waiting
-from tests.journal.test_postgres_deployments import journal_at
+from tests.journal.postgres.test_deployments import journal_at
+from tests.journal.postgres.test_store import asking, until_waiting
 from tests.node.test_node_of_a_cluster import Purse
 from tests.persistence.actors import Put
 from tests.replication.kit import USER, cli

@@ -23,7 +23,7 @@ from actorkit.journal.engine.sealed_files import sealed_files
 from actorkit.journal.records import Acquired, Appended, Fenced, Held
 from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.kit import take_shards
-from tests.journal.test_postgres import asking, opened, some_append
+from tests.journal.postgres.test_store import asking, opened, some_append
 from tests.support.waiting import block_until, until
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux has /proc")
@@ -225,7 +225,7 @@ def test_an_empty_setting_turns_the_files_off(monkeypatch):
 
 @contextmanager
 def victim(url):
-    options = {"cwd": Path(__file__).parents[2], "stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    options = {"cwd": Path(__file__).parents[3], "stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", NODE, url], **options) as process:
         try:
             assert process.stdout.readline() == b"served\n"

@@ -27,7 +27,7 @@ fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")
 MEMBER = """
 import asyncio, os, sys
 from actorkit.journal.sqlite import SqliteJournal
-from actorkit.testing.contract.journal import take_shards
+from actorkit.testing.contract.kit import take_shards
 
 async def main():
     journal = SqliteJournal(sys.argv[1])
@@ -63,7 +63,7 @@ def spawn(file: Path) -> Iterator[Callable[..., Process]]:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
-            env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])},
+            env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])},
         )
         started.append(process)
         assert process.stdout is not None

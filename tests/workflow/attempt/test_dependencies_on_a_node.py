@@ -34,7 +34,7 @@ async def test_a_node_opens_its_own_dependencies_and_closes_them_at_sigterm(tmp_
     journal = f"sqlite:///{tmp_path}/journal.db"
     node = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "_actorkit_main", "node", __name__, "--journal", journal, "--operations", ""),
-        cwd=Path(__file__).parents[2],
+        cwd=Path(__file__).parents[3],
         stdout=asyncio.subprocess.PIPE,
     )
     try:

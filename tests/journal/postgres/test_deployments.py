@@ -20,7 +20,7 @@ from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections
 from actorkit.projection.engine import engine_of
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.test_postgres import asking, opened, until_waiting
+from tests.journal.postgres.test_store import asking, opened, until_waiting
 from tests.node.test_node_of_a_cluster import Purse
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import PostgresServer

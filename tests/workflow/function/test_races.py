@@ -14,7 +14,7 @@ from actorkit import Run, step, workflow
 from actorkit.workflow.function.execution import FunctionExecution, Returned
 from actorkit.workflow.model.outcomes import TIME, StepOutcome
 
-PROJECT = Path(__file__).parent.parent.parent
+PROJECT = Path(__file__).parents[3]
 BEGAN_US = 1_700_000_000_000_000
 
 
@@ -63,7 +63,7 @@ def replayed() -> list[str]:
 def test_a_race_of_twelve_steps_has_the_same_order_in_every_process() -> None:
     here = replayed()
     assert len(here) == 8
-    code = "from tests.workflow.test_races import replayed; print(*replayed(), sep='\\n')"
+    code = "from tests.workflow.function.test_races import replayed; print(*replayed(), sep='\\n')"
     for hashes in ("1", "2"):
         elsewhere = subprocess.run(
             [sys.executable, "-c", code],

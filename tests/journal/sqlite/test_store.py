@@ -32,7 +32,7 @@ from actorkit.journal.sqlite import snapshots as sqlite_snapshots
 from actorkit.testing.contract.kit import outcome_of, some_append, take_shards
 
 SHARDS = 4
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 @pytest.fixture
@@ -159,7 +159,7 @@ WRITER = """
 import asyncio, sys
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.protocols import Acquired
-from actorkit.testing.contract.journal import some_append, take_shards
+from actorkit.testing.contract.kit import some_append, take_shards
 
 async def main():
     journal = SqliteJournal(sys.argv[1])

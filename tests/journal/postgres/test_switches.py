@@ -15,7 +15,7 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.testing.contract.kit import take_shards
 from actorkit.testing.contract.shared import SharedSpec
-from tests.journal import test_postgres as failing
+from tests.journal.postgres import test_store as failing
 from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow

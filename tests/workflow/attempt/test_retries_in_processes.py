@@ -10,7 +10,7 @@ import pytest
 
 from actorkit import ActorSystem, StepFailed, Worker
 from tests.compatibility.history import PROJECT, unpack_release
-from tests.workflow import retry_steps
+from tests.workflow.attempt import retry_steps
 
 pytestmark = pytest.mark.slow
 
