@@ -6,7 +6,8 @@ functions that use one of the first two may be ``async``: they run on the fixtur
 without. ``docs/how-to/testing.md`` is the guide.
 
 It stands outside of the package since pytest imports it at every start, in projects that do not use it, too; importing
-anything of the package takes a third of a second. So it imports nothing before a test asks for a fixture.
+anything of the package takes a third of a second. So it imports nothing before a test asks for a fixture. For the same
+reason it must load on any version of pytest, and leave a project's own options alone.
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ from __future__ import annotations
 import inspect
 import random
 import re
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 import pytest
 
@@ -27,45 +29,78 @@ if TYPE_CHECKING:
 # So that a journal that does not keep the contract is told what was instead; pytest does it for tests only.
 pytest.register_assert_rewrite("actorkit.testing.contract")
 
-_SEED = pytest.StashKey[int]()
-_RUNNER = pytest.StashKey["ActorSystems | SimulatedClusters"]()
+_OPTIONS: dict[str, dict[str, Any]] = {
+    "sim-seed": {"type": int, "metavar": "N", "help": "The seed of simulated runs (default: a new one each time)."},
+    "sim-runs": {"type": int, "metavar": "N", "help": "Run each test that uses a seed with N seeds (default: 1)."},
+    "golden-update": {
+        "action": "store_true",
+        "help": "Add missing entries to golden files. Existing entries are not changed.",
+    },
+}
 _SEEDS_MAX = 1 << 32
 _SEED_IN_ID = re.compile(r"\[seed=\d+\]|-seed=\d+|seed=\d+-")
 
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    group = parser.getgroup("actorkit", "actorkit: tests of actors")
-    group.addoption(
-        "--sim-seed", type=int, metavar="N", help="The seed of simulated runs (default: a new one each time)."
-    )
-    group.addoption(
-        "--sim-runs", type=int, default=1, metavar="N", help="Run each test that uses a seed with N seeds (default: 1)."
-    )
-    group.addoption(
-        "--golden-update",
-        action="store_true",
-        help="Add missing entries to golden files. Existing entries are not changed.",
-    )
+# Not in pytest's stash, which versions before 7 lack.
+_first_seeds: WeakKeyDictionary[pytest.Config, int] = WeakKeyDictionary()
+_seeds: WeakKeyDictionary[object, int] = WeakKeyDictionary()
+_runners: WeakKeyDictionary[object, ActorSystems | SimulatedClusters] = WeakKeyDictionary()
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    given: Any = config.getoption("sim_seed")
-    config.stash[_SEED] = _new_seed(config) if given is None else given
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    """A project that names this plugin in its ``conftest.py`` gets all options, because the next hook has begun."""
+    if any(str(name).endswith("conftest.py") for name, _ in pluginmanager.list_name_plugin()):
+        _add_options(parser, _OPTIONS)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_load_initial_conftests(parser: pytest.Parser, args: list[str]) -> None:
+    """Add only the options that this run uses and the project does not define. pytest refuses a duplicate."""
+    if "--help" in args or "-h" in args:
+        _add_options(parser, [name for name in _OPTIONS if name in _unknown_options(parser, [f"--{name}"])])
+    else:
+        _add_options(parser, _unknown_options(parser, args) & _OPTIONS.keys())
+
+
+def _unknown_options(parser: pytest.Parser, args: list[str]) -> set[str]:
+    try:
+        _, unknown = parser.parse_known_and_unknown_args(args)
+    except pytest.UsageError:  # An option of the project lacks its value.
+        return set()
+    return {arg.removeprefix("--").partition("=")[0] for arg in unknown}
+
+
+def _add_options(parser: pytest.Parser, names: Iterable[str]) -> None:
+    for name in names:
+        group = parser.getgroup("actorkit", "actorkit: tests of actors")
+        group.addoption(f"--{name}", dest=f"actorkit-{name}", **_OPTIONS[name])
+
+
+def _option(config: pytest.Config, name: str) -> Any:
+    return config.getoption(f"actorkit-{name}", None)
+
+
+def _first_seed(config: pytest.Config) -> int:
+    if config not in _first_seeds:
+        given = _option(config, "sim-seed")
+        _first_seeds[config] = _new_seed(config) if given is None else given
+    return _first_seeds[config]
 
 
 def _new_seed(config: pytest.Config) -> int:
-    """Under pytest-xdist all workers must collect the same tests, so the seed is made of what they share."""
+    """Under pytest-xdist all workers must collect the same tests, so the seed is made of the name of their run."""
     worker: dict[str, Any] | None = getattr(config, "workerinput", None)
     if worker is None:
         return random.SystemRandom().randrange(_SEEDS_MAX)
-    return int(str(worker["testrunuid"]), 16) % _SEEDS_MAX
+    return random.Random(ascii(worker["testrunuid"])).randrange(_SEEDS_MAX)  # noqa: S311 - no secret
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    runs = int(metafunc.config.getoption("sim_runs") or 1)
+    runs = _option(metafunc.config, "sim-runs") or 1
+    if runs <= 1:
+        return
     pinned = any("sim_seed" in str(mark.args[:1]) for mark in metafunc.definition.iter_markers("parametrize"))
-    if runs > 1 and "sim_seed" in metafunc.fixturenames and not pinned:
-        first = metafunc.config.stash[_SEED]
+    if "sim_seed" in metafunc.fixturenames and not pinned:
+        first = _first_seed(metafunc.config)
         seeds = [(first + number) % _SEEDS_MAX for number in range(runs)]
         metafunc.parametrize("sim_seed", seeds, indirect=True, ids=[f"seed={seed}" for seed in seeds])
 
@@ -76,8 +111,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 @pytest.fixture
 def sim_seed(request: pytest.FixtureRequest) -> int:
     """The seed of this run: given by --sim-seed, or another one each time. A test that fails prints it."""
-    seed: int = getattr(request, "param", request.config.stash[_SEED])
-    request.node.stash[_SEED] = seed
+    seed: int = getattr(request, "param", _first_seed(request.config))
+    _seeds[request.node] = seed
     return seed
 
 
@@ -111,9 +146,9 @@ def table_rows() -> TableRows:
 
 
 def _only_world(request: pytest.FixtureRequest, runner: ActorSystems | SimulatedClusters) -> None:
-    if _RUNNER in request.node.stash:
+    if request.node in _runners:
         raise pytest.UsageError("A test can use either actor_system or simulated_cluster, not both.")
-    request.node.stash[_RUNNER] = runner
+    _runners[request.node] = runner
 
 
 @pytest.fixture
@@ -126,7 +161,7 @@ def golden_events(
     """
     from actorkit.testing import golden_events as check
 
-    directory, update = request.path.parent, bool(request.config.getoption("golden_update"))
+    directory, update = request.path.parent, bool(_option(request.config, "golden-update"))
 
     def golden_events(actor: type[PersistentActor[Any, Any]], path: str, history: Sequence[Event]) -> None:
         __tracebackhide__ = True
@@ -141,12 +176,14 @@ def golden_events(
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Runs an async test on the loop of the fixture that it uses."""
-    runner = pyfuncitem.stash.get(_RUNNER, None)
+    runner = _runners.get(pyfuncitem)
+    if runner is None:
+        return None
     function: Any = pyfuncitem.obj
     if type(pyfuncitem).__module__.startswith("pytest_asyncio"):
         # In its automatic mode it has wrapped the test, to be run on a loop of its own.
         function = getattr(function, "__wrapped__", function)
-    if runner is None or not inspect.iscoroutinefunction(function):
+    if not inspect.iscoroutinefunction(function):
         return None
     __tracebackhide__ = True
     from actorkit._util.introspection import signature_of
@@ -156,16 +193,18 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     return True
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+@pytest.hookimpl(hookwrapper=True)  # `wrapper=True` needs pluggy 1.1
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """A failed test says how to run it again."""
-    report = yield
-    seed = item.stash.get(_SEED, None)
-    if report.failed and seed is not None:
-        runner = item.stash.get(_RUNNER, None)
+    outcome = yield
+    seed = _seeds.get(item)
+    if seed is None or outcome.excinfo is not None:
+        return
+    report: pytest.TestReport = outcome.get_result()
+    if report.failed:
+        runner = _runners.get(item)
         told = [] if runner is None else [runner.report()]
         report.sections.append(("simulation", "\n".join([*told, f"repeat with: {_repeat(item, seed)}"])))
-    return report
 
 
 def _repeat(item: pytest.Item, seed: int) -> str:

@@ -190,7 +190,7 @@ async def test_pinned(actor_system, sim_seed):
 @pytest.mark.slow
 def test_many_seeds_under_xdist(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_pools=POOL + "def test_it(sim_seed): pass")
-    pytester.runpytest_subprocess("-n2", "--sim-runs=6").assert_outcomes(passed=6)
+    pytester.runpytest_subprocess("-n2", "--sim-runs=6", "--testrunuid=build-17").assert_outcomes(passed=6)
 
 
 def test_what_a_test_leaves_behind_fails_it(run_once: Run) -> None:
@@ -333,5 +333,53 @@ def test_unit():
 
 def test_pytest_starts_without_importing_the_package() -> None:
     code = "import pytest, sys; pytest.main(['--version']); sys.exit('actorkit' in sys.modules)"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+OWN_OPTIONS = """
+def pytest_addoption(parser):
+    parser.addoption("--sim-seed", dest="theirs", default="none")
+    parser.addoption("--sim-runs", default="many")
+    parser.addoption("--golden-update", choices=["all"])
+"""
+
+
+def test_a_project_keeps_its_own_options_of_the_same_names(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest(OWN_OPTIONS)
+    pytester.makepyfile("def test_it(pytestconfig): assert pytestconfig.getoption('--sim-seed') == 'theirs'")
+    options = ("-p", "no:asyncio", "--sim-seed=theirs", "--golden-update", "all")
+    pytester.runpytest_inprocess(*options).assert_outcomes(passed=1)
+    assert pytester.runpytest_inprocess("-p", "no:asyncio", "--help").ret == 0
+
+
+def test_a_folder_that_is_collected_later_keeps_its_own_options(pytester: pytest.Pytester) -> None:
+    test = "def test_it(pytestconfig): assert pytestconfig.getoption('--sim-runs') == 'many'"
+    pytester.makepyfile(**{"physics/conftest": OWN_OPTIONS, "physics/test_it": test})
+    pytester.runpytest_inprocess("-p", "no:asyncio").assert_outcomes(passed=1)
+
+
+def test_the_help_lists_the_options(pytester: pytest.Pytester) -> None:
+    pytester.runpytest_inprocess("-p", "no:asyncio", "--help").stdout.fnmatch_lines(
+        ["*--sim-seed*", "*--sim-runs*", "*--golden-update*"]
+    )
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_the_options_work_however_the_plugin_is_loaded(pytester, monkeypatch, is_named):
+    if is_named:
+        monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+        pytester.makeconftest("pytest_plugins = ['pytest_actorkit']")
+    pytester.makepyfile("def test_it(sim_seed): assert sim_seed in (7, 8)")
+    pytester.runpytest_inprocess("-p", "no:asyncio", "--sim-seed", "7", "--sim-runs=2").assert_outcomes(passed=2)
+
+
+def test_the_plugin_loads_without_what_old_versions_of_pytest_lack() -> None:
+    code = """
+import pytest
+del pytest.StashKey, pytest.Config, pytest.Parser, pytest.Metafunc, pytest.TestReport
+pytest.hookimpl = lambda hookwrapper=False, tryfirst=False, trylast=False: lambda hook: hook
+import pytest_actorkit
+"""
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
