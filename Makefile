@@ -6,7 +6,7 @@ SHELL := /bin/sh
 # Tested versions first: the newest interpreter of a machine may be one that not every dependency has wheels for yet.
 # Each is tried by running it, because a version manager's shim exists even where its version does not.
 CANDIDATES := python3.13 python3.12 python3.11 python3.14 python3 python
-CAPABLE := import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))
+CAPABLE := import sys, venv; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(firstword $(foreach python,$(CANDIDATES),$(shell $(python) -c '$(CAPABLE)' >/dev/null 2>&1 && echo $(python))))
 
 VENV ?= .venv
@@ -227,26 +227,37 @@ format: $(VENV)/.ready-to-develop
 	$(BIN)/python -m ruff check --fix $(LINTED)
 	$(BIN)/python -m ruff format $(LINTED)
 
-# By the oldest Python that is supported: what it can have, the newer ones can have too.
+# Locks with the oldest Python. Its NumPy and ContourPy have no wheels for the newest, which gets any version of them.
 lock:
 	rm -rf build/lock
 	$(OLDEST_PYTHON) -m venv build/lock
 	build/lock/bin/python -m pip install --quiet --disable-pip-version-check -e '.[dev]'
 	build/lock/bin/python -m pip freeze --exclude-editable >build/lock/versions
 	{ echo '# Written by "make lock" for "pip install --constraint": versions. What is needed, pyproject.toml says.'; \
-		cat build/lock/versions; } >$(LOCK)
+		sed -E 's/^(contourpy|numpy)==.*/&; python_version < "$(NEWEST)"/' build/lock/versions; } >$(LOCK)
 	rm -rf build/lock
 
 clean:
 	rm -rf $(VENV) build dist docs/reference/api bench/results .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 	find actorkit examples tests bench -name __pycache__ -type d -prune -exec rm -rf {} +
 
+# Debian and Ubuntu keep ensurepip in the package python3-venv. Without it, pip comes from the package that ensurepip
+# would use, which apt downloads without root.
 $(BIN)/python:
 	@test -n "$(PYTHON)" || { \
 		echo 'No Python 3.11 or newer was found that can make virtual environments.' >&2; \
 		echo 'Install one (on Debian and Ubuntu: apt install python3 python3-venv), or name it: make PYTHON=/path/to/python3' >&2; \
 		exit 1; }
-	$(PYTHON) -m venv $(VENV)
+	$(PYTHON) -m venv --without-pip $(VENV)
+	@$@ -m ensurepip --default-pip >/dev/null 2>&1 || ( \
+		scratch=$$(mktemp -d) && trap 'rm -rf "$$scratch"' EXIT && cd "$$scratch" && \
+		apt-get -qq download python3-pip-whl && dpkg-deb --extract python3-pip-whl_*.deb . && \
+		set -- usr/share/python-wheels/pip-*.whl && \
+		"$(abspath $@)" "$$1/pip" install --quiet --no-index "$$1" \
+	) || { \
+		rm -f $(BIN)/python*; \
+		echo '$(PYTHON) cannot install pip. On Debian and Ubuntu: sudo apt update && sudo apt install python3-venv' >&2; \
+		exit 1; }
 
 $(VENV)/.ready-to-run: pyproject.toml $(LOCK) | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[postgres]'

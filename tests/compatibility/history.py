@@ -34,7 +34,8 @@ def unpack_release(release, directory):
     """Writes the files of a release into ``directory``, and returns it."""
     commit = COMMITS.get(release, release)
     with tarfile.open(fileobj=io.BytesIO(_git(commit, "archive", commit))) as files:
-        files.extractall(directory, filter="data")
+        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has no filters
+        files.extractall(directory)
     # Compiling a release takes seconds. All copies have the commit's timestamps, so they can share their bytecode.
     for package in {file.parent for file in (directory / "actorkit").rglob("*.py")}:
         shared = _bytecode_directory(commit) / package.relative_to(directory)

@@ -146,7 +146,8 @@ async def read_store(store: str, directory: Path, expected: dict[str, Any]) -> N
         scratch = Path(name)
         for file in directory.glob("*.db*"):  # noqa: ASYNC240 - nothing else runs yet
             shutil.copy(file, scratch)
-        shutil.unpack_archive(directory / "archives.tar", scratch, filter="data")
+        filtered = {"filter": "data"} if sys.version_info >= (3, 11, 4) else {}
+        shutil.unpack_archive(directory / "archives.tar", scratch, **filtered)
         archive = str(scratch / f"{store}-archive")
         if store == "sqlite":
             journal, database = f"sqlite:///{scratch}/journal.db", f"sqlite:///{scratch}/tables.db"

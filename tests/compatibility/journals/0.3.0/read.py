@@ -180,7 +180,8 @@ def load_partitions(backup):
 def main(directory, source):
     store = "partitions" if source == "backup" else source
     journal = kit.journal_of(store, directory)
-    shutil.unpack_archive(directory / "backup.tar", directory, filter="data")
+    filtered = {"filter": "data"} if sys.version_info >= (3, 11, 4) else {}
+    shutil.unpack_archive(directory / "backup.tar", directory, **filtered)
     if source == "postgresql":
         load((directory / "postgresql.sql").read_bytes())
     elif source == "partitions":
