@@ -11,7 +11,7 @@ import signal
 import sys
 from types import FrameType
 
-_SERVERS = ("node", "demo")
+_NODES = ("node", "demo", "worker")
 
 
 def _exit_at_once(number: int, frame: FrameType | None) -> None:
@@ -20,24 +20,31 @@ def _exit_at_once(number: int, frame: FrameType | None) -> None:
 
 def _is_server() -> bool:
     """True for the commands that a signal ends with status 0. They set their own handlers once they run."""
-    return len(sys.argv) > 1 and sys.argv[1] in _SERVERS and sys.argv[2:3] != ["replay"]
+    return _is_node() or sys.argv[1:2] == ["console"] or sys.argv[1:3] == ["projection", "run"]
+
+
+def _is_node() -> bool:
+    return len(sys.argv) > 1 and sys.argv[1] in _NODES and sys.argv[1:3] != ["demo", "replay"]
 
 
 def main() -> None:
+    if _is_server() and not hasattr(os, "fork") and "--help" not in sys.argv:
+        sys.exit(f"Error: actorkit {sys.argv[1]} needs a POSIX system, such as Linux. On Windows, run it in WSL.")
     former = {number: signal.signal(number, _exit_at_once) for number in (signal.SIGINT, signal.SIGTERM)}
     # Collections during the imports find nothing and take a tenth of the start.
     gc.disable()
     from actorkit.cli.main import main as commands
 
-    # Import the chosen subcommand here too, and for a server the runtime.
+    # Import the chosen subcommand here too, and for a node the runtime.
     commands.commands.get(sys.argv[1] if len(sys.argv) > 1 else "")
-    if _is_server():
+    if _is_node():
         importlib.import_module("actorkit.assembly")
     gc.freeze()
     gc.enable()
     if not _is_server():
-        for number, handler in former.items():
-            signal.signal(number, handler)
+        signal.signal(signal.SIGINT, former[signal.SIGINT])
+        if os.getpid() != 1:  # Process 1 gets SIGTERM only if it has a handler.
+            signal.signal(signal.SIGTERM, former[signal.SIGTERM])
     commands(prog_name="actorkit")
 
 

@@ -28,7 +28,8 @@ class LogWriter:
         self._stream = stream
         self._lost = 0
         self._begin()
-        os.register_at_fork(after_in_child=self._begin)
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._begin)
         atexit.register(self.drain)
 
     def _begin(self) -> None:

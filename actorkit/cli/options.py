@@ -57,6 +57,19 @@ class JournalCommand(click.Command):
         return super().parse_args(ctx, args if url is None else [url, *args])
 
 
+class JournalGroup(click.Group):
+    """A group that requires `--journal` before its subcommand, unless the subcommand is asked for `--help`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, list(args))
+        except click.MissingParameter:
+            name = next((arg for arg in args if arg in self.commands), None)
+            if name is not None and "--help" in args:
+                self.commands[name].make_context(name, ["--help"], parent=ctx)  # prints the help and exits
+            raise
+
+
 def only_journal_url(command: Callable[..., None]) -> Callable[..., None]:
     """Lets a URL that is the only argument also be given as to all other commands: by option, or in the environment."""
 

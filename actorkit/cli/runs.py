@@ -15,7 +15,7 @@ import msgspec
 from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
-from actorkit.cli.options import Duration
+from actorkit.cli.options import Duration, JournalGroup
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
@@ -66,7 +66,7 @@ class _Filter(NamedTuple):
     as_json: bool
 
 
-@click.group("runs", invoke_without_command=True)
+@click.group("runs", cls=JournalGroup, invoke_without_command=True)
 @journal_option
 @click.option("--workflow", metavar="NAME", help="Select runs of this workflow.")
 @click.option(

@@ -14,6 +14,7 @@ import msgspec
 from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.cli.opened import as_json, journal_option, print_table, table_of, with_journal, with_listing
+from actorkit.cli.options import JournalGroup
 from actorkit.errors import CallError, Rejected
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
@@ -24,7 +25,7 @@ _SHOWN_MAX: Final = 1_000
 _names = click.argument("names", metavar="SCHEDULE...", nargs=-1, required=True)
 
 
-@click.group("schedules", invoke_without_command=True)
+@click.group("schedules", cls=JournalGroup, invoke_without_command=True)
 @journal_option
 @click.option("--workflow", metavar="NAME", help="List only the schedules of this workflow.")
 @as_json

@@ -17,13 +17,15 @@ from actorkit.workers import Worker
 F = TypeVar("F", bound=Callable[..., Any])
 
 _LEVELS: Final = ("debug", "info", "warning", "error", "critical")
+_OPERATIONS: Final = "127.0.0.1:9180"
 _FILE: Final = click.Path(exists=True, dir_okay=False)
 
 
 def env_option(name: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
     """An option that an ``ACTORKIT_`` environment variable can also set."""
     variables = [f"ACTORKIT_{each.lstrip('-').upper().replace('-', '_')}" for each in (name, *aliases)]
-    return click.option(name, *aliases, envvar=variables, show_envvar=True, show_default=True, **attributes)
+    attributes.setdefault("show_default", True)
+    return click.option(name, *aliases, envvar=variables, show_envvar=True, **attributes)
 
 
 def _with(command: F, *options: Callable[[F], F]) -> F:
@@ -51,7 +53,9 @@ def member_options(command: F) -> F:
         env_option(
             "--operations",
             metavar="HOST:PORT",
-            default="127.0.0.1:9180",
+            # click takes an empty variable for an unset one, and would turn the port on.
+            default=lambda: os.environ.get("ACTORKIT_OPERATIONS", _OPERATIONS),
+            show_default=_OPERATIONS,
             help="The address for health checks, metrics and `actorkit drain`. If the port is taken, a free one is "
             "used. An empty value turns it off.",
         ),

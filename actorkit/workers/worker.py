@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol, Self, cast
 
@@ -74,6 +75,8 @@ class Worker:
         dependencies: str | None = None,
         log_level: str = "info",
     ) -> None:
+        if not hasattr(os, "fork"):
+            raise ConfigurationError("A Worker needs a POSIX system, such as Linux. On Windows, run it in WSL.")
         if not isinstance(cast("object", pools), Mapping) or not pools:
             raise ConfigurationError(f'A worker takes the slots of each pool, as in {{"gpu": 4}}, not {pools!r:.60}.')
         for pool, count in pools.items():

@@ -128,6 +128,9 @@ _actorkit_main.main()
         ("members", signal.SIGINT, 130),
         ("node", signal.SIGINT, 0),
         ("demo", signal.SIGTERM, 0),
+        ("worker", signal.SIGTERM, 0),
+        ("console", signal.SIGTERM, 0),
+        ("projection run", signal.SIGTERM, 0),
         ("demo replay", signal.SIGINT, 130),
     ],
 )
@@ -135,3 +138,23 @@ def test_a_signal_during_the_imports_prints_nothing(tmp_path: Path, command: str
     program = SIGNALLED_DURING_IMPORTS.format(number=int(number))
     ended = finished([sys.executable, "-c", program, *command.split()], tmp_path)
     assert (ended.returncode, ended.stdout, ended.stderr) == (status, "", "")
+
+
+SIGNALLED_AS_PROCESS_1 = """
+import os, signal, _actorkit_main, actorkit.cli.main
+
+def signal_itself(**_):
+    assert signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL, "process 1 would ignore the signal"
+    signal.raise_signal(signal.SIGTERM)
+
+os.getpid = lambda: 1
+actorkit.cli.main.main.main = signal_itself
+_actorkit_main.main()
+"""
+
+
+@pytest.mark.parametrize(("command", "status"), [("worker", 0), ("top", 143)])
+def test_process_1_handles_sigterm_after_the_imports(tmp_path: Path, command: str, status: int) -> None:
+    ended = finished([sys.executable, "-c", SIGNALLED_AS_PROCESS_1, command], tmp_path)
+    assert ended.stderr == ""
+    assert ended.returncode == status

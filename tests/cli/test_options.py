@@ -116,3 +116,32 @@ def test_every_command_and_option_has_help():
         if isinstance(option, click.Option) and not option.help
     ]
     assert missing == []
+
+
+def test_every_help_works_without_a_journal(monkeypatch):
+    monkeypatch.delenv("ACTORKIT_JOURNAL", raising=False)
+    for path, _ in commands():
+        result = CliRunner().invoke(main, [*path.split()[1:], "--help"], prog_name="actorkit")
+        assert result.exit_code == 0, result.output
+        assert result.output.startswith(f"Usage: {path} ")
+
+
+def test_a_subcommands_help_works_after_other_arguments_and_nothing_else_does(monkeypatch):
+    monkeypatch.delenv("ACTORKIT_JOURNAL", raising=False)
+    arguments = ["runs", "--workflow", "order", "fork", "order/1"]
+    assert "Usage: main runs fork " in CliRunner().invoke(main, [*arguments, "--help"]).output
+    refused = CliRunner().invoke(main, arguments)
+    assert refused.exit_code == 2
+    assert "--journal" in refused.output
+
+
+@pytest.mark.parametrize("arguments", [["node", "shop"], ["worker", "shop", "--serve", "cpu"]])
+def test_an_empty_variable_turns_the_operations_port_off(monkeypatch, arguments):
+    def operations(*more):
+        return parsed(arguments[0], [*arguments[1:], "--journal", "sqlite:///j.db", *more])["operations"]
+
+    monkeypatch.delenv("ACTORKIT_OPERATIONS", raising=False)
+    assert operations() == "127.0.0.1:9180"
+    monkeypatch.setenv("ACTORKIT_OPERATIONS", "")
+    assert operations() == ""
+    assert operations("--operations", "127.0.0.1:7") == "127.0.0.1:7"
