@@ -36,7 +36,7 @@ from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.persistence.actor import PersistentActor
-from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.history import Past, read_past
@@ -518,7 +518,7 @@ class ActorSystem:
         """
         if not isinstance(cls, type):
             self._check_started()
-            return cls.reference(self.runner.ends, id)
+            return addressed(cls).reference(self.runner.ends, id)
         entity_type = self._registered(cls)
         return EntityReference(self.region, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 

@@ -42,7 +42,18 @@ OLD_MODULES: Final[dict[str, dict[str, DeprecatedName] | RemovedName]] = {
     ),
     "actorkit.tracing": _moved_to("actorkit.ids", "Trace"),
     "actorkit.wire.settings": _moved_to("actorkit.wire", "WireSettings"),
-    "actorkit.workflow.history": _moved_to("actorkit.workflow.events", "Began", "Ended", since="0.3.0"),
+    "actorkit.workflow.history": {
+        **_moved_to("actorkit.workflow.events", "Began", "Ended", since="0.3.0"),
+        **_moved_to(
+            "actorkit.workflow.model.state", "Phase", since="0.3.0", advice='write a phase as a string, like "held"'
+        ),
+        **_moved_to(
+            "actorkit.workflow.model.messages",
+            "RunStatus",
+            since="0.3.0",
+            advice="use the result of RunReference.status() without naming its class",
+        ),
+    },
     **{
         f"actorkit.cluster.{name}": RemovedName("0.1.1", MEMBERSHIP_ADVICE)
         for name in ("downing", "downing_lease", "failure_detector", "gossip", "joining", "messenger", "seeds")

@@ -21,7 +21,7 @@ from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
-from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
@@ -124,7 +124,7 @@ class Client:
             InvalidId: The id is empty, too long or not a string.
         """
         if not isinstance(cls, type):
-            return cls.reference(self._target, id)
+            return addressed(cls).reference(self._target, id)
         declared = entity_type_of(cls)
         self._target.classes[declared.name] = cls
         return EntityReference(self._target, PersistenceId.checked(declared.name, id), declared.handlers)

@@ -12,7 +12,7 @@ from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import NewEvent, Reminder, Sending
 from actorkit.persistence.calls import NOWHERE
-from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.context import EntityContext
 from actorkit.persistence.decision import Decider, decision_of
 from actorkit.persistence.declaration import EntityType, entity_type_of, state_and_events
@@ -66,6 +66,8 @@ class PersistentActor(Generic[S, E]):
     """False for built-in entities, whose handlers have effects that an aborted transaction could not undo."""
     __housekeeping__: ClassVar[tuple[str, ...]] = ()
     """For built-in entities: handlers that actorkit keeps calling by itself. They get no spans, and are not counted."""
+    __hides__: ClassVar[frozenset[str]] = frozenset()
+    """The members of this class that a subclass defines again, as release 0.1.0 allowed."""
     __keep__: ClassVar[timedelta | None] = None
     """How long after a checkpoint or deletion retention keeps the earlier records. ``None`` means for ever."""
     __keeps_deletion__: ClassVar[bool] = False
@@ -101,7 +103,7 @@ class PersistentActor(Generic[S, E]):
         elif cls.__keeps_deletion__:
             # Removal cannot be undone, so each entity type must ask for it.
             cls.__keep__, cls.__keeps_deletion__ = None, False
-        for member in vars(cls):
+        for member in list(vars(cls)):
             if member in _OWN_NAMES and not may_hide(cls, member):
                 raise DeclarationError(
                     f"{cls.__qualname__}.{member} would hide the PersistentActor attribute of the same name. Rename it."
@@ -185,7 +187,7 @@ class PersistentActor(Generic[S, E]):
         """
         decision_of(self._entity)
         if not isinstance(cls, type):
-            return cls.reference(NOWHERE, id)
+            return addressed(cls).reference(NOWHERE, id)
         entity_type = entity_type_of(cls)
         return EntityReference(NOWHERE, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 

@@ -16,7 +16,7 @@ from actorkit.call_context import capture
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget, Handler
-from actorkit.persistence.deprecated_declarations import as_plain_handler
+from actorkit.persistence.deprecated_declarations import as_plain_handler, handler_or_member
 from actorkit.persistence.kinds import COMMAND, QUERY, Kind
 
 if TYPE_CHECKING:
@@ -38,6 +38,17 @@ class Addressed(Protocol[T_co]):
     def reference(self, target: CallTarget, id: str) -> T_co:
         """Return a reference to the instance with this id, whose calls go to ``target``."""
         ...
+
+
+def addressed(given: Any) -> Addressed[Any]:
+    """Return the first argument of a ``get`` that is not a class. Raises ``TypeError`` if it has no references."""
+    if not hasattr(given, "reference"):
+        raise TypeError(
+            f"get() cannot address {given!r:.60}. Pass the entity class itself, as in get(Cart, id), or a function "
+            "marked with @workflow or @step."
+        )
+    checked: Addressed[Any] = given
+    return checked
 
 
 class Method(Generic[P, R]):
@@ -151,6 +162,8 @@ class HandlerDeclaration(Generic[A, P, R]):
         if instance is None:
             return self
         method: Method[P, R] = getattr(instance.__itself__(), self.__name__)
+        if self.__name__ in owner.__hides__:
+            method = handler_or_member(method, instance, self.__name__)
         return method
 
 

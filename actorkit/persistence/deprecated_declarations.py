@@ -7,6 +7,7 @@ from functools import wraps
 from typing import Any, Final
 
 from actorkit._util.deprecation import removal_message, warn_deprecated
+from actorkit.persistence.calls import Call
 
 INSTEAD_OF_WAITING: Final = (
     'send the call instead, as in self.send(self.get(Wallet, "ann").deposit(5)), delay it with self.remind(...), or '
@@ -55,4 +56,24 @@ def may_hide(cls: type[Any], member: str) -> bool:
         since="0.2.0",
         advice=f"it hides PersistentActor.{member}, so rename it",
     )
+    cls.__hides__ |= {member}
     return True
+
+
+def handler_or_member(handler: Any, entity: Any, name: str) -> Any:
+    """Return what ``self.get``, ``self.send`` or ``self.remind`` means in a class with a handler of that name.
+
+    A handler takes only data. So a call with a class, a workflow or another call as an argument means the member.
+    """
+    if name not in ("get", "remind", "send"):
+        return handler
+    member = next(vars(base)[name] for base in reversed(type(entity).__mro__) if "__itself__" in vars(base))
+
+    def either(*args: Any, **kwargs: Any) -> Any:
+        for given in (*args, *kwargs.values()):
+            if isinstance(given, type | Call) or callable(getattr(given, "reference", None)):
+                return member(entity, *args, **kwargs)
+        return handler(*args, **kwargs)
+
+    vars(either).update(options=handler.options)
+    return either

@@ -165,10 +165,18 @@ class Projections:
 
         Returns:
             The table of this program's version, even while that is still being built and the view shows another.
+
+        Raises:
+            ConfigurationError: `table` was not passed in, or is a projection that has no table or several.
         """
         output = self._output(table)
         if isinstance(output, Rows):
             return output.columns.for_queries()
+        if len(output.tables) != 1:
+            raise ConfigurationError(
+                f"table() needs a projection with one table, but {output.name} has {sorted(output.tables) or 'none'}. "
+                "Use the sa.Table attribute of the Projection class, as in sa.select(Spending.customers)."
+            )
         (sql,) = output.tables.values()
         return sql
 

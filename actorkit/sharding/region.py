@@ -409,6 +409,9 @@ class Region:
         entity_type = entity_type_of(cls)
         if entity_type.name not in self._types:
             self.services.schemas.admit(entity_type)
+            if cls.__hides__:
+                hidden = sorted(cls.__hides__)
+                _log.warning("entity.hides_members", type=entity_type.name, names=hidden, action="Rename them.")
             for registered in self._on_registered:
                 registered(entity_type)
         return _enter(self._types, entity_type)

@@ -16,7 +16,7 @@ from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
-from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.schedules import SchedulePlan
 from actorkit.testing.checkers import (
@@ -72,7 +72,7 @@ class SimulatedClient(Follower):
     def get(self, cls: Any, id: str) -> Any:
         """Returns a reference to the entity or run of `cls` with this `id`, like `ActorSystem.get`."""
         if not isinstance(cls, type):
-            return cls.reference(self, id)
+            return addressed(cls).reference(self, id)
         declared = entity_type_of(cls)
         return EntityReference(self, PersistenceId.checked(declared.name, id), declared.handlers)
 

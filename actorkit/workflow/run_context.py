@@ -15,7 +15,7 @@ import msgspec
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
-from actorkit.persistence.commands import Addressed, EntityReference
+from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.values import canonical
@@ -122,7 +122,7 @@ class Run:
             InvalidId: The id is empty, too long or not a string.
         """
         if not isinstance(cls, type):
-            return cls.reference(self._execution, id)
+            return addressed(cls).reference(self._execution, id)
         entity_type = entity_type_of(cls)
         pid = PersistenceId.checked(entity_type.name, id)
         return EntityReference(self._execution, pid, entity_type.handlers)

@@ -5,9 +5,11 @@ import importlib
 import inspect
 import re
 import typing
+from datetime import timedelta
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 import actorkit
 from actorkit import Actor, Event, HandlerFailed, PersistentActor, Rejected, State, SystemSettings, applies, command
@@ -88,6 +90,34 @@ with pytest.warns(DeprecationWarning, match="async def|hides PersistentActor.get
                 self.emit(Rung())
             if reject:
                 raise Rejected("no")
+
+
+with pytest.warns(DeprecationWarning, match="hides PersistentActor"):
+
+    class Tower(PersistentActor[Rings, Rung], name="compatibility.tower"):
+        @actorkit.query
+        def get(self) -> int:
+            return self.state.count
+
+        @command
+        def send(self, times: int) -> None:
+            self.emit(*[Rung()] * times)
+
+        @command
+        def remind(self, text: str) -> None:
+            self.send(self.get(Bell, "b").ring(2))
+            self.remind(text, call=self.send(3), after=timedelta(seconds=10))
+
+
+async def test_a_handler_with_a_reserved_name_leaves_the_member_usable_and_is_logged(actor_system):
+    with capture_logs() as lines:
+        system = await actor_system(Tower)
+        await system.get(Tower, "t").remind("later")
+    await asyncio.sleep(20)
+    assert await system.get(Bell, "b").get() == 2
+    assert await system.get(Tower, "t").get() == 3
+    logged = {line["type"]: line["names"] for line in lines if line["event"] == "entity.hides_members"}
+    assert logged["compatibility.tower"] == ["get", "remind", "send"]
 
 
 @pytest.mark.parametrize("for_another", [True, False])
@@ -246,6 +276,21 @@ def test_a_deprecated_name_warns_at_the_import_and_names_the_version(module):
         with pytest.warns(DeprecationWarning, match=rf"{module}\.{name} .* {since}") as caught:
             exec(compile(f"from {module} import {name}", "user.py", "exec"), {})
         assert {warning.filename for warning in caught} == {"user.py"}
+
+
+@actorkit.workflow
+async def ring_once(run: actorkit.Run) -> None:
+    await run.get(Bell, "b").ring()
+
+
+async def test_the_status_of_a_run_has_the_types_that_release_0_1_1_named(actor_system):
+    from actorkit.workflow.history import Phase, RunStatus
+
+    run = (await actor_system()).get(ring_once, "r")
+    await run()
+    status = await run.status()
+    assert isinstance(status, RunStatus)
+    assert status.phase == Phase.DONE
 
 
 @pytest.mark.parametrize("module", REMOVED_NAMES)

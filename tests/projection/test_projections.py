@@ -253,3 +253,13 @@ def test_wrong_projections_are_refused() -> None:
         Projections(system, "sqlite:///x.db", [Foreign()])
     with pytest.raises(ConfigurationError, match=r"instance .*Projection"):
         Projections(system, "sqlite:///x.db", [Sales])  # type: ignore[list-item]
+
+
+def test_table_names_the_remedy_for_a_projection_with_two_tables() -> None:
+    class Both(Sales):
+        buyers = sa.Table("buyer", sa.MetaData(), sa.Column("id", sa.Text, primary_key=True))
+
+    both = Both()
+    projections = Projections(ActorSystem("memory://"), "sqlite:///x.db", [both])
+    with pytest.raises(ConfigurationError, match=r"both has \['buyer', 'sale'\].*attribute"):
+        projections.table(both)
