@@ -29,6 +29,10 @@ NODES ?= 3
 BASE_HTTP ?= 8080
 JOURNAL ?= sqlite:///capacity.db
 WORKERS ?= 2
+# Many slow tests wait for processes, leases and disks, so it takes three workers to keep two cores busy.
+SLOW_WORKERS ?= $(if $(filter 2,$(WORKERS)),3,$(WORKERS))
+# Any value makes test-pythons and test-compiled also run the repeats that CI leaves out.
+REPEATS ?=
 PYTEST_ARGS ?=
 # The seed of `make test-long`: a fresh one, unless you pass one to repeat a run.
 ifndef SEED
@@ -44,7 +48,7 @@ SYSTEM_MINUTES ?= 120
 NEMESIS_ARGS ?=
 LINTED := actorkit examples tests bench docs .ci _actorkit_main.py hatch_build.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
-LONG := test-seeds test-system nemesis test-newest test-lowest coverage
+LONG := test-seeds test-repeats test-system nemesis test-newest test-lowest coverage
 ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
@@ -60,12 +64,13 @@ help:
 	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
 	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
 	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
-	@echo 'make test-compiled run the entity, workflow and compatibility tests on the compiled form'
+	@echo 'make test-compiled run the tests of the compiled modules on the compiled form'
 	@echo 'make wheel        build a compiled wheel into $(WHEEL_DIR); needs a C compiler (WHEEL_PYTHON names the interpreter)'
 	@echo 'make costs        count the calls, commits and reads of common operations (COSTS_ARGS=--functions for detail)'
 	@echo 'make budgets      store these costs as the budgets that the tests enforce'
-	@echo 'make test-long    run the next six targets'
+	@echo 'make test-long    run the next seven targets'
 	@echo 'make test-seeds   run the long tests and all randomized tests with a fresh seed (SEED=7 repeats a run)'
+	@echo 'make test-repeats run test-pythons and test-compiled with the repeats that CI leaves out'
 	@echo 'make test-system  compare the whole system with its model, on each database (SYSTEM_MINUTES=$(SYSTEM_MINUTES))'
 	@echo 'make nemesis      kill, pause and partition real nodes under load, then check the history (MINUTES=$(MINUTES))'
 	@echo 'make test-newest  run the fast and slow tests with the newest dependency versions'
@@ -89,14 +94,16 @@ test: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' $(PYTEST_ARGS)
 
 test-slow: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'slow and not long' $(PYTEST_ARGS)
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) -m 'slow and not long' $(PYTEST_ARGS)
 
 # These rely on asyncio, annotations, frames, bytecode, sqlite3 or the garbage collector. Each Python runs them.
-CPYTHON_TESTS := tests/cpython tests/costs tests/node/test_gc_tuning.py tests/serialization/test_fingerprint.py \
+CPYTHON_TESTS := tests/cpython tests/node/test_gc_tuning.py tests/serialization/test_fingerprint.py \
+	$(if $(REPEATS),tests/costs,tests/costs/test_costs.py tests/costs/test_counting.py) \
 	tests/simulation/test_guards.py tests/simulation/test_loop.py tests/testing/test_workflows.py \
 	tests/compatibility/test_deprecated.py tests/erasure/test_vault.py
-# The oldest and the newest Python also run the tests of workflows, entities and actors.
-test-python-$(OLDEST) test-python-$(NEWEST): MORE := tests/workflow tests/persistence tests/actor
+# Entities depend most on msgspec, which is oldest on the oldest Python. Workflows and actors depend most on asyncio.
+test-python-$(OLDEST): MORE := tests/persistence $(if $(REPEATS),tests/workflow tests/actor)
+test-python-$(NEWEST): MORE := tests/workflow tests/actor $(if $(REPEATS),tests/persistence)
 # Hypothesis draws other inputs on each Python, so its tests would be a new search.
 $(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
 	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated' \
@@ -112,7 +119,7 @@ DEPENDENCY_TESTS += tests/cli/test_running_node.py tests/cli/test_options.py # c
 DEPENDENCY_TESTS += tests/journal/test_contract.py::TestSqliteJournal # SQLite
 DEPENDENCY_TESTS += tests/operations # prometheus-client
 DEPENDENCY_TESTS += tests/journal/postgres/test_failures.py::$(SCRAM_TEST) # scramp
-DEPENDENCY_TESTS += tests/journal/postgres/test_contract.py # asyncpg
+DEPENDENCY_TESTS += tests/journal/postgres/test_packing.py $(if $(REPEATS),tests/journal/postgres/test_contract.py) # asyncpg
 DEPENDENCY_TESTS += tests/projection/test_tables.py tests/projection/test_kafka.py # SQLAlchemy, aiokafka
 DEPENDENCY_TESTS += tests/sql/test_steps.py # SQLAlchemy's sessions
 DEPENDENCY_TESTS += tests/serialization/test_pydantic.py tests/agents/test_agents.py # pydantic, pydantic-ai
@@ -120,7 +127,8 @@ DEPENDENCY_TESTS += tests/otel/test_otel.py --deselect tests/otel/test_otel.py::
 DEPENDENCY_TESTS += tests/erasure/test_vault.py # cryptography
 DEPENDENCY_TESTS += tests/archive/test_everyday_use.py tests/archive/test_s3_requests.py # zstandard, obstore
 test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long' -k 'not slow or test_postgres_contract or test_tables or $(SCRAM_TEST)' \
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long' \
+		-k 'not slow or TestPostgresJournal or test_packing or test_tables or $(SCRAM_TEST)' \
 		--junitxml=$(ENVIRONMENTS)/dependencies.xml $(DEPENDENCY_TESTS) $(PYTEST_ARGS)
 
 test-pythons:
@@ -147,12 +155,13 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 	ln -s "$(CURDIR)/.git" $(@D)/tree/.git
 	@touch $@
 
-COMPILED_TESTS ?= tests/compiled tests/persistence tests/workflow tests/compatibility tests/serialization \
-	tests/transactions tests/cpython tests/journal/postgres/test_contract.py tests/partitions/test_isolation.py
+COMPILED_TESTS ?= tests/compiled tests/persistence tests/serialization tests/transactions tests/cpython \
+	tests/journal/postgres/test_contract.py tests/partitions/test_isolation.py \
+	$(if $(REPEATS),tests/workflow tests/compatibility,tests/compatibility/test_deprecated.py)
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
-		-m 'not long' -k 'not slow or compatibility or test_postgres_contract' \
+		-m 'not long' -k 'not slow or compatibility or TestPostgresJournal' \
 		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
 
 costs: $(VENV)/.ready-to-develop
@@ -167,6 +176,9 @@ test-long:
 test-seeds: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m 'long or randomized' \
 		--sim-seed=$(SEED) --hypothesis-profile=fresh --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
+
+test-repeats:
+	$(MAKE) --keep-going REPEATS=1 test-pythons test-compiled
 
 test-system: $(VENV)/.ready-to-develop
 	SYSTEM_MINUTES=$(SYSTEM_MINUTES) PYTHONHASHSEED=$(SEED) $(BIN)/python $(PYTEST) -m long tests/system \

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Generator, Iterator
+from fnmatch import fnmatchcase
 
 import pytest
 import structlog
@@ -30,6 +31,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("pure")])
         items[:] = [item for item in items if not item.get_closest_marker("pure")]
     for item in items:
+        repeats = [pattern for mark in item.iter_markers("long_cases") for pattern in mark.args]
+        if any(fnmatchcase(item.callspec.id, pattern) for pattern in repeats):
+            item.add_marker("long")
         if isinstance(item, pytest.Function) and ("sim_seed" in item.fixturenames or is_hypothesis_test(item.obj)):
             item.add_marker("randomized")
             if is_hypothesis_test(item.obj):

@@ -12,9 +12,7 @@ PROJECT = Path(__file__).parents[2]
 
 def test_no_locked_version_refuses_a_supported_python():
     classifiers = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["classifiers"]
-    minors = [
-        each.rpartition(" ")[2] for each in classifiers if ":: Python :: 3." in each
-    ]
+    minors = [each.rpartition(" ")[2] for each in classifiers if ":: Python :: 3." in each]
     pythons = [f"{minor}.{patch}" for minor in minors for patch in range(20)]
     pins = [line.partition(";")[0].partition("==") for line in (PROJECT / "requirements.lock").read_text().splitlines()]
     locked = {(canonicalize_name(name), version) for name, _, version in pins}
