@@ -16,7 +16,7 @@ from tests.docs.pages import blocks
 PROJECT = Path(__file__).parents[2]
 MANIFEST = list(yaml.safe_load_all((PROJECT / "deploy" / "kubernetes.yaml").read_text()))
 COMPOSE = yaml.safe_load((PROJECT / "deploy" / "compose.yaml").read_text())
-BLOCKS = [*blocks("how-to/run-a-cluster.md"), *blocks("how-to/repeat-a-command.md")]
+BLOCKS = [*blocks("how-to/run-a-cluster.md"), *blocks("how-to/messages-and-reminders.md")]
 OPTIONS = {option for param in cli.commands["node"].params for option in param.opts}
 
 

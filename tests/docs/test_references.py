@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import re
+from typing import get_args
 
 import msgspec
 import pytest
@@ -13,7 +14,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 import actorkit
 from actorkit import ActorSystem, SystemSettings
 from actorkit._util.retired_settings import retired_defaults
-from actorkit.cli.main import main
+from actorkit.cli.main import COMMANDS, main
+from actorkit.journal.records import Feature
 from actorkit.journal.settings import PostgresSettings, SqliteSettings
 from actorkit.operations import NodeMetrics
 from actorkit.projection.settings import ProjectionSettings
@@ -85,7 +87,8 @@ def test_every_guarantee_has_tests_and_every_marker_a_guarantee():
 
 
 def test_every_test_that_the_page_on_verification_names_exists():
-    named = set(re.findall(r"`(test_\w+)`", CURRENT[DOCS / "explanation" / "verification.md"]))
+    text = CURRENT[DOCS / "explanation" / "verification.md"] + (PROJECT / "tests/simulation/README.md").read_text()
+    named = set(re.findall(r"`(test_\w+)`", text))
     sources = (path.read_text() for path in (PROJECT / "tests").rglob("test_*.py"))
     assert named
     assert named <= {name for source in sources for name in re.findall(r"def (test_\w+)\(", source)}
@@ -135,8 +138,32 @@ def test_every_command_and_option_that_a_page_uses_exists():
         assert {word.partition("=")[0] for word in words if word.startswith("--")} <= options[command], (page, words)
 
 
-def test_the_architecture_page_lists_every_layer():
-    layers = (PROJECT / ".importlinter").read_text().partition("\nlayers =\n")[2].partition("\nexhaustive")[0]
-    listed = CURRENT[DOCS / "explanation" / "architecture.md"].partition("## Layers")[2].split("```")[1]
-    names = " ".join(line.partition("   ")[0] for line in listed.splitlines()[1:])
+@pytest.mark.parametrize("contract", [0, 1, 2], ids=["actorkit", "workflow", "journal"])
+def test_the_architecture_page_lists_every_layer(contract):
+    contracts = (PROJECT / ".importlinter").read_text().split("\nlayers =\n")[1:]
+    layers = contracts[contract].partition("\nexhaustive")[0]
+    section = CURRENT[DOCS / "explanation" / "architecture.md"].partition("## Layers")[2]
+    listed = section.split("```text\n")[contract + 1].partition("```")[0]
+    names = " ".join(line.partition("   ")[0] for line in listed.splitlines())
     assert sorted(re.findall(r"\w+", names)) == sorted(re.findall(r"\w+", layers))
+
+
+def test_the_rollback_table_lists_every_feature_that_marks_a_journal():
+    table = CURRENT[DOCS / "reference" / "compatibility.md"].partition("| feature |")[2].partition("\n\n")[0]
+    assert sorted(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)) == sorted(get_args(Feature))
+
+
+def test_the_command_line_page_names_every_command_without_the_site():
+    rows = re.findall(r"^\| `([\w-]+)` \| (.*?) \|(.*)\|$", CURRENT[DOCS / "reference" / "cli.md"], re.MULTILINE)
+    assert {name: purpose for name, purpose, _ in rows} == {name: purpose for name, (_, purpose) in COMMANDS.items()}
+    listed = {f"actorkit {name} {each}" for name, _, cell in rows for each in re.findall(r"`([\w-]+)`", cell)}
+    names = {cli.name_of(context) for context in cli.commands(main, "actorkit")}
+    assert listed == {name for name in names if len(name.split()) == 3}
+
+
+def test_the_settings_page_links_to_every_class_without_the_site():
+    page = DOCS / "reference" / "settings.md"
+    linked = dict(re.findall(r"^\| \[`(\w+)`\]\((.*?)\)", CURRENT[page], re.MULTILINE))
+    assert linked.keys() == set(re.findall(r"^## (\w+)$", settings.markdown(), re.MULTILINE))
+    for name, source in linked.items():
+        assert re.search(rf"^class {name}\b", (page.parent / source).read_text(), re.MULTILINE), name

@@ -28,7 +28,8 @@ def test_the_message_on_the_page_is_the_one_that_is_given(tmp_path):
     save_files("how-to/testing.md", tmp_path)
     wrong = (
         "from actorkit.testing import given; from pools import *; "
-        "given(Pool, Resized(10)).when(lambda pool: pool.reserve(3, 'order-7')).emits(Reserved('order-7', 4, 0))"
+        "until = datetime.fromisoformat('2026-01-02T00:00Z'); "
+        "given(Pool, Resized(10)).when(lambda pool: pool.reserve(3, 'order-7')).emits(Reserved('order-7', 4, until))"
     )
     done = subprocess.run([sys.executable, "-c", wrong], cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert shown in done.stderr

@@ -104,7 +104,7 @@ def test_without_a_protection_of_transactions_its_violation_is_found(switch: Ban
 
 
 def test_the_docs_name_every_switch_of_transactions() -> None:
-    text = (Path(__file__).parent.parent.parent / "docs" / "explanation" / "verification.md").read_text()
+    text = Path(__file__).with_name("README.md").read_text()
     table = text[text.index("| switch for transactions |") :].partition("\n\n")[0]
     _, *rows = re.findall(r"^\| ([a-z][a-z -]*) \| ([^|]*) \|$", table, re.MULTILINE)
     assert rows == [(switch.name, switch.turns_off) for switch in BANK_SWITCHES]

@@ -78,7 +78,7 @@ def test_without_a_protection_of_partitions_its_violation_is_found(switch: Parti
 
 
 def test_the_docs_name_every_switch_of_partitions() -> None:
-    text = (Path(__file__).parent.parent.parent / "docs" / "explanation" / "verification.md").read_text()
+    text = Path(__file__).with_name("README.md").read_text()
     table = text[text.index("| switch for partitions |") :].partition("\n\n")[0]
     _, *rows = re.findall(r"^\| ([a-z][a-z -]*) \| ([^|]*) \|$", table, re.MULTILINE)
     assert rows == [(switch.name, switch.turns_off) for switch in PARTITION_SWITCHES]

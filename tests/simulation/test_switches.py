@@ -21,7 +21,7 @@ by_name = pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.
 
 
 def test_the_docs_name_every_switch() -> None:
-    text = (Path(__file__).parent.parent.parent / "docs" / "explanation" / "verification.md").read_text()
+    text = Path(__file__).with_name("README.md").read_text()
     table = text[text.index("| switch | what is turned off |") :].partition("\n\n")[0]
     _, *rows = re.findall(r"^\| ([a-z][a-z -]*) \| ([^|]*) \|$", table, re.MULTILINE)
     assert rows == [(switch.name, switch.turns_off) for switch in SWITCHES]
