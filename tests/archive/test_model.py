@@ -94,7 +94,7 @@ def dying(write, writes_left):
 
 @pytest.mark.slow
 @pytest.mark.verifies("P22")
-@pytest.mark.parametrize("seed", slow_after(2, range(4)))
+@pytest.mark.parametrize("seed", slow_after(0, range(4), long_after=1))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):
     rng, model, times, sequences = random.Random(seed), MemoryJournal(), count(2), dict.fromkeys(STREAMS, 0)
     store.archive.loader.__init__(ArchiveSettings(cache_max_bytes=rng.choice([0, 9_000, 1 << 20])), SHARDS)

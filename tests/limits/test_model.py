@@ -327,9 +327,7 @@ async def under_faults(clusters, seed):
 
 
 @pytest.mark.verifies("P20")
-@pytest.mark.parametrize(
-    "seed", [*slow_after(0, range(8)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))]
-)
+@pytest.mark.parametrize("seed", slow_after(0, range(200), long_after=4))
 def test_no_permit_leaks_or_doubles_under_generated_faults(seed, sim_seed):
     inside.clear()
     clusters = SimulatedClusters(1000 * sim_seed + seed)

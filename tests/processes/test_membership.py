@@ -41,6 +41,7 @@ async def test_nodes_leave_and_join_under_load_and_no_request_fails(tmp_path: Pa
         assert story.failures == []
 
 
+@pytest.mark.long_cases("1", "2")
 @pytest.mark.parametrize("seed", range(3))
 async def test_nodes_that_start_at_about_the_same_time_end_up_in_one_cluster(tmp_path: Path, seed: int) -> None:
     print(f"seed {seed}")

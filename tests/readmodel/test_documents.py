@@ -183,6 +183,7 @@ def test_copies_fed_by_anyone_with_any_overlap_are_what_their_writer_was(taken: 
 # ------------------------------------------------------------------------------------------------------------ rotation
 
 
+@pytest.mark.long_cases("5")
 @pytest.mark.parametrize("keys", [1, 5, 300])
 @pytest.mark.slow
 def test_a_document_stays_small_however_often_it_is_written(keys: int) -> None:

@@ -193,7 +193,7 @@ def judge_story(hearer: Talker) -> None:
             newest[peer.address] = note.number
 
 
-@pytest.mark.parametrize("seed", slow_after(5, range(30)))
+@pytest.mark.parametrize("seed", slow_after(5, range(30), long_after=10))
 def test_order_at_most_once_and_honest_events_under_faults(seed: int) -> None:
     loop = SimulatedLoop(time_max_s=300.0)
 

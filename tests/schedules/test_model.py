@@ -180,9 +180,7 @@ async def under_faults(clusters):
 
 
 @pytest.mark.verifies("P19")
-@pytest.mark.parametrize(
-    "seed", [*slow_after(0, range(6)), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 100))]
-)
+@pytest.mark.parametrize("seed", slow_after(0, range(100), long_after=3))
 def test_each_tick_starts_one_run_under_generated_faults(seed, sim_seed):
     clusters = SimulatedClusters(1000 * sim_seed + seed)
     clusters.run(under_faults(clusters))

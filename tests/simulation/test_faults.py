@@ -51,6 +51,7 @@ def test_the_docs_describe_every_kind_of_fault() -> None:
     assert sorted(re.findall(r"^\| `(\w+)` \| \S", table, re.MULTILINE)) == sorted(CATALOGUE)
 
 
+@pytest.mark.long_cases("*-0.3")
 @pytest.mark.parametrize("intensity", [0.3, 1.0])
 @pytest.mark.parametrize("kind", [kind for kind, known in CATALOGUE.items() if known.in_swarm])
 @pytest.mark.slow

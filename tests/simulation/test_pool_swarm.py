@@ -62,7 +62,7 @@ def world_of(mode, seed, partitions=1):
     return world
 
 
-@pytest.mark.parametrize("seed", slow_after(1, range(3)))
+@pytest.mark.parametrize("seed", slow_after(1, range(3), long_after=2))
 @pytest.mark.parametrize("mode", MODES)
 def test_the_invariants_hold(mode, seed):
     world = world_of(mode, seed)

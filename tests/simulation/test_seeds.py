@@ -30,9 +30,8 @@ def assert_nothing_found(seeds: range) -> None:
         assert not found, "\n".join([*map(str, found), f"repeat with: {CAPACITY.repeat(seed)}"])
 
 
-@pytest.mark.slow
 @pytest.mark.verifies("P3")
-@pytest.mark.parametrize("number", range(TESTS))
+@pytest.mark.parametrize("number", slow_after(0, range(TESTS), long_after=3))
 def test_fixed_seeds_find_nothing(number: int) -> None:
     assert_nothing_found(range(1 + number * SEEDS_EACH, 1 + (number + 1) * SEEDS_EACH))
 

@@ -9,6 +9,7 @@ import pytest
 
 from actorkit.testing.simulation.search import attempt
 from tests.simulation.switches import SWITCHES, Switch, seeds_needed
+from tests.support.tiers import slow_after
 
 SEEDS_MAX = 100
 """More than any of them should take."""
@@ -17,7 +18,11 @@ CONTROLS = 12
 pytestmark = pytest.mark.timeout(600)
 """The twelve runs of the hand-off's order alone take over a minute of a busy machine."""
 
-by_name = pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.name.replace(" ", "-"))
+
+def by_name(*, in_ci: int) -> pytest.MarkDecorator:
+    """The switches test the simulator more than the library, so CI runs only the first of them."""
+    switches = slow_after(0, SWITCHES, long_after=in_ci)
+    return pytest.mark.parametrize("switch", switches, ids=lambda switch: switch.name.replace(" ", "-"))
 
 
 def test_the_docs_name_every_switch() -> None:
@@ -28,14 +33,12 @@ def test_the_docs_name_every_switch() -> None:
 
 
 @pytest.mark.verifies("P8")
-@by_name
-@pytest.mark.slow
+@by_name(in_ci=6)
 def test_without_a_protection_its_violation_is_found(switch: Switch, sim_seed: int) -> None:
     assert seeds_needed(switch, first=sim_seed, seeds_max=SEEDS_MAX) is not None
 
 
-@by_name
-@pytest.mark.slow
+@by_name(in_ci=1)
 def test_with_the_protection_the_same_plans_find_nothing(switch: Switch, sim_seed: int) -> None:
     simulation = switch.protected
     for seed in range(sim_seed, sim_seed + CONTROLS):

@@ -50,7 +50,7 @@ async def jostled(run: Run) -> None:
             await local(run.id, "clean")
 
 
-@pytest.mark.parametrize("seed", slow_after(1, range(5)))
+@pytest.mark.parametrize("seed", slow_after(1, range(5), long_after=2))
 async def test_every_step_runs_once_and_the_limits_hold(actor_system, seed):
     random = Random(seed)
 
