@@ -279,6 +279,7 @@ async def test_help(tmp_path: Path) -> None:
 # ----------------------------------------------------------------------------------------------- stopping and dying
 
 
+@pytest.mark.long_cases("2")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_stops_it_gracefully_under_load(tmp_path: Path, number: signal.Signals) -> None:
     acknowledged = 0

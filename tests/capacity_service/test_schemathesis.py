@@ -50,6 +50,7 @@ async def test_schemathesis_finds_nothing(service: Client, tmp_path: Path) -> No
     await run(service, tmp_path, "--max-examples=40")
 
 
+@pytest.mark.long
 async def test_schemathesis_finds_nothing_where_tokens_are_asked_for(tmp_path: Path) -> None:
     file = tmp_path / "tokens"
     file.write_text("s3cret\n")

@@ -85,6 +85,7 @@ def site(request, tmp_path):
         yield site
 
 
+@pytest.mark.long_cases("sqlite")
 def test_django_under_gunicorn_with_preload_counts_exactly(site):
     (site.directory / "web.py").write_text(DJANGO)
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -135,6 +136,7 @@ for _ in range(2):
     assert site.left() == 992
 
 
+@pytest.mark.long_cases("sqlite")
 def test_a_fork_while_another_thread_waits_does_not_disturb_the_parent(site):
     printed = site.output(f"""{WARM_UP}
 import os, sys, threading

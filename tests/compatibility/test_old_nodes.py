@@ -250,6 +250,7 @@ async def test_a_node_that_wakes_up_as_a_member_acquires_nothing(releases, versi
         assert await parts_of(store).members.list_members() == []
 
 
+@pytest.mark.long_cases("sqlite-*")
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up(releases, version, url, quick_polls):
     async with old(releases[version], OLD_BANK, url) as node, opened(url) as store:
@@ -262,6 +263,7 @@ async def test_a_node_that_is_frozen_during_the_check_complains_when_it_wakes_up
             assert await node.wait() == 70
 
 
+@pytest.mark.long_cases("postgres-*")
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_transactions_wait_for_an_old_node_and_then_keep_it_out(releases, version, url, monkeypatch):

@@ -24,6 +24,7 @@ from tests.compatibility.history import unpack_release
 from tests.docs.pages import DOCS, RUN, follow
 
 PROGRAMS = Path(__file__).parent / "programs"
+MANUALS = ("0.2.0", "0.3.0")
 
 
 def python(directory, *arguments):
@@ -86,15 +87,15 @@ def code_of(page):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", MANUALS)
 def test_a_reader_can_follow_the_manual_of_a_release(tmp_path, release):
-    manual = unpack_release(release, tmp_path / release) / "docs"
+    manual, *later = [unpack_release(each, tmp_path / each) / "docs" for each in MANUALS[MANUALS.index(release) :]]
     pages = [page for page in sorted(manual.rglob("*.md")) if f"\n{RUN}\n" in page.read_text(encoding="utf-8")]
     assert len(pages) > 20
     for page in pages:
-        current = DOCS / page.relative_to(manual)
-        # tests/docs follows the present pages, which may still have all of that code.
-        if not current.exists() or not {*code_of(page)} <= {*code_of(current)}:
+        # Other tests follow the later and the present pages, which may still have all of that code.
+        successors = [docs / page.relative_to(manual) for docs in (*later, DOCS)]
+        if not any(each.exists() and {*code_of(page)} <= {*code_of(each)} for each in successors):
             (directory := tmp_path / "-".join(page.relative_to(manual).parts)).mkdir()
             follow(page.read_text(encoding="utf-8"), directory)
 

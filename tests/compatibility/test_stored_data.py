@@ -28,7 +28,7 @@ def test_a_journal_of_0_1_0_has_its_states_history_and_idempotency_keys(tmp_path
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("source", ["sqlite", pytest.param("backup", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("source", ["sqlite", pytest.param("backup", marks=pytest.mark.long)])
 def test_pending_work_of_0_1_1_on_sqlite_is_finished(tmp_path, source):
     assert "OK: " in run("0.1.1", "read.py", unpack_data("0.1.1", tmp_path), ONLY=source)
 

@@ -34,7 +34,7 @@ class TestSqliteJournal(JournalSpec, RemovalSpec):
         return lambda: SqliteJournal(tmp_path / "journal.db")
 
 
-@pytest.mark.slow
+@pytest.mark.long
 class TestSqliteJournalBehindAWrapper(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self, tmp_path: Path) -> MakeStore:

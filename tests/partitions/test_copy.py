@@ -74,6 +74,7 @@ async def retry_all(store):
         assert await store.retry_refused(each.id)
 
 
+@pytest.mark.long_cases("route1", "route2")
 @pytest.mark.parametrize(
     "route", [(2, 3), *(pytest.param(each, marks=pytest.mark.slow) for each in [(1, 4), (3, 3, 1), (4, 0, 2), (1, 0)])]
 )
@@ -132,6 +133,7 @@ async def test_an_empty_table_of_dead_letters_does_not_reuse_the_id_of_a_retried
         assert await deliver(store) == [b"after", b"before"]
 
 
+@pytest.mark.long_cases("route0-*", "route2-*")
 @pytest.mark.slow
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize(("route", "is_decided"), [((4, 0), True), ((4, 3), True), ((0, 4), True), ((4, 2), False)])

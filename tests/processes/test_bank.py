@@ -189,7 +189,7 @@ def test_the_checks_find_a_half_or_lost_transfer_and_a_torn_or_stale_audit(tmp_p
     assert found == [] if fault is None else any(fault in each for each in found), found
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_the_bank_on_sqlite_survives_a_hand_off_a_kill_and_a_freeze(tmp_path):
     async with bank_of(2, tmp_path) as bank:
         await bank.hand_off(bank.nodes[0])

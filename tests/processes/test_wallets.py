@@ -135,6 +135,7 @@ class Callers:
         await until(reached, f"{answers} more answers")
 
 
+@pytest.mark.long_cases("single")
 @pytest.mark.verifies("P14", "repeated `kill -9` under load")
 @pytest.mark.parametrize("count", [1, 3], ids=["single", "cluster"])
 async def test_kills_neither_lose_nor_make_money(tmp_path: Path, count: int) -> None:

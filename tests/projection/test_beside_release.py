@@ -47,6 +47,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long_cases("sqlite-0.2.0", "postgresql-0.1.1")
 @pytest.mark.slow
 @pytest.mark.parametrize("version", ["0.1.1", "0.2.0"])
 async def test_both_releases_keep_a_table_with_a_literal_column_right(tmp_path, url, version):

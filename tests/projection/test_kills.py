@@ -132,6 +132,7 @@ async def _disturb(server: PostgresServer, nodes: _Nodes) -> None:
                 await nodes.kill()
 
 
+@pytest.mark.long
 @pytest.mark.verifies("P18")
 @pytest.mark.timeout(420)
 async def test_each_event_counts_once_although_nodes_on_sqlite_are_killed(tmp_path: Path) -> None:

@@ -163,6 +163,7 @@ def assert_all_as_recomputed(driver: Driver, stream: list[Command], report: Kill
     assert len(set(reserved)) == len(reserved)
 
 
+@pytest.mark.long
 @pytest.mark.verifies(
     "P3", "P11", "a crash at any moment", "a restart under the same name", "repeated `kill -9` under load"
 )

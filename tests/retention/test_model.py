@@ -303,6 +303,7 @@ def test_an_archived_run_expires_returns_with_a_backup_and_runs_again(server):
         machine.teardown()
 
 
+@pytest.mark.long_cases("*-postgresql")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 @pytest.mark.parametrize(
     "examples",

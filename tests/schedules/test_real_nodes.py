@@ -104,6 +104,7 @@ async def has_ticks_after(store, time):
     return [each for each in await tick_times(store) if each > time]
 
 
+@pytest.mark.long_cases("sqlite")
 @pytest.mark.verifies("P19")
 @pytest.mark.slow
 async def test_ticks_and_permits_survive_kill_9(url, tmp_path):

@@ -36,7 +36,7 @@ def test_on_sqlite(sim_seed: int) -> None:
     search(None, examples=1, steps=35, from_seed=100 * sim_seed)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_on_postgresql(sim_seed: int, postgres: PostgresServer) -> None:
     search(postgres, examples=1, steps=25, from_seed=100 * sim_seed + 99)

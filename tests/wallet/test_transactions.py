@@ -83,6 +83,7 @@ async def test_the_audit_waits_for_the_late_half_of_a_transaction(payer: str, pa
         assert (await auditing, await paying) == (Sums(deposited=100, in_wallets=100, in_transfers=0), 70)
 
 
+@pytest.mark.long_cases("sqlite")
 @pytest.mark.slow
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: the append
 SHARDS = 4
 
 
-@pytest.mark.slow
+@pytest.mark.long
 class TestSqliteJournalWithAppendProcess(JournalSpec):
     @pytest.fixture
     def make(self, tmp_path: Path) -> MakeStore:
