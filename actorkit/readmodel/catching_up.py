@@ -15,7 +15,8 @@ publishes the result. If that read fails, the entity is passivated, and this mod
 
 Entities with short histories share one read, as they do in an activation. The others are replayed one by one. Each kind
 of work has tasks of its own, so that a long fill, a large entity or a slow archive delays no other shard. A read is
-retried until it succeeds, and only then has its shard caught up.
+retried until it succeeds, and only then has its shard caught up. On a node that already serves calls, as after a
+fail-over, a fill takes only the time that those calls leave.
 """
 
 from __future__ import annotations
@@ -39,6 +40,9 @@ _RETRY_FIRST_S: Final = 0.1
 _RETRY_MAX_S: Final = 2.0
 _POLL_S: Final = 0.02
 _PROGRESS_S: Final = 5.0
+_PAUSE_PER_TURN: Final = 50
+"""A turn of the event loop lasts longer the busier the node is. A fill pauses for this many turns after each page."""
+_PAUSE_MAX_S: Final = 2.0
 _FROM_ARCHIVE_AT_ONCE: Final = 8
 _WHOLE_LOG_MAX: Final = 1_000
 """A longer log is not read from its beginning. Its entities are listed instead."""
@@ -75,11 +79,18 @@ class CatchingUp:
     """Brings the views up to date from one partition of the journal, in background tasks."""
 
     def __init__(
-        self, reader: JournalReader, *, shards: int, alone_max: int, fatal: Callable[[JournalFailed], None]
+        self,
+        reader: JournalReader,
+        *,
+        shards: int,
+        alone_max: int,
+        fatal: Callable[[JournalFailed], None],
+        is_serving: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create an instance with nothing to read yet. ``alone_max`` entities are replayed one by one at a time."""
         self._reader = reader
         self._shards = shards
+        self._is_serving = is_serving
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self._goals: dict[int, Goal] = {}
@@ -256,6 +267,8 @@ class CatchingUp:
             for stream in left:
                 if is_wanted(stream.partition("/")[0], shard_of(stream, self._shards)):
                     self._request(stream, 0, "alone")
+            if streams and self._is_serving():
+                await self._give_way()
 
         listed = 0
         for type in sorted({type for goal in goals.values() for type in goal.unknown}):
@@ -265,6 +278,11 @@ class CatchingUp:
         for shard, goal in goals.items():
             goal.stage = "replays"
             self._finish(shard)
+
+    async def _give_way(self) -> None:
+        began_s = self._loop.time()
+        await asyncio.sleep(0)
+        await asyncio.sleep(min(_PAUSE_PER_TURN * (self._loop.time() - began_s), _PAUSE_MAX_S))
 
     def _finish(self, shard: int) -> None:
         goal = self._goals.get(shard)

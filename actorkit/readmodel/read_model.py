@@ -89,7 +89,11 @@ class ReadModel:
         self._catching_up = PerPartition(
             store,
             lambda number: CatchingUp(
-                self._readers.all[number], shards=store.shards, alone_max=persistence.recoveries_max, fatal=fatal
+                self._readers.all[number],
+                shards=store.shards,
+                alone_max=persistence.recoveries_max,
+                fatal=fatal,
+                is_serving=lambda: self._was_ready,
             ),
         )
 

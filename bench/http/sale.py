@@ -153,10 +153,12 @@ class Sale:
             loading.cancel()
 
     async def _settle(self) -> None:
-        """Wait until the service has been healthy for ``settle_s``, but at most twenty times as long."""
+        """Wait until the service has been healthy for ``settle_s``, but at most ``patience_s``."""
         began_s = self._load.now_s()
         settle_s = self._plan.settle_s
-        while self._load.now_s() < min(max(began_s, self._load.unhealthy_s) + settle_s, began_s + 20 * settle_s):
+        while self._load.now_s() < min(
+            max(began_s, self._load.unhealthy_s) + settle_s, began_s + self._plan.patience_s
+        ):
             await asyncio.sleep(0.1)
 
     @contextmanager
