@@ -334,8 +334,8 @@ def _start_partition_upkeep(region: Region, store: Store, clock: Clock) -> None:
 
     if (router := router_of(store)) is not None:
         for partition in router.partitions.all:
-            region.begin_task(keep_probing(partition, region.services.fatal), "actorkit.probe")
-        region.begin_task(keep_sweeping(router, served, clock.wall_us), "actorkit.sweep")
+            region.tasks.begin_endless(keep_probing(partition), "actorkit.probe")
+        region.tasks.begin_endless(keep_sweeping(router, served, clock.wall_us), "actorkit.sweep")
 
 
 def _start_retention(

@@ -21,6 +21,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TextIO, cast
 
 from actorkit._util.deprecation import DeprecatedName, RemovedName, deprecated_names
+from actorkit._util.lazy_logger import LazyLogger
 from actorkit._util.log_writer import LogWriter
 from actorkit._util.terminal import printable
 
@@ -208,21 +209,9 @@ def logger(**fields: str) -> Any:
     return structlog.get_logger(**fields)
 
 
-class _LazyLogger:
-    """Stands for a structlog logger, and imports structlog when the first line is logged."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    def __getattr__(self, method: str) -> Any:
-        import structlog
-
-        return getattr(structlog.get_logger(self._name), method)
-
-
 def get_logger(name: str) -> Any:
     """Return a logger like ``structlog.get_logger(name)``, for the modules that ``import actorkit`` loads."""
-    return _LazyLogger(name)
+    return LazyLogger(name)
 
 
 if not TYPE_CHECKING:

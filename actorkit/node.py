@@ -355,7 +355,7 @@ class ActorSystem:
         self.console_url = parts.console_url
         self._following = parts.following
         if (schedules := self._options.schedules) is not None:
-            self.region.begin_task(schedules.apply(self.clustering.cluster, self.get), "actorkit.schedules")
+            self.region.tasks.begin(schedules.apply(self.clustering.cluster, self.get), "actorkit.schedules")
         if parts.port is not None:
             parts.port.node_started()
 

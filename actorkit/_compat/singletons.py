@@ -66,4 +66,4 @@ def start_singleton(region: Region, cls: type[Any]) -> None:
                     await asyncio.sleep(_POLL_S)
             call = begin()
 
-    region.begin_task(keep_started(begin()), "actorkit.singleton")
+    region.tasks.begin(keep_started(begin()), "actorkit.singleton")

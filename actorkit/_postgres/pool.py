@@ -14,6 +14,7 @@ from actorkit._postgres.driver import FAILURES
 from actorkit._postgres.servers import Servers
 from actorkit._postgres.session import Session
 from actorkit._postgres.settings import Timeouts
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalUnavailable
 
 _log = structlog.get_logger("actorkit.journal")
@@ -59,9 +60,9 @@ class Pool:
         self._reserving: asyncio.Future[Session] | None = None
         """The last waiter that asked for the reserved session."""
         self._is_opening_slow = False
+        self._tasks = Tasks("actorkit.connections", log_crash)
         self._warming: set[asyncio.Task[None]] = set()
         self._opening: set[asyncio.Task[None]] = set()
-        self._closing: set[asyncio.Task[None]] = set()
         self._surveying: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._retry_s = 0.0
@@ -149,7 +150,7 @@ class Pool:
     def drop(self, session: Session, *, gracefully: bool = False) -> None:
         """Close a session. A graceful close also cancels the statement that its caller has abandoned."""
         if gracefully:
-            _spawn(self._closing, self._close_gracefully(session))
+            self._tasks.begin(self._close_gracefully(session))
         else:
             session.raw.terminate()
         self._idle.discard(session)
@@ -166,25 +167,22 @@ class Pool:
         for session in list(self._since_s):
             self.drop(session)
 
-    def stop(self) -> list[asyncio.Task[None]]:
-        """Close the idle sessions and stop background work. Return the cancelled tasks, which may still be running."""
+    def stop(self) -> None:
+        """Close the idle sessions and cancel background work, without waiting for its end."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         self._fail_waiters(JournalUnavailable(f"The connections to {self.servers.place} were closed."))
         self.drop_idle()
-        tasks = [*self._opening, *self._surveying, *self._warming, *self._closing]
-        for task in tasks:
-            task.cancel()
-        return tasks
+        self._tasks.cancel()
 
     async def close(self) -> None:
         """Close the pool permanently, including the sessions that are in use."""
         self.is_closed = True
         await asyncio.gather(*map(self._close_gracefully, self._forget_idle()))
-        ending = self.stop()
+        self.stop()
         self.drop_all()
-        await asyncio.gather(*ending, return_exceptions=True)
+        await self._tasks.wait()
 
     def _forget_idle(self) -> set[Session]:
         idle, self._idle = self._idle, set()
@@ -212,7 +210,7 @@ class Pool:
         if len(self._since_s) + len(self._opening) >= limit:
             return
         if not self._since_s or asyncio.get_running_loop().time() >= self._retry_s:
-            _spawn(self._opening, self._open())
+            self._spawn(self._opening, self._open())
 
     async def _open(self) -> None:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
@@ -259,13 +257,13 @@ class Pool:
                 self.drop(session, gracefully=True)
         is_cold = self._reserved is not None and (self._reserved in unused or self._reserved.raw.is_closed())
         if is_cold and self._since_s and self.warm_up is not None and not self._warming:
-            _spawn(self._warming, self._warm(self.warm_up))
+            self._spawn(self._warming, self._warm(self.warm_up))
         self._grow(self._size)
         is_slow = any(now_s - since_s > _SUSPECT_S for each, since_s in self._since_s.items() if each not in self._idle)
         is_due = is_slow or now_s - self._surveyed_s > _SURVEY_S
         if is_due and self._since_s and not self._surveying and len(self.servers.address.hosts) > 1:
             self._surveyed_s = now_s
-            _spawn(self._surveying, self.servers.survey())
+            self._spawn(self._surveying, self.servers.survey())
         self._timer = loop.call_later(_TICK_S, self._tick) if self._since_s else None
 
     async def _warm(self, warm_up: Callable[[], Awaitable[None]]) -> None:
@@ -275,8 +273,7 @@ class Pool:
             # The next real statement reports the cause. The pause delays the next attempt.
             await asyncio.sleep(_RETRY_S)
 
-
-def _spawn(tasks: set[asyncio.Task[None]], work: Coroutine[Any, Any, None]) -> None:
-    task = asyncio.get_running_loop().create_task(work)
-    tasks.add(task)
-    task.add_done_callback(tasks.discard)
+    def _spawn(self, tasks: set[asyncio.Task[None]], work: Coroutine[Any, Any, None]) -> None:
+        task = self._tasks.begin(work)
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)

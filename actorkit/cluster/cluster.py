@@ -22,6 +22,7 @@ import msgspec
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deprecation import RemovedAttribute
+from actorkit._util.tasks import Tasks
 from actorkit.cluster.member import Member, MemberChange, Status, changes
 from actorkit.cluster.membership import Membership
 from actorkit.cluster.retired import MEMBERSHIP_ADVICE
@@ -104,7 +105,8 @@ class Cluster:
         self._subscribers: dict[Callable[[], None], None] = {}
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+        self._tasks = Tasks("actorkit.cluster", self._crashed)
+        self._is_running = False
         self._generation = generations(store)[0]
         self._leaving = False
         self._store_failure = ""
@@ -198,8 +200,8 @@ class Cluster:
     def start(self, owner: ShardOwner) -> None:
         """Start sending heartbeats, and report the lease's state to `owner`. Remoting must already be able to send."""
         self._owner = owner
-        self._task = asyncio.get_running_loop().create_task(self._keep_heartbeating(), name="actorkit.cluster")
-        self._task.add_done_callback(self._ended)
+        self._is_running = True
+        self._tasks.begin_endless(self._keep_heartbeating())
 
     async def joined(self) -> None:
         """Wait until this node has finished joining: it is up, or leaving."""
@@ -216,11 +218,10 @@ class Cluster:
     async def stop(self) -> None:
         """Remove this node from the cluster. If the store does not respond in time, the node's lease expires
         instead."""
-        if self._task is None:
+        if not self._is_running:
             return
-        self._task.cancel()
-        await asyncio.gather(self._task, return_exceptions=True)
-        self._task = None
+        await self._tasks.close()
+        self._is_running = False
         self._valid_until_s = float("-inf")
         self._departed[str(self.myself.node)] = None
         await self._depart()
@@ -367,11 +368,10 @@ class Cluster:
         if isinstance(error, JournalFailed):
             self._fatal(error)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _crashed(self, _: str, error: BaseException) -> None:
         """Treat a crash of the membership task as fatal: without it this node would not know the owners of shards."""
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.critical("cluster.crashed", exc_info=error)
-            self._fatal(JournalFailed(f"The membership task crashed with {error!r}. This process must exit."))
+        _log.critical("cluster.crashed", exc_info=error)
+        self._fatal(JournalFailed(f"The membership task crashed with {error!r}. This process must exit."))
 
     # ---------------------------------------------------------------------------------------------------- notifications
 

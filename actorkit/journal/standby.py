@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 import structlog
 
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import StoreParts, parts_of
@@ -28,7 +29,7 @@ class StandbyWatch:
 
     def __init__(self) -> None:
         self._states: dict[int, StandbyState] = {}
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = Tasks("actorkit.standby", log_crash)
 
     @property
     def state(self) -> StandbyState:
@@ -50,13 +51,10 @@ class StandbyWatch:
             fields = {} if router is None else {"partition": number}
             if number == 0:
                 await self._read(number, read, fields)
-            self._tasks.append(asyncio.create_task(self._poll(number, read, fields), name="actorkit.standby"))
+            self._tasks.keep_running(partial(self._poll, number, read, fields))
 
     async def close(self) -> None:
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.close()
 
     async def _poll(self, number: int, read: _Read, fields: dict[str, int]) -> None:
         while True:
@@ -68,8 +66,13 @@ class StandbyWatch:
         before = self.state_of(number)
         # Membership or a probe reports an unreachable store. Until it answers, no standby is known to be connected.
         state = StandbyState(before.required)
-        with suppress(JournalError, ConfigurationError):
-            state = await read()
+        try:
+            with suppress(JournalError, ConfigurationError):
+                state = await read()
+        except Exception as error:
+            if before.required:
+                self._states[number] = state._replace(problem=f"its standby cannot be checked: {error!r}")
+            raise
         self._states[number] = state
         if state.problem and state.problem != before.problem:
             _log.error("journal.standby_missing", why=state.problem, **fields)

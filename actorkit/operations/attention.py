@@ -71,7 +71,7 @@ class Attention:
         region, now_s = self.region, self._loop.time()
         if now_s >= self._next_s and not region.is_stopping:
             self._next_s = now_s + _LOOK_MAX_S + _PAUSE_MIN_S
-            region.begin_task(self._look(), "actorkit.attention")
+            region.tasks.begin(self._look(), "actorkit.attention")
 
     async def _look(self) -> None:
         loop = self._loop

@@ -17,6 +17,7 @@ import structlog
 from aiohttp import web
 from prometheus_client import CONTENT_TYPE_LATEST
 
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.cluster.member import Member
 from actorkit.errors import ConfigurationError, EventError
 from actorkit.ids import NodeId
@@ -77,6 +78,7 @@ class OperationsPort:
         self._make_console = console
         self._console: Handler | None = None
         self._node = node
+        self._tasks = Tasks("actorkit.drain", log_crash)
         self._draining: asyncio.Task[None] | None = None
         self._owner = asyncio.current_task()
         self._node_metrics = NodeMetrics(node)
@@ -213,7 +215,7 @@ class OperationsPort:
         if "node" not in request.match_info:
             self._check_unnamed_drain(request)
         if self._draining is None:
-            self._draining = asyncio.create_task(end_process(self._node.leave, self._owner))
+            self._draining = self._tasks.begin(end_process(self._node.leave, self._owner))
         return _json({"status": "leaving"})
 
 

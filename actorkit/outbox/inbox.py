@@ -55,7 +55,7 @@ class Inbox:
     def start(self) -> None:
         """Start reading the inbox. The task ends when the region stops."""
         self._store.watch_inbox(self.look)
-        self._region.begin_task(self._keep_reading(), "actorkit.inbox")
+        self._region.tasks.begin(self._keep_reading(), "actorkit.inbox")
 
     def look(self) -> None:
         """Read the inbox at once, or again after the read that is in progress."""

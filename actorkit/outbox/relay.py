@@ -272,7 +272,7 @@ class Relay:
         self._wake_us = _NEVER_US
         if not self._reading and not self._is_full:
             self._reading = True
-            self._region.begin_task(self._read(), "actorkit.courier")
+            self._region.tasks.begin(self._read(), "actorkit.courier")
 
     def _poll(self) -> None:
         """Read the outbox periodically. This finds rows that other processes add, as when they retry a dead letter."""

@@ -39,7 +39,7 @@ class KeyAsker(Protocol):
 class KeyReads:
     """Looks up the idempotency keys of many entities in shared reads. Each entity is queued at most once."""
 
-    def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
+    def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], object]) -> None:
         self._readers = PerPartition(store, lambda _: _Reader(store, begin_task))
 
     def ask(self, asker: KeyAsker, shard: int) -> None:
@@ -51,7 +51,7 @@ class KeyReads:
 class _Reader:
     """The lookups of one partition."""
 
-    def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], None]) -> None:
+    def __init__(self, store: Store, begin_task: Callable[[Coroutine[Any, Any, None], str], object]) -> None:
         self._store = parts_of(store).bulk
         self._begin_task = begin_task
         self.queue: deque[KeyAsker] = deque()

@@ -102,7 +102,7 @@ class EntityServices:
     fences: Fences
     settings: PersistenceSettings
     counters: Counters
-    begin_task: Callable[[Coroutine[Any, Any, None], str], None]
+    begin_task: Callable[[Coroutine[Any, Any, None], str], object]
     """Runs a coroutine as a background task with the given name. A crash of the task is fatal to the node."""
     fatal: Callable[[JournalFailed], None]
     """Stops the node after a failure that it cannot recover from."""

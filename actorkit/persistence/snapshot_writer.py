@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.partitioned.bulkheads import PerPartition
 from actorkit.journal.protocols import Store, StoredSnapshot
@@ -63,6 +64,7 @@ class SnapshotWriter:
     def __init__(self, store: Store, *, keep: int, waiting_max: int, fatal: Callable[[JournalFailed], None]) -> None:
         self._store = store
         self._fatal = fatal
+        self._tasks = Tasks("actorkit.snapshots", log_crash)
         self._keep = keep
         self._waiting_max = waiting_max
         self._queues = PerPartition(store, lambda _: _Queue())
@@ -128,7 +130,7 @@ class SnapshotWriter:
         if len(queue.waiting) > self._waiting_max:
             queue.waiting.popitem(last=False)
         if queue.task is None:
-            queue.task = asyncio.get_running_loop().create_task(self._save_all(queue), name="actorkit.snapshots")
+            queue.task = self._tasks.begin(self._save_all(queue))
 
     def discard(self, stream: str) -> None:
         """Drop the snapshots of a deleted entity: the one that is waiting, and the one that is being stored."""
@@ -138,13 +140,9 @@ class SnapshotWriter:
 
     async def close(self) -> None:
         """Stop at once, and drop the snapshots that are waiting."""
-        queues = (*self._queues.all, *self._rebuilds.all)
-        for queue in queues:
+        for queue in (*self._queues.all, *self._rebuilds.all):
             queue.waiting.clear()
-        tasks = [queue.task for queue in queues if queue.task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.close()
 
     async def _save(self, queue: _Queue, snapshot: StoredSnapshot | Rebuild) -> None:
         queue.saving, queue.is_discarded = snapshot.stream, False

@@ -103,7 +103,6 @@ class Projections:
                 "Two of these projections have the same name. Give one of them another with name=...."
             )
         self._outputs = dict(zip(projections, outputs, strict=True))
-        self._tasks: list[asyncio.Task[None]] = []
         self._shown_in: list[Any] = getattr(events, "projection_engines", [])
         """The databases that the node's console shows."""
 
@@ -124,7 +123,8 @@ class Projections:
             await self._close()
             raise
         with detached():
-            self._tasks = [asyncio.create_task(each.run()) for each in self._projectors.values()]
+            for projector in self._projectors.values():
+                projector.start()
         self._shown_in.append(self.engine)
         return self
 
@@ -145,9 +145,7 @@ class Projections:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._shown_in.remove(self.engine)
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*(projector.close() for projector in self._projectors.values()))
         await self._close()
 
     async def _close(self) -> None:

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from typing import Final, Protocol
 
@@ -18,6 +19,7 @@ from prometheus_client import Counter
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import AsyncConnection
 
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError
 from actorkit.ids import shard_of
 from actorkit.journal.partitioned.groups import partition_count
@@ -84,20 +86,26 @@ class Projector:
         self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
         self._has_moved = asyncio.Event()
         """Set, and replaced, by each transaction of this process."""
+        self._tasks = Tasks(f"actorkit.projection.{output.name}", log_crash)
 
-    async def run(self) -> None:
-        """Projects until cancelled."""
+    def start(self) -> None:
+        """Projects until ``close`` is called."""
         if (partitions := partition_count(self._source.store)) > 1:
             self._reader = PartitionReader(self._source.store, self._settings.events_max, partitions)
         _TAKEN.labels(self._output.name)
         self.health.gauges.open()
+        self._tasks.keep_running(partial(self._repeat, self._measure_lag, _CHECK_S, first_s=_CHECK_S))
+        self._tasks.begin(self._check_and_project())
+
+    async def _check_and_project(self) -> None:
+        await self._until_it_works(self._check)
+        self._tasks.keep_running(partial(self._repeat, self._check, _CHECK_S, first_s=_CHECK_S))
+        self._tasks.keep_running(partial(self._repeat, self._retry_letters, _CHECK_S))
+        self._tasks.keep_running(partial(self._repeat, self._project, 0))
+
+    async def close(self) -> None:
         try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._repeat(self._measure_lag, _CHECK_S, first_s=_CHECK_S))
-                await self._until_it_works(self._check)
-                group.create_task(self._repeat(self._check, _CHECK_S, first_s=_CHECK_S))
-                group.create_task(self._repeat(self._retry_letters, _CHECK_S))
-                group.create_task(self._repeat(self._project, 0))
+            await self._tasks.close()
         finally:
             self.health.gauges.close()
             self._reader.close()

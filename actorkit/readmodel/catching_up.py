@@ -23,13 +23,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import structlog
 
 from actorkit._util.backoff import backoff_s
+from actorkit._util.tasks import Tasks
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.ids import shard_of
 from actorkit.journal.archive.log import NeedsArchive
@@ -91,7 +92,7 @@ class CatchingUp:
         self._reader = reader
         self._shards = shards
         self._is_serving = is_serving
-        self._fatal = fatal
+        self._tasks = read_model_tasks("catching-up", fatal)
         self._loop = asyncio.get_running_loop()
         self._goals: dict[int, Goal] = {}
         self._unread: dict[str, _Unread] = {}
@@ -101,7 +102,7 @@ class CatchingUp:
             "alone": deque(),
             "from the archive": deque(),
         }
-        self._tasks: defaultdict[_Work, list[asyncio.Task[None]]] = defaultdict(list)
+        self._working: defaultdict[_Work, list[asyncio.Task[None]]] = defaultdict(list)
         self._tasks_max: dict[_Work, int] = {"alone": alone_max, "from the archive": _FROM_ARCHIVE_AT_ONCE}
         self.entities_read = 0
         """The number of entities that were replayed since there was last nothing to read."""
@@ -143,7 +144,8 @@ class CatchingUp:
 
         The reads of the other shards begin again.
         """
-        self._cancel()
+        self._tasks.cancel()
+        self._working.clear()
         for each in {*self._goals, *self._unread_counts} if shard is None else (shard,):
             self.abandon(each)
         for queue in self._queues.values():
@@ -154,22 +156,15 @@ class CatchingUp:
         self._start("fill")
 
     async def stop(self) -> None:
-        await asyncio.gather(*self._cancel(), return_exceptions=True)
+        await self._tasks.close()
 
     # --------------------------------------------------------------------------------------------------------- tasks
 
-    def _cancel(self) -> list[asyncio.Task[None]]:
-        cancelled = [task for tasks in self._tasks.values() for task in tasks]
-        for task in cancelled:
-            task.cancel()
-        self._tasks.clear()
-        return cancelled
-
     def _start(self, work: _Work) -> None:
-        if not any(self._tasks.values()):
+        if not any(self._working.values()):
             self._log_progress_s = self._loop.time() + _PROGRESS_S
-        if len(self._tasks[work]) < self._tasks_max.get(work, 1):
-            self._tasks[work].append(start_task(self._work_off(work), "catching-up", self._fatal))
+        if len(self._working[work]) < self._tasks_max.get(work, 1):
+            self._working[work].append(self._tasks.begin(self._work_off(work)))
 
     async def _work_off(self, work: _Work) -> None:
         failures, this = 0, asyncio.current_task(self._loop)
@@ -192,7 +187,7 @@ class CatchingUp:
                 self.entities_read = 0
         finally:
             # Do this here and not in a done callback. A request made in between would never be read.
-            self._tasks[work] = [task for task in self._tasks[work] if task is not this]
+            self._working[work] = [task for task in self._working[work] if task is not this]
 
     def _has(self, work: _Work) -> bool:
         if work == "logs" or work == "fill":
@@ -351,22 +346,13 @@ class CatchingUp:
             self._was_read(request)
 
 
-def start_task(
-    work: Coroutine[Any, Any, None], name: str, fatal: Callable[[JournalFailed], None]
-) -> asyncio.Task[None]:
-    """Start a background task of the read model.
+def read_model_tasks(name: str, fatal: Callable[[JournalFailed], None]) -> Tasks:
+    """Return an owner of tasks that calls ``fatal`` after a crash, because the views would go stale unnoticed."""
 
-    If the task crashes, ``fatal`` is called, because the views would otherwise go stale unnoticed.
-    """
+    def crashed(task: str, error: BaseException) -> None:
+        if not isinstance(error, JournalFailed):
+            _log.critical("readmodel.crashed", task=task, exc_info=error)
+            error = JournalFailed(f"{task} crashed: {error!r}")
+        fatal(error)
 
-    def ended(task: asyncio.Task[None]) -> None:
-        error = None if task.cancelled() else task.exception()
-        if isinstance(error, JournalFailed):
-            fatal(error)
-        elif error is not None:
-            _log.critical("readmodel.crashed", task=task.get_name(), exc_info=error)
-            fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
-
-    task = asyncio.get_running_loop().create_task(work, name=f"actorkit.readmodel.{name}")
-    task.add_done_callback(ended)
-    return task
+    return Tasks(f"actorkit.readmodel.{name}", crashed)

@@ -31,7 +31,7 @@ from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.readmodel.catching_up import CatchingUp, Goal, start_task
+from actorkit.readmodel.catching_up import CatchingUp, Goal, read_model_tasks
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.following import Following
 from actorkit.readmodel.journal_reader import JournalReader
@@ -74,7 +74,7 @@ class ReadModel:
         """The component that exchanges published values with other nodes. ``replicate`` creates it."""
         self._ownership: OwnedShards
         self._following: list[Following] = []
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = read_model_tasks("following", fatal)
         self._owned: dict[int, int] = {}
         """The epoch at which this node acquired each of its shards."""
         self._awaiting_copy: set[int] = set()
@@ -151,13 +151,11 @@ class ReadModel:
                 clock=self._clock,
             )
             self._following.append(following)
-            self._tasks.append(start_task(following.run(), "following", self._fatal))
+            self._tasks.begin_endless(following.run())
         self._started = True
 
     async def stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
         for each in self._catching_up.all:
             await each.stop()
         await self.replicator.stop()

@@ -20,7 +20,7 @@ from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import Store
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog
-from actorkit.readmodel.catching_up import start_task
+from actorkit.readmodel.catching_up import read_model_tasks
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.positions import Positions
@@ -99,7 +99,6 @@ class Replicator:
         self._clock = clock
         self._settings = settings
         self._changed = changed
-        self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self.catalog = Catalog(
             store.shards,
@@ -132,23 +131,21 @@ class Replicator:
         self._log_again_s = float("-inf")
         self._is_off = is_off
         """True in a client, which keeps no read model. Nodes of release 0.1 still send it changes, which it ignores."""
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = read_model_tasks("rounds", fatal)
         for message_type in (DigestRequest, Digest, Updates, Want):
             remoting.register(message_type, self._take)
 
     def start(self) -> None:
-        self._tasks.append(start_task(self._rounds(), "rounds", self._fatal))
+        self._tasks.begin_endless(self._rounds())
         count = partition_count(self._store)
         for partition in range(count):
             shards = range(partition, self.catalog.shards, count)
-            self._tasks.append(start_task(self._positions.keep_recording(shards), "positions", self._fatal))
+            self._tasks.begin_endless(self._positions.keep_recording(shards), "actorkit.readmodel.positions")
 
     async def stop(self) -> None:
         """Send the last changes without waiting for acknowledgements, and stop the background tasks."""
         self._flush_now()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
 
     # ------------------------------------------------------------------------------------------------------------ peers
 

@@ -16,6 +16,7 @@ import aiohttp
 import structlog
 from aiohttp import web
 
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConnectionFailed
 from actorkit.remoting.security import host_and_port
 from actorkit.remoting.settings import RemotingSettings
@@ -169,7 +170,7 @@ class AiohttpTransport:
         self._listener: asyncio.Server | None = None
         self._session: aiohttp.ClientSession | None = None
         self._links: set[WebSocketLink] = set()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks("actorkit.link", log_crash)
         self._closing = False
 
     @property
@@ -253,9 +254,7 @@ class AiohttpTransport:
             raise ConnectionFailed(address, str(error) or type(error).__name__) from error
         assert isinstance(websocket, _ClientWebSocket)
         link = self._link(websocket, websocket.socket, trusted=_nothing)
-        task = asyncio.get_running_loop().create_task(link.run(opened(link)))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.begin(link.run(opened(link)))
 
     async def close(self) -> None:
         """Stops listening, and closes all links. Each link gets at most two seconds to send its pending data."""
@@ -268,8 +267,7 @@ class AiohttpTransport:
         if self._listener is not None and self._server is not None:
             self._listener.close()
             await self._server.shutdown(_CLOSE_S)
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        await self._tasks.wait()
         if self._session is not None:
             await self._session.close()
 

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 import msgspec
 
 from actorkit._util.clock import Randomness
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConnectionFailed, WireError
 from actorkit.logs import get_logger
 from actorkit.remoting.arbitration import Existing, admits
@@ -93,7 +94,7 @@ class Peering:
         self._dials: dict[str, _Dial] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._strangers: dict[Connection, None] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks("actorkit.dial", log_crash)
         self._dirty: list[Route] = []
         self._attempts = 0
         self._running = False
@@ -128,8 +129,7 @@ class Peering:
             if route.send_queue:
                 self._discard(route)
                 self._upper.tell(Unreachable(route.address, "this node is stopping"))
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        await self._tasks.wait()
         await self._transport.close()
 
     def send(self, address: str, payload: bytes, fill: float = 1.0, *, urgent: bool = False) -> bool:
@@ -213,10 +213,7 @@ class Peering:
         route.step(RouteInput.DIAL)
         self._attempts += 1
         dial = self._dials[route.address] = _Dial(self._attempts)
-        task = self._loop.create_task(self._connect(route, dial))
-        dial.task = task
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        dial.task = self._tasks.begin(self._connect(route, dial))
 
     async def _connect(self, route: Route, dial: _Dial) -> None:
         limit_s = self._settings.connect_timeout_s
@@ -227,6 +224,10 @@ class Peering:
             self._failed(route, dial, f"it could not be reached within {limit_s:g} s")
         except ConnectionFailed as error:
             self._failed(route, dial, error.why)
+        except (Exception, asyncio.CancelledError) as error:
+            # The address would otherwise never be dialed again.
+            self._failed(route, dial, f"the transport raised {error!r}")
+            raise
 
     def _dialed(self, route: Route, dial: _Dial, link: Link) -> LinkHandler:
         connection = dial.connection = self._connection(link)

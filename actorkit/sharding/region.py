@@ -7,7 +7,7 @@ transaction goes to its coordinator, and all other calls are routed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final, Protocol
 
@@ -16,6 +16,7 @@ import structlog
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.loops import elsewhere, running_loop
+from actorkit._util.tasks import Tasks
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, DeclarationError, JournalFailed, Unavailable
@@ -121,7 +122,8 @@ class Region:
         self._id_prefix = f"{node.incarnation}-"
         self._cached_shards: dict[PersistenceId, Shard] = {}
         """A cache of the shards of recently called remote entities, because hashing an entity's id is slow."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self.tasks = Tasks("actorkit.region", self._crashed, self._loop)
+        """The background tasks that end with the region. A crash of one is a defect, and stops the node."""
         self._has_stopped = False
         self.is_stopping = False
         """True once ``stop`` was called. Calls in progress are finished, and new ones fail."""
@@ -131,7 +133,7 @@ class Region:
             new_id=id_source(randomness),
             store=store,
             writers=writers_by_shard(writer, store.shards),
-            key_reads=KeyReads(store, self.begin_task),
+            key_reads=KeyReads(store, self.tasks.begin),
             snapshots=snapshots,
             views=views,
             schemas=schemas,
@@ -139,7 +141,7 @@ class Region:
             fences=Fences(self._numbered_shard),
             settings=persistence,
             counters=counters,
-            begin_task=self.begin_task,
+            begin_task=self.tasks.begin,
             fatal=fatal,
             system=system,
             extensions={Cluster: cluster},
@@ -210,8 +212,8 @@ class Region:
     def start(self) -> None:
         """Start the tasks that acquire shards and hand them off. They are idle until the ``Cluster`` is started."""
         for partition in range(self.leases.partitions):
-            self.begin_task(self.leases.keep_acquiring(partition), "actorkit.leases")
-        self.begin_task(self.leases.keep_handing_off(), "actorkit.handoffs")
+            self.tasks.begin_endless(self.leases.keep_acquiring(partition), "actorkit.leases")
+        self.tasks.begin_endless(self.leases.keep_handing_off(), "actorkit.handoffs")
 
     async def stop(self) -> None:
         """Reject new calls, wait up to ``drain_timeout_s`` for local and remote calls, and give the shards up."""
@@ -228,24 +230,16 @@ class Region:
                 pending.expire("its node has stopped")
         self.memory.close()
         self._holds.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.tasks.close()
         self._deadlines.close()
         await self.leases.stop()
         self.router.close()
 
-    def begin_task(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Run a coroutine as a background task. A crash of the task is a defect, and stops the node."""
-        task = self._loop.create_task(work, name=name)
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
-
-    def _task_ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.critical("region.task_crashed", task=task.get_name(), exc_info=error)
-            self.services.fatal(JournalFailed(f"{task.get_name()} crashed: {error!r}"))
+    def _crashed(self, task: str, error: BaseException) -> None:
+        if not isinstance(error, JournalFailed):
+            _log.critical("region.task_crashed", task=task, exc_info=error)
+            error = JournalFailed(f"{task} crashed: {error!r}")
+        self.services.fatal(error)
 
     # --------------------------------------------------------------------------------------------------------- calls
 

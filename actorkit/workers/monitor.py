@@ -76,7 +76,7 @@ class PoolMonitor:
         self._hurried = asyncio.Event()
         self._logged_s = -inf
         with detached():
-            links.region.begin_task(self._keep_ticking(), "actorkit.pool")
+            links.region.tasks.begin(self._keep_ticking(), "actorkit.pool")
 
     @property
     def is_current(self) -> bool:

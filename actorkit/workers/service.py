@@ -7,6 +7,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
+from actorkit._util.tasks import Tasks
 from actorkit.call_context import detached
 from actorkit.errors import CallError, JournalError, JournalFailed
 from actorkit.logs import get_logger
@@ -38,6 +39,7 @@ class PoolService:
         self._round = 0
         self._logged_s = -inf
         self._hurried = asyncio.Event()
+        self._tasks = Tasks("actorkit.worker", self._crashed, links.loop)
         self._syncing: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
@@ -47,8 +49,7 @@ class PoolService:
         self._steps = tuple(sorted(await self._slots.open()))
         links.workers[self.id] = self._placements.attach
         with detached():
-            self._syncing = links.loop.create_task(self._keep_syncing(), name="actorkit.worker")
-        self._syncing.add_done_callback(self._synced_last)
+            self._syncing = self._tasks.begin(self._keep_syncing())
 
     async def stop(self, grace_s: float) -> None:
         """Take no more steps, and wait up to ``grace_s`` until the results of the others are stored. Then stop them."""
@@ -101,7 +102,6 @@ class PoolService:
         listed = await links.call(self._pool, "sync", offer, self._round, placements.idle, *given_up)
         placements.synced(self._round, known, listed)
 
-    def _synced_last(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.critical("worker.crashed", pool=self._pool, exc_info=error)
-            self._links.region.services.fatal(JournalFailed(f"The worker of pool {self._pool} crashed: {error!r}"))
+    def _crashed(self, _: str, error: BaseException) -> None:
+        _log.critical("worker.crashed", pool=self._pool, exc_info=error)
+        self._links.region.services.fatal(JournalFailed(f"The worker of pool {self._pool} crashed: {error!r}"))

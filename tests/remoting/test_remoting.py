@@ -10,7 +10,9 @@ from structlog.testing import capture_logs
 
 from actorkit.remoting import Connected, Disconnected, RemotingSettings, Unreachable
 from actorkit.testing.simulation import Network, SimulatedLoop, stream
+from actorkit.testing.simulation.transport import SimulatedTransport
 from tests.remoting.nodes import Note, Talker
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -240,3 +242,17 @@ async def test_adjacent_protocol_versions_talk_and_others_are_told_apart(loop: S
     assert old.heard == []
     unreachable = [event for event in newest.told if isinstance(event, Unreachable)]
     assert "1 to 1" in unreachable[0].why
+
+
+@pytest.mark.parametrize("error", [OSError, asyncio.CancelledError])
+async def test_an_address_is_dialed_again_after_the_transport_has_crashed(loop, network, monkeypatch, error):
+    async def crash(*_):
+        monkeypatch.undo()
+        raise error
+
+    monkeypatch.setattr(SimulatedTransport, "connect", crash)
+    a, b = Talker(loop, network, "a"), Talker(loop, network, "b")
+    with capture_logs() as lines:
+        await until(lambda: a.say(b, 1) and b.heard)
+    assert isinstance(a.told[0], Unreachable)
+    assert [line["task"] for line in lines if line["event"] == "task.crashed"] == ["actorkit.dial"]

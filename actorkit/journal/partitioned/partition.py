@@ -9,6 +9,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import structlog
 
+from actorkit._util.tasks import Tasks
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalError, JournalFailed, JournalUnavailable
 from actorkit.journal.notes import Note, first_key
 from actorkit.journal.parts import Crossings, StoreParts, parts_of
@@ -65,7 +66,7 @@ class Partition:
         self._probing: asyncio.Task[None] | None = None
         self._overdue: asyncio.Task[Any] | None = None
         self._prompt_s = _PROMPT_MIN_S
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._tasks = Tasks("actorkit.partition", self._crashed)
 
     def __str__(self) -> str:
         return f"Partition {self.number} ({self.place})" if self.place else f"Partition {self.number}"
@@ -90,9 +91,7 @@ class Partition:
 
     async def close(self) -> None:
         self.is_open, self._is_closed = False, True
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
         self.problem, self.is_stalled, self.on_stall, self.failed = "", False, [], None
         await self.store.close()
 
@@ -104,15 +103,10 @@ class Partition:
         """Start a task that ``close`` cancels. Its caller may stop waiting for it."""
         context = copy_context()
         context.run(MISSING.set, None)
-        task = asyncio.create_task(work, name="actorkit.partition", context=context)
-        self._tasks[task] = None
-        task.add_done_callback(self._ended)
-        return task
+        return context.run(self._tasks.begin, work)
 
-    def _ended(self, task: asyncio.Task[Any]) -> None:
-        del self._tasks[task]
-        error = None if task.cancelled() else task.exception()
-        if error is not None and not isinstance(error, JournalError | ConfigurationError):
+    def _crashed(self, _: str, error: BaseException) -> None:
+        if not isinstance(error, JournalError | ConfigurationError):
             _log.error("partition.task_crashed", partition=self.number, exc_info=error)
 
     # ------------------------------------------------------------------------------------------------------------ calls

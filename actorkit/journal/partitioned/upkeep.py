@@ -8,7 +8,7 @@ from typing import Final
 
 import structlog
 
-from actorkit.errors import JournalError, JournalFailed
+from actorkit.errors import JournalError
 from actorkit.journal.notes import Note
 from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.partitioned.store import PartitionedStore
@@ -21,11 +21,12 @@ _YOUNG_US: Final = 1_000_000
 """Younger notes stay. Their mark would overtake messages on their way, which must then be looked up at the sender."""
 
 
-async def keep_probing(partition: Partition, fatal: Callable[[JournalFailed], None]) -> None:
+async def keep_probing(partition: Partition) -> None:
+    """Run forever. Raises ``JournalFailed`` if any work on the partition has met that error."""
     while partition.failed is None:
         await asyncio.sleep(_PROBE_S)
         await partition.probe()
-    fatal(partition.failed)
+    raise partition.failed
 
 
 async def keep_sweeping(

@@ -22,6 +22,7 @@ from typing import Any, Final, TypeVar
 
 import structlog
 
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.bulkheads import PerPartition, in_partition
@@ -67,7 +68,7 @@ class Retention:
         self._services = services
         self._sweepers: list[_Sweeper] = []
         self._types: set[str] = set()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = Tasks("actorkit.retention", self._crashed, services.loop)
         self._is_closed = False
 
     def add(self, entity_type: EntityType) -> None:
@@ -84,7 +85,14 @@ class Retention:
 
         for sweeper in chain.from_iterable(PerPartition(self._services.store, sweepers).all):
             self._sweepers.append(sweeper)
-            self._tasks.append(self._services.loop.create_task(sweeper.run(), name="actorkit.retention"))
+            self._tasks.keep_running(sweeper.run)
+
+    def _crashed(self, task: str, error: BaseException) -> None:
+        if isinstance(error, JournalFailed):
+            self._tasks.cancel()
+            self._services.fatal(error)
+        else:
+            log_crash(task, error)
 
     async def sweep(self) -> None:
         """Remove at once the expired records of this node's shards. Raises ``JournalError``."""
@@ -99,9 +107,7 @@ class Retention:
 
     async def close(self) -> None:
         self._is_closed = True
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
 
 
 class _Sweeper(ABC):
@@ -132,9 +138,8 @@ class _Sweeper(ABC):
             try:
                 await self.sweep()
                 has_failed = False
-            except JournalFailed as error:
-                self._services.fatal(error)
-                return
+            except JournalFailed:
+                raise
             except JournalError as error:
                 _log.warning("retention.interrupted", type=self.type, why=str(error))
             except Exception:  # noqa: BLE001 - logged with its traceback; the node serves without retention

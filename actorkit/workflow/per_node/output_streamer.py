@@ -195,7 +195,7 @@ class PartStreamer:
 
     def _on_request(self, peer: Peer, request: PartsRequest) -> None:
         if len(self._listeners) < _LISTENERS_MAX:
-            self._region.begin_task(self._reply(peer.address, request), "actorkit.parts")
+            self._region.tasks.begin(self._reply(peer.address, request), "actorkit.parts")
 
     async def _reply(self, address: str, request: PartsRequest) -> None:
         reply = await self._answer(request)

@@ -118,8 +118,8 @@ class Pauses:
             self._is_outdated = False
             try:
                 state = await stored_state(self._region.services.store, PauseList, str(PAUSE_LIST))
-            except JournalError as error:
-                _log.warning("workflow.nothing_read", why=str(error))
+            except Exception as error:  # noqa: BLE001 - no run may execute until this read has succeeded
+                _log.warning("workflow.nothing_read", why=str(error), exc_info=not isinstance(error, JournalError))
                 self._is_outdated = True
                 await asyncio.sleep(_OUTAGE_RETRY_S if self._outages.silent() else _RETRY_S)
                 continue

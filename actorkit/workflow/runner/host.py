@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Coroutine, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
 
@@ -16,6 +16,7 @@ import structlog
 
 from actorkit._util.clock import Randomness
 from actorkit._util.stalls import stall_watch
+from actorkit._util.tasks import Tasks
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
@@ -99,10 +100,11 @@ class RunHost:
         """The number of coordinators that this host has created."""
         self.settings = settings
         self.loop = asyncio.get_running_loop()
+        self._tasks = Tasks("actorkit.workflow", _log_crash, self.loop)
         self._stalls = stall_watch(self.loop)
         threads = StepThreads(settings.threads_max)
         workers = WorkerLinks(region, cluster, remoting, settings)
-        self.pauses = Pauses(region, cluster, self._begin_task, self._pauses_changed)
+        self.pauses = Pauses(region, cluster, self._tasks.begin, self._pauses_changed)
         self.services = RunServices(
             loop=self.loop,
             region=region,
@@ -120,7 +122,7 @@ class RunHost:
             quarantine=Quarantine(self.loop),
             workers=workers,
             begin_function=lambda _, call: call.begin(),
-            begin_task=self._begin_task,
+            begin_task=self._tasks.begin,
             execute_later=self._execute_later,
             set_idle=self._set_idle,
             left=self._left,
@@ -137,7 +139,6 @@ class RunHost:
         self._unread = PerPartition(store, lambda _: _Unread())
         self._stalled = StalledRuns(self.services, self._coordinators, self._idle)
         self._has_room = asyncio.Event()
-        self._tasks: set[asyncio.Task[None]] = set()
         self._is_polling = False
         """True while the periodic ``_poll`` is scheduled, which is as long as any run is in memory."""
         self._closed = False
@@ -150,7 +151,7 @@ class RunHost:
                 workers.problem,
                 self.pauses.read,
                 settings.requests_max,
-                Sweeper(region, self._begin_task, settings.call_deadline_s).begin,
+                Sweeper(region, self._tasks.begin, settings.call_deadline_s).begin,
                 journal_id(store),
             )
         )
@@ -165,9 +166,9 @@ class RunHost:
     def start(self) -> None:
         """Start the tasks that find and execute the active runs of this node's shards."""
         for unread in self._unread.all:
-            self._begin_task(self._execute_active_runs(unread))
+            self._tasks.keep_running(partial(self._execute_active_runs, unread))
         if self.services.outages.are_possible:
-            self._begin_task(self._watch_outages())
+            self._tasks.keep_running(self._watch_outages)
 
     async def _watch_outages(self) -> None:
         while True:
@@ -203,26 +204,14 @@ class RunHost:
             await self.services.grace.finish()
         finally:
             self.drop()
-            for task in self._tasks:
-                task.cancel()
+            self._tasks.cancel()
         threads, timeout_s = self.services.threads, self.settings.stop_timeout_s
         await threads.drain(min(timeout_s, _THREADS_END_S))
-        if self._tasks and (left := (await asyncio.wait(self._tasks, timeout=max(timeout_s, AGAIN_S)))[1]):
+        if left := await self._tasks.wait(max(timeout_s, AGAIN_S)):
             _log.warning("workflow.steps_left_running", count=len(left), hint="A step ignores its cancellation.")
         await self.services.dependencies.close(timeout_s)
         await threads.drain(0)
         threads.close()
-
-    def _begin_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self.loop.create_task(work, name="actorkit.workflow")
-        self._tasks.add(task)
-        task.add_done_callback(self._task_ended)
-        return task
-
-    def _task_ended(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            _log.critical("workflow.crashed", exc_info=error)
 
     @property
     def under_way(self) -> int:
@@ -390,6 +379,8 @@ class RunHost:
 
     async def _execute_active_runs(self, unread: _Unread) -> None:
         """Read the active runs of newly acquired shards from the journal, and execute them as room allows."""
+        # A task that has crashed may have left shards half read.
+        self._look_everywhere()
         while True:
             await unread.has_any.wait()
             unread.has_any.clear()
@@ -415,6 +406,10 @@ class RunHost:
         while self._is_full:
             self._has_room.clear()
             await self._has_room.wait()
+
+
+def _log_crash(_: str, error: BaseException) -> None:
+    _log.critical("workflow.crashed", exc_info=error)
 
 
 def _decoded(event: NewEvent) -> Any:

@@ -13,10 +13,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import structlog
 
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.journal.postgres.partitions.layout import COUNTER, RECORDED, Connector, Layout, naming
 from actorkit.journal.postgres.partitions.store import PartitionStore
@@ -94,7 +96,8 @@ class Counters:
         self._to_record: list[set[int]] = [set() for _ in stores]
         """For each partition, the partitions whose new values it has yet to record."""
         self._failing: set[int] = set()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = Tasks("actorkit.counter", log_crash)
+        self._is_started = False
 
     def learn(self, meta: Mapping[str, int]) -> None:
         """Take note of the values that one partition has recorded."""
@@ -112,17 +115,16 @@ class Counters:
         self.is_home_checked = True
 
     def start(self) -> None:
-        numbers = range(len(self._stores))
-        self._tasks = [asyncio.create_task(self._keep(number), name="actorkit.counter") for number in numbers]
+        self._is_started = True
+        for number in range(len(self._stores)):
+            self._tasks.keep_running(partial(self._keep, number))
 
     async def close(self, stalled: set[int]) -> None:
         """Stop, and cover this process's last writes in the partitions that are not ``stalled``."""
-        tasks, self._tasks = self._tasks, []
-        if not tasks:
+        if not self._is_started:
             return
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        self._is_started = False
+        await self._tasks.close()
 
         async def update(number: int) -> None:
             try:

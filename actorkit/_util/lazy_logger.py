@@ -1,0 +1,17 @@
+"""A logger that does not slow down ``import actorkit``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+class LazyLogger:
+    """Stands for a structlog logger, and imports structlog when the first line is logged."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, method: str) -> Any:
+        import structlog
+
+        return getattr(structlog.get_logger(self._name), method)
