@@ -14,6 +14,7 @@ from actorkit.cli.node import import_modules
 from actorkit.cli.opened import as_json, journal_option, with_listing
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store, StoredForms
+from actorkit.journal.reading.events import event_at
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import HistoryEntry, plain, read_history, read_past
 from actorkit.persistence.known_schemas import modules_of
@@ -113,8 +114,7 @@ def history(
         is_run = Workflow.__module__ in modules_of(type, forms)
         entity_type = None if is_run else _class_of(type, forms)
         after = 0 if at is None else await _version_at(store, entity, at) - 1
-        found = [] if at is None or after < 0 else await store.read_stream(entity, after=after, limit=1)
-        if at is not None and [event.sequence for event in found] != [after + 1]:
+        if at is not None and await event_at(store, entity, after + 1) is None:
             raise click.ClickException(
                 f"{entity} has no event at {at}. Run the command without --at to see its versions and times."
             )

@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
-from typing import Any, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Self, TypeVar, Unpack, overload
 
 import structlog
 
@@ -26,7 +26,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharding.event_envelope import EventEnvelope
-from actorkit.transactions.api import Of, atomically
+from actorkit.transactions.api import Of, Options, atomically
 from actorkit.workflow.function.execution import Follower
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.output import Part
@@ -42,11 +42,6 @@ T5 = TypeVar("T5")
 T6 = TypeVar("T6")
 
 _log = structlog.get_logger("actorkit.client")
-
-
-class _Options(TypedDict, total=False):
-    idempotency_key: str | None
-    deadline_s: float | None
 
 
 class Client:
@@ -155,22 +150,22 @@ class Client:
             return session.wait(call, None if timeout_s is None else timeout_s - (time.monotonic() - began_s))
 
     @overload
-    def atomically(self, a: Of[T1], /, **options: Unpack[_Options]) -> tuple[T1]: ...
+    def atomically(self, a: Of[T1], /, **options: Unpack[Options]) -> tuple[T1]: ...
     @overload
-    def atomically(self, a: Of[T1], b: Of[T2], /, **options: Unpack[_Options]) -> tuple[T1, T2]: ...
+    def atomically(self, a: Of[T1], b: Of[T2], /, **options: Unpack[Options]) -> tuple[T1, T2]: ...
     @overload
-    def atomically(self, a: Of[T1], b: Of[T2], c: Of[T3], /, **options: Unpack[_Options]) -> tuple[T1, T2, T3]: ...
+    def atomically(self, a: Of[T1], b: Of[T2], c: Of[T3], /, **options: Unpack[Options]) -> tuple[T1, T2, T3]: ...
     @overload
     def atomically(
-        self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], /, **options: Unpack[_Options]
+        self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], /, **options: Unpack[Options]
     ) -> tuple[T1, T2, T3, T4]: ...
     @overload
     def atomically(
-        self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], e: Of[T5], /, **options: Unpack[_Options]
+        self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], e: Of[T5], /, **options: Unpack[Options]
     ) -> tuple[T1, T2, T3, T4, T5]: ...
     @overload
     def atomically(
-        self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], e: Of[T5], f: Of[T6], /, **options: Unpack[_Options]
+        self, a: Of[T1], b: Of[T2], c: Of[T3], d: Of[T4], e: Of[T5], f: Of[T6], /, **options: Unpack[Options]
     ) -> tuple[T1, T2, T3, T4, T5, T6]: ...
     @overload
     def atomically(
@@ -184,9 +179,9 @@ class Client:
         g: Of[T],
         /,
         *more: Of[T],
-        **options: Unpack[_Options],
+        **options: Unpack[Options],
     ) -> tuple[T, ...]: ...
-    def atomically(self, *calls: Of[Any], **options: Unpack[_Options]) -> tuple[Any, ...]:
+    def atomically(self, *calls: Of[Any], **options: Unpack[Options]) -> tuple[Any, ...]:
         """Runs the calls as one transaction, and returns their replies. It is short for `client(atomically(...))`.
 
         Args:

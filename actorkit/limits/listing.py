@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
 from datetime import datetime, timedelta
 from heapq import nsmallest
 from typing import Final
 
 import msgspec
 
+from actorkit._util.slices import in_slices
 from actorkit._util.unix_time import from_unix_us
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.listing import each_stream
 from actorkit.limits.entity import LimitEntity
 from actorkit.limits.overrides import EACH_KEY, KEY, TOTAL, rule_in_force
 from actorkit.limits.rules import Rule, Rules
@@ -22,6 +24,8 @@ from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
 _READS_AT_ONCE: Final = 32
+_PAGE_EVENTS: Final = 100
+"""A page is applied without a break, and an event of a checkpoint holds hundreds of tickets."""
 
 
 class PermitStatus(msgspec.Struct, frozen=True):
@@ -108,12 +112,9 @@ class LimitStatus(msgspec.Struct, frozen=True):
 
 async def list_limits(store: Store, *, limit: int = 20) -> AsyncIterator[LimitStatus]:
     """Yield every limit that has been used, by name. ``store`` and ``limit`` are as for ``read_limit``."""
-    last = ""
-    while streams := await store.streams(LIMIT_TYPE, after=last, limit=_READS_AT_ONCE):
-        for stream in streams:
-            if (status := await read_limit(store, PersistenceId.parse(stream).id, limit=limit)) is not None:
-                yield status
-        last = streams[-1]
+    async for stream in each_stream(store, LIMIT_TYPE):
+        if (status := await read_limit(store, PersistenceId.parse(stream).id, limit=limit)) is not None:
+            yield status
 
 
 async def read_limit(store: Store, name: str, *, key: str | None = None, limit: int = 20) -> LimitStatus | None:
@@ -125,7 +126,8 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         key: Count and list only this key.
         limit: The most entries in each list.
     """
-    state = await stored_state(store, LimitEntity, str(PersistenceId.checked(LIMIT_TYPE, name)))
+    stream = str(PersistenceId.checked(LIMIT_TYPE, name))
+    state = await stored_state(store, LimitEntity, stream, page_events=_PAGE_EVENTS)
     if (rules := state.rules) is None:
         return None
 
@@ -135,20 +137,18 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         why = run.why if run.phase == Phase.HELD else ""
         return _status(ticket, run.phase, why, from_unix_us(expires_us) if expires_us else None)
 
-    def chosen(tickets: Iterable[Ticket]) -> list[Ticket]:
-        return [ticket for ticket in tickets if key in (None, ticket.key)]
-
-    holding, waiting = chosen(state.holders.values()), chosen(state.waiting.values())
+    holding: list[Ticket] = []
+    async for tickets in in_slices(state.holders.values()):
+        holding += (ticket for ticket in tickets if key in (None, ticket.key))
+    waiting = 0
+    queue: list[Ticket] = []
+    async for tickets in in_slices(state.waiting.values()):
+        chosen = [ticket for ticket in tickets if key in (None, ticket.key)]
+        waiting += len(chosen)
+        queue = nsmallest(limit, queue + chosen)
     shown, holders = holding[: max(limit, 0)], list[PermitStatus]()
     for first in range(0, len(shown), _READS_AT_ONCE):
         holders += await asyncio.gather(*(holder(each) for each in shown[first : first + _READS_AT_ONCE]))
-    used = (
-        KeyStatus(each, used.holding, used.waiting)
-        for each, used in state.keys.items()
-        if key in (None, each) and (used.holding or used.waiting)
-    )
-    keys = nsmallest(limit, used, key=lambda each: (-each.holding - each.waiting, each.key))
-    waiters = [_status(ticket) for ticket in nsmallest(limit, waiting)]
     expiries = [
         ExpiredPermit(ticket.run, ticket.key, from_unix_us(ticket.since_us), from_unix_us(at_us))
         for ticket, at_us in reversed(state.expiries)
@@ -161,16 +161,25 @@ async def read_limit(store: Store, name: str, *, key: str | None = None, limit: 
         rules.total,
         rules.each_key,
         len(holding),
-        len(waiting),
+        waiting,
         holders,
-        waiters,
-        keys,
+        [_status(ticket) for ticket in queue],
+        await _busiest_keys(state, key, limit),
         hold_at_most=timedelta(microseconds=rules.hold_us) or None,
         expired=state.expired,
         expiries=expiries[: max(limit, 0)],
         overridden=[_overridden(state, rules, scope) for scope in scopes],
         overridden_keys=len(of_keys),
     )
+
+
+async def _busiest_keys(state: LimitState, key: str | None, limit: int) -> list[KeyStatus]:
+    keys: list[KeyStatus] = []
+    async for names in in_slices(state.keys if key is None else state.keys.keys() & {key}):
+        counted = (KeyStatus(name, state.keys[name].holding, state.keys[name].waiting) for name in names)
+        keys += (each for each in counted if each.holding or each.waiting)
+        keys = nsmallest(limit, keys, key=lambda each: (-each.holding - each.waiting, each.key))
+    return keys
 
 
 def _overridden(state: LimitState, rules: Rules, scope: str) -> OverriddenRule:

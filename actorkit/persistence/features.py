@@ -51,9 +51,13 @@ class JournalFeatures:
         """Return False if the journal has recently rejected the feature."""
         return feature not in self._rejected_until_s or self._now_s() >= self._rejected_until_s[feature]
 
-    def why_rejected(self, feature: Feature) -> str:
-        """Return the journal's reason if it has recently rejected the feature, or else ""."""
-        return "" if self.may_try(feature) else self._reasons[feature]
+    async def require(self, feature: Feature) -> str:
+        """Like ``turn_on``, but do not ask the journal if the feature is on, or was recently rejected."""
+        if self.is_on(feature):
+            return ""
+        if not self.may_try(feature):
+            return self._reasons[feature]
+        return await self.turn_on(feature)
 
     async def turn_on(self, feature: Feature) -> str:
         """Turn a feature on. Return "" on success, or else the journal's reason. Raises ``JournalError``."""

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from datetime import UTC
+from functools import partial
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal.protocols import Store
+from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.reading.events import last_position_where
 from actorkit.journal.reading.identity import journal_id
 from actorkit.persistence.records import stamp_of
 from actorkit.projection.admin import locked, rows_of
@@ -54,15 +56,11 @@ async def deliver_since(store: Store, engine: AsyncEngine, name: str, version: i
 
 async def _last_before(store: Store, shard: int, head: int, time_us: int) -> int:
     """Finds the position of the last record before a time. Stamps grow in a shard, and are never below the time."""
-    low, high = 0, head
-    while low < high:
-        middle = (low + high) // 2
-        found = await store.read_log(shard, after=middle, limit=1)
-        if found and found[0].position <= high and (stamp_of(found[0].metadata) or found[0].time_us) < time_us:
-            low = found[0].position
-        else:
-            high = middle
-    return low
+
+    def is_before(record: Recorded) -> bool:
+        return (stamp_of(record.metadata) or record.time_us) < time_us
+
+    return await last_position_where(partial(store.read_log, shard), 0, head, is_before)
 
 
 async def _delete_letters_ahead(

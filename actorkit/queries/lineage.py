@@ -18,6 +18,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.ids import event_link, request_link
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.browsing import browser_of, last_sequence
+from actorkit.journal.reading.events import event_at
 from actorkit.journal.records import PendingRow
 from actorkit.operations.partitions import is_missing, missing_partitions
 from actorkit.persistence.records import decode_metadata
@@ -196,18 +197,14 @@ class _Reader:
         stream, _, version = id.rpartition("/")
         if not (version.isascii() and version.isdigit() and len(version) <= 18):
             return None
-        return await self._at(stream, int(version))
-
-    async def _at(self, stream: str, sequence: int) -> Recorded | None:
-        found = await self._store.read_stream(stream, after=sequence - 1, limit=1)
-        return found[0] if found and found[0].sequence == sequence else None
+        return await event_at(self._store, stream, int(version))
 
     async def _first_of_command(self, record: Recorded) -> Recorded:
         """All events of a command have the same metadata and follow each other, so a binary search finds the first."""
         step = 1
         grows = True
         while step:
-            earlier = await self._at(record.stream, record.sequence - step)
+            earlier = await event_at(self._store, record.stream, record.sequence - step)
             if earlier is not None and earlier.metadata == record.metadata:
                 record = earlier
             else:

@@ -8,7 +8,8 @@ from collections import OrderedDict
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.protocols import Store
+from actorkit.journal.reading.events import event_at
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovery import Recovery
@@ -70,11 +71,12 @@ class Replayer:
         key = max(kept, key=lambda key: key.sequence, default=None)
         for snapshot in await self._store.load_snapshots(stream, max_sequence=version):
             if snapshot.sequence > (start if key is None else key.sequence):
-                state = await restore_in_slices(entity_type, snapshot, await self._event(stream, snapshot.sequence))
+                event = await event_at(self._store, stream, snapshot.sequence)
+                state = await restore_in_slices(entity_type, snapshot, event)
                 if not isinstance(state, str):
                     return Recovery(state, snapshot.sequence, size_bytes=len(snapshot.payload))
         if key is not None:
-            event, checkpoint = await self._event(stream, key.sequence), self._checkpoints.get(key)
+            event, checkpoint = await event_at(self._store, stream, key.sequence), self._checkpoints.get(key)
             if event is not None and checkpoint is not None and checkpoint.event == event_digest(event):
                 with suppress(Exception):  # unpickling runs the user's code
                     state = pickle.loads(checkpoint.state)  # noqa: S301 - made by _keep
@@ -83,7 +85,7 @@ class Replayer:
 
     async def _keep(self, key: _Key, state: Any) -> int:
         """Takes a checkpoint, and returns its size. A state that cannot be pickled counts as very large."""
-        event = await self._event(key.stream, key.sequence)
+        event = await event_at(self._store, key.stream, key.sequence)
         try:
             pickled = pickle.dumps(state, pickle.HIGHEST_PROTOCOL)
         except Exception:  # noqa: BLE001 - pickling runs the user's code
@@ -95,10 +97,6 @@ class Replayer:
             while self._bytes > _CACHE_MAX_BYTES:
                 self._bytes -= _size(self._checkpoints.popitem(last=False)[1])
         return len(pickled)
-
-    async def _event(self, stream: str, sequence: int) -> Recorded | None:
-        found = await self._store.read_stream(stream, after=sequence - 1, limit=1)
-        return found[0] if found and found[0].sequence == sequence else None
 
 
 def _size(checkpoint: _Checkpoint | None) -> int:

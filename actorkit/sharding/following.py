@@ -17,7 +17,8 @@ from actorkit import call_context
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
 from actorkit.journal.partitioned.bulkheads import PerPartition
-from actorkit.journal.protocols import Append, Journal, Recorded
+from actorkit.journal.protocols import Append, Recorded, Store
+from actorkit.journal.reading.browsing import last_sequence
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import decode_metadata
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
@@ -74,7 +75,7 @@ class _ShardFeeds:
 class Following:
     """Implements ``ActorSystem.events``: serves this node's readers, and notifies other nodes of new events."""
 
-    def __init__(self, region: Region, journal: Journal, remoting: Remoting, settings: ShardingSettings) -> None:
+    def __init__(self, region: Region, journal: Store, remoting: Remoting, settings: ShardingSettings) -> None:
         self._region = region
         self._journal = journal
         self._remoting = remoting
@@ -112,7 +113,8 @@ class Following:
         feed = self._join(stream)
         try:
             if after and not await self._page(feed, after - 1) and not self._is_closed:
-                raise VersionNotReached(stream, after, await self._last_version(stream, after))
+                version = await last_sequence(self._journal, stream)
+                raise VersionNotReached(stream, after, min(version, after - 1))
             while not self._is_closed:
                 changes = feed.changes
                 page = await self._page(feed, after)
@@ -164,17 +166,6 @@ class Following:
                     return await self._journal.read_stream(feed.stream, after=after, limit=_PAGE_EVENTS)
                 except JournalUnavailable:
                     await asyncio.sleep(_TICK_S)
-
-    async def _last_version(self, stream: str, missing: int) -> int:
-        """Find the entity's current version by binary search. ``missing`` is a version that it has not reached."""
-        reached = 0
-        while missing - reached > 1:
-            middle = (reached + missing) // 2
-            if await self._journal.read_stream(stream, after=middle - 1, limit=1):
-                reached = middle
-            else:
-                missing = middle
-        return reached
 
     # ---------------------------------------------------------------------------------------------- subscriptions
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from itertools import zip_longest
-from typing import Any, Final, Protocol, TypeAlias, TypeVar, cast, overload
+from typing import Any, Final, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, cast, overload
 
 import msgspec
 
@@ -52,59 +52,31 @@ class Item(msgspec.Struct, frozen=True):
         return f"{self.pid}.{self.handler.name}({', '.join(map(repr, self.args))})"
 
 
+class Options(TypedDict, total=False):
+    idempotency_key: str | None
+    deadline_s: float | None
+
+
 class Atomically(Protocol):
     """The type of `atomically`. The result has the type of each call's reply for up to six calls."""
 
     @overload
-    def __call__(
-        self, a: Of[A], /, *, idempotency_key: str | None = None, deadline_s: float | None = None
-    ) -> Of[tuple[A]]: ...
+    def __call__(self, a: Of[A], /, **options: Unpack[Options]) -> Of[tuple[A]]: ...
+    @overload
+    def __call__(self, a: Of[A], b: Of[B], /, **options: Unpack[Options]) -> Of[tuple[A, B]]: ...
+    @overload
+    def __call__(self, a: Of[A], b: Of[B], c: Of[C], /, **options: Unpack[Options]) -> Of[tuple[A, B, C]]: ...
     @overload
     def __call__(
-        self, a: Of[A], b: Of[B], /, *, idempotency_key: str | None = None, deadline_s: float | None = None
-    ) -> Of[tuple[A, B]]: ...
-    @overload
-    def __call__(
-        self, a: Of[A], b: Of[B], c: Of[C], /, *, idempotency_key: str | None = None, deadline_s: float | None = None
-    ) -> Of[tuple[A, B, C]]: ...
-    @overload
-    def __call__(
-        self,
-        a: Of[A],
-        b: Of[B],
-        c: Of[C],
-        d: Of[D],
-        /,
-        *,
-        idempotency_key: str | None = None,
-        deadline_s: float | None = None,
+        self, a: Of[A], b: Of[B], c: Of[C], d: Of[D], /, **options: Unpack[Options]
     ) -> Of[tuple[A, B, C, D]]: ...
     @overload
     def __call__(
-        self,
-        a: Of[A],
-        b: Of[B],
-        c: Of[C],
-        d: Of[D],
-        e: Of[E],
-        /,
-        *,
-        idempotency_key: str | None = None,
-        deadline_s: float | None = None,
+        self, a: Of[A], b: Of[B], c: Of[C], d: Of[D], e: Of[E], /, **options: Unpack[Options]
     ) -> Of[tuple[A, B, C, D, E]]: ...
     @overload
     def __call__(
-        self,
-        a: Of[A],
-        b: Of[B],
-        c: Of[C],
-        d: Of[D],
-        e: Of[E],
-        f: Of[F],
-        /,
-        *,
-        idempotency_key: str | None = None,
-        deadline_s: float | None = None,
+        self, a: Of[A], b: Of[B], c: Of[C], d: Of[D], e: Of[E], f: Of[F], /, **options: Unpack[Options]
     ) -> Of[tuple[A, B, C, D, E, F]]: ...
     # Unpacked calls match this too. If it took fewer than seven, mypy would find the overloads above ambiguous.
     @overload
@@ -119,8 +91,7 @@ class Atomically(Protocol):
         g: Of[T],
         /,
         *more: Of[T],
-        idempotency_key: str | None = None,
-        deadline_s: float | None = None,
+        **options: Unpack[Options],
     ) -> Of[tuple[T, ...]]: ...
 
 

@@ -141,10 +141,7 @@ class _Transaction:
         features = self._coordinator.services.features
         try:
             async with self._coordinator.preparing:
-                if self._call.has_ended or features.is_on("transactions"):
-                    why_not = ""
-                else:
-                    why_not = features.why_rejected("transactions") or await features.turn_on("transactions")
+                why_not = "" if self._call.has_ended else await features.require("transactions")
         except JournalError as error:
             why_not = f"the journal cannot be prepared for transactions: {error}"
         if why_not:

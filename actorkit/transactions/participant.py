@@ -170,7 +170,7 @@ class Participant:
 
         async def turn_on() -> None:
             try:
-                why_not = features.why_rejected(feature) or await features.turn_on(feature)
+                why_not = await features.require(feature)
             except JournalError as error:
                 verdict = _again(entity.stream, f"the journal cannot be prepared for {feature}: {error}")
             else:

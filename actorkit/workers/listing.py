@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
 from datetime import datetime
 from heapq import nsmallest
-from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from actorkit._util.slices import in_slices
 from actorkit._util.unix_time import from_unix_us
 from actorkit.ids import PersistenceId
+from actorkit.journal.reading.listing import each_stream
 from actorkit.limits.rules import Rule
 from actorkit.workflow.attempt.pools import POOL_TYPE, why_unserved
 
@@ -22,12 +22,8 @@ if TYPE_CHECKING:
     from actorkit.workers.state import PoolState, StepTicket
 
 
-T = TypeVar("T")
-
-_PAGE_STREAMS: Final = 32
 _PAGE_EVENTS: Final = 100
 """A page is applied without a break, and an event of a checkpoint holds hundreds of tickets."""
-_ITEMS_PER_TURN: Final = 2_000
 
 
 class WorkerStatus(msgspec.Struct, frozen=True):
@@ -97,12 +93,9 @@ class PoolStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 async def list_pools(store: Store, *, limit: int = 20) -> AsyncIterator[PoolStatus]:
     """Yield every pool that has been used, by name. ``store`` and ``limit`` are as for ``read_pool``."""
-    last = ""
-    while streams := await store.streams(POOL_TYPE, after=last, limit=_PAGE_STREAMS):
-        for stream in streams:
-            if (status := await read_pool(store, PersistenceId.parse(stream).id, limit=limit)) is not None:
-                yield status
-        last = streams[-1]
+    async for stream in each_stream(store, POOL_TYPE):
+        if (status := await read_pool(store, PersistenceId.parse(stream).id, limit=limit)) is not None:
+            yield status
 
 
 async def read_pool(store: Store, name: str, *, key: str | None = None, limit: int = 20) -> PoolStatus | None:
@@ -118,7 +111,7 @@ async def read_pool(store: Store, name: str, *, key: str | None = None, limit: i
         return None
     queue: list[StepTicket] = []
     waiting, since = Counter[str](), None
-    async for tickets in _in_slices(state.waiting.values()):
+    async for tickets in in_slices(state.waiting.values()):
         if chosen := [ticket for ticket in tickets if key in (None, ticket.key)]:
             queue, since = nsmallest(limit, queue + chosen), since or from_unix_us(chosen[0].since_us)
             waiting.update(ticket.step for ticket in chosen)
@@ -161,19 +154,11 @@ async def _stored_pool(store: Store, name: str) -> PoolState | None:
 
 async def _busiest_keys(state: PoolState, key: str | None, limit: int) -> list[PoolKey]:
     keys: list[PoolKey] = []
-    async for names in _in_slices(state.keys if key is None else state.keys.keys() & {key}):
+    async for names in in_slices(state.keys if key is None else state.keys.keys() & {key}):
         counted = (PoolKey(name, state.keys[name].holding, state.keys[name].waiting) for name in names)
         keys += (each for each in counted if each.running or each.waiting)
         keys = nsmallest(limit, keys, key=lambda each: (-each.running - each.waiting, each.key))
     return keys
-
-
-async def _in_slices(items: Iterable[T]) -> AsyncIterator[list[T]]:
-    """Let other tasks run before each slice, because a console reads pools on its node's event loop."""
-    iterator = iter(items)
-    while taken := list(islice(iterator, _ITEMS_PER_TURN)):
-        await asyncio.sleep(0)
-        yield taken
 
 
 def _step(ticket: StepTicket, since_us: int, worker: str = "") -> PoolStep:

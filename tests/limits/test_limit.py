@@ -9,6 +9,7 @@ import pytest
 
 import actorkit
 from actorkit import Limit, Rejected, Rule, Run, RunCancelled, step, workflow
+from actorkit._util import slices
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.limits import entity as limit_entity
 from actorkit.limits import list_limits, read_limit
@@ -408,6 +409,25 @@ async def test_the_listing_shows_holders_waiters_and_keys(actor_system):
     assert [(each.key, each.holding, each.waiting) for each in status.keys] == [("a", 1, 2), ("b", 0, 1)]
     assert (await read_limit(system.store, NAME, key="b")).waiting == 1
     await finish(system, runs)
+
+
+async def test_the_listing_lets_other_tasks_run_between_slices_of_the_queue(actor_system, monkeypatch):
+    async def turns_and_status():
+        turns = 0
+        reading = asyncio.create_task(read_limit(system.store, NAME, limit=2))
+        while not reading.done():
+            turns += 1
+            await asyncio.sleep(0)
+        return turns, reading.result()
+
+    system = await actor_system()
+    for number in range(10):
+        await start(system, f"r{number}", key=f"k{number % 3}", priority=number % 4)
+    turns_at_once, whole = await turns_and_status()
+    monkeypatch.setattr(slices, "_ITEMS_PER_TURN", 1)
+    turns_in_slices, sliced = await turns_and_status()
+    assert sliced == whole
+    assert turns_in_slices >= turns_at_once + whole.waiting
 
 
 @pytest.mark.parametrize(("key", "priority"), [("x" * 257, 0), ("", 10**7)])

@@ -5,9 +5,10 @@ import asyncio
 from msgspec.structs import replace
 
 from actorkit import Worker, Workers, progress, step
+from actorkit._util import slices
 from actorkit.queries.run_timeline import read_run
 from actorkit.testing.systems import ALONE
-from actorkit.workers import PoolKey, list_pools, listing, read_pool
+from actorkit.workers import PoolKey, list_pools, read_pool
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.inline_slots import InlineSlots
 from actorkit.workflow.settings import WorkflowSettings
@@ -34,7 +35,7 @@ async def test_a_pool_lists_its_workers_queue_keys_and_unserved_steps(actor_syst
         return ["listed_old"]
 
     monkeypatch.setattr(InlineSlots, "open", open_old_release)
-    monkeypatch.setattr(listing, "_ITEMS_PER_TURN", 2)
+    monkeypatch.setattr(slices, "_ITEMS_PER_TURN", 2)
     system = await actor_system(settings=ON_WORKERS)
     assert await read_pool(system.store, NAME) is None
     async with Worker(system, {NAME: 1}, grace_s=0):

@@ -11,6 +11,7 @@ from actorkit.console.page import Page, PageError, Route, json_response, redirec
 from actorkit.console.rendering import url
 from actorkit.console.tree import Node, Path, path_text, tree_of, value_at
 from actorkit.journal.protocols import Store
+from actorkit.journal.reading.events import event_at
 from actorkit.persistence.history import plain
 from actorkit.queries.entities import (
     Timeline,
@@ -106,8 +107,8 @@ async def entity(page: Page) -> web.Response:
 
 async def _check_cause(store: Store, name: str, version: int, time_us: int) -> None:
     """After a removal or a restore, another event may have the version to which a link leads."""
-    found = await store.read_stream(name, after=version - 1, limit=1)
-    if [(each.sequence, each.time_us) for each in found] != [(version, time_us)]:
+    event = await event_at(store, name, version)
+    if event is None or event.time_us != time_us:
         detail = "Retention has removed it, or a restore has lost it."
         raise PageError(404, f"The cause, event {version:,} of {name}, is not in the journal", detail)
 

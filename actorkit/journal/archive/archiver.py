@@ -26,6 +26,7 @@ from actorkit.journal.archive.reader import ArchiveReader, find_archive
 from actorkit.journal.archive.segments import encode_segment, record_bytes
 from actorkit.journal.engine.packed_gaps import pack_gaps
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
+from actorkit.journal.reading.events import last_position_where
 from actorkit.journal.removal import gaps_in
 from actorkit.logs import get_logger
 
@@ -200,15 +201,9 @@ class _Archiver:
         self._heads = sum(shard.head for shard in self._shards)
         self._boundaries = await self._index.boundaries() if await self._index.is_used() else {}
         for shard in self._shards:
-            low = boundary = self._boundaries.get(shard.shard, 0)
-            middle, high = low, shard.head
-            while low < high:
-                found = await self._index.read_log(shard.shard, after=middle, limit=1)
-                if found and not self._cutoff.ends_at(found[0]):
-                    low = min(found[0].position, high)
-                else:
-                    high = middle
-                middle = (low + high) // 2
+            boundary = self._boundaries.get(shard.shard, 0)
+            read_log = partial(self._index.read_log, shard.shard)
+            low = await last_position_where(read_log, boundary, shard.head, lambda each: not self._cutoff.ends_at(each))
             gaps = (await gaps_in(self._store, {shard.shard: (boundary, low)})).all if low > boundary else []
             self._total += low - boundary - sum(min(gap.last, low) - max(gap.first - 1, boundary) for gap in gaps)
         return self._total

@@ -14,6 +14,7 @@ from typing import Final
 from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.parts import Browser, parts_of
 from actorkit.journal.protocols import Due, Recorded, RunEntry, Store
+from actorkit.journal.reading.listing import each_stream
 from actorkit.journal.records import Backlog, PendingRow, RunSearch, StreamRow
 
 _PAGE: Final = 1_000
@@ -60,12 +61,12 @@ class PagingBrowser:
 
     async def count_streams(self) -> dict[str, int]:
         types = {form.type for form in (await self._store.read_forms()).forms}
-        counts = {type: sum([1 async for _ in self._streams(type, "")]) for type in sorted(types)}
+        counts = {type: sum([1 async for _ in each_stream(self._store, type)]) for type in sorted(types)}
         return {type: count for type, count in counts.items() if count}
 
     async def find_streams(self, type: str, *, containing: str, after: str, limit: int) -> list[StreamRow]:
         rows: list[StreamRow] = []
-        async for stream in self._streams(type, after):
+        async for stream in each_stream(self._store, type, after=after):
             if len(rows) >= limit:
                 break
             if containing in stream.partition("/")[2]:
@@ -118,12 +119,6 @@ class PagingBrowser:
             and (run.begun_us, run.stream) < search.before
         ]
         return nlargest(limit, found, key=lambda run: (run.begun_us, run.stream))
-
-    async def _streams(self, type: str, after: str) -> AsyncIterator[str]:
-        while page := await self._store.streams(type, after=after, limit=_PAGE):
-            for stream in page:
-                yield stream
-            after = page[-1]
 
     async def _runs(self) -> AsyncIterator[tuple[str, RunEntry]]:
         for workflow, phase in await self._store.count_runs():

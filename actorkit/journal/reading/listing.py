@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Final
 
 from actorkit.journal.parts import StreamScan, parts_of
@@ -9,6 +10,14 @@ from actorkit.journal.protocols import Journal
 from actorkit.journal.records import ScannedStream
 
 _SCANNED_AT_ONCE: Final = 1_000
+
+
+async def each_stream(store: Journal, type: str, *, after: str = "") -> AsyncIterator[str]:
+    """Yield the names of a type's streams that are not deleted, in ascending order."""
+    while page := await store.streams(type, after=after, limit=_SCANNED_AT_ONCE):
+        for stream in page:
+            yield stream
+        after = page[-1]
 
 
 async def scan_streams(store: Journal, type: str, *, after: str, limit: int) -> list[ScannedStream]:

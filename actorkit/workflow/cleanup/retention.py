@@ -271,8 +271,7 @@ class _HistorySweeper(_Sweeper):
                 await self._trim(trimmer, {stream: newest[stream] for stream in streams})
 
     async def _turn_on(self, feature: Feature) -> bool:
-        features = self._services.features
-        return features.is_on(feature) or (features.may_try(feature) and not await features.turn_on(feature))
+        return not await self._services.features.require(feature)
 
     async def _expire(self, trimmer: Trimmer, streams: list[str], ended_us: Mapping[str, int]) -> dict[str, int]:
         """Delete the finished runs that nothing needs any more.

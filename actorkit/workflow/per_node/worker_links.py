@@ -81,9 +81,7 @@ class WorkerLinks:
     async def enable(self) -> str:
         """Lock out the releases that lack pools. Return why that is impossible, or "". Raises ``JournalError``."""
         features = self.region.services.features
-        if features.is_on("workers"):
-            return ""
-        why_not = features.why_rejected("workers") or await features.turn_on("workers")
+        why_not = await features.require("workers")
         # An old member that another node has since removed may still be the cached reason.
         if why_not and await self._is_enabled():
             return await features.turn_on("workers")

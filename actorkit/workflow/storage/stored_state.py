@@ -15,6 +15,8 @@ S = TypeVar("S", bound=State)
 _PAGE_EVENTS: Final = 1_000
 
 
-async def stored_state(store: Store, cls: type[PersistentActor[S, Any]], stream: str) -> S:
+async def stored_state(
+    store: Store, cls: type[PersistentActor[S, Any]], stream: str, *, page_events: int = _PAGE_EVENTS
+) -> S:
     """Return the state after the newest event of ``stream``, or the empty state if it has no events."""
-    return cast("S", (await recover(store, entity_type_of(cls), stream, page_events=_PAGE_EVENTS)).state)
+    return cast("S", (await recover(store, entity_type_of(cls), stream, page_events=page_events)).state)
