@@ -121,6 +121,8 @@ class Incoming:
         region.begin(call)
         if not handler.kind.writes or call.progress == "ended":
             return
+        if handler.kind.is_hop and args[0].hold_s < 0:
+            self.loop.call_at(call.begun_s - args[0].hold_s, call.expire_if_queued)
         # Rounded down, so that many calls find their bucket in ``recent``.
         near_s = (message.remaining_s - LATE_MAX_S) // LATE_MAX_S * LATE_MAX_S
         if near_s > 0:

@@ -76,6 +76,7 @@ class Hop(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_remembered: bool = False
     """True if that rejection is to be stored with the caller's idempotency key."""
     hold_s: float = HOLD_S
+    """If negative, the caller's deadline is near: a hop that has not run fails when the transaction is that old."""
 
 
 class Verdict(msgspec.Struct, frozen=True):

@@ -68,7 +68,8 @@ _PER_HOP_S: Final = 0.3
 """The time that the first entity adds to its hold for the margins of each later hop."""
 _HOLD_MIN_S: Final = HOLD_S / 2
 """A near deadline shortens a hold only down to this, because a hold that times out may raise an epoch."""
-_TAKE_BACK_S: Final = 0.005
+_TAKEN_BACK_AT: Final = 0.9
+"""If the caller's time is too short for a hold, a hop that still waits is taken back after this share of it."""
 _RECORD_MAX_BYTES: Final = 256_000
 """The limit on the replies of a transaction that writes. Each of its entities stores all of them."""
 
@@ -225,6 +226,9 @@ class Participant:
                 # End the hold while the caller still waits, so that it learns of an abort.
                 hop = replace(hop, hold_s=max(left_s - margins_s, _HOLD_MIN_S))
             within_s = hop.hold_s + margins_s
+            if left_s - margins_s < _HOLD_MIN_S:
+                take_back_s = call.deadline - (1 - _TAKEN_BACK_AT) * (left_s + EXPIRY_MARGIN_S)
+                hop = replace(hop, hold_s=call.begun_s - take_back_s)
         handler, pid = NEXT if call.handler.kind.writes else READ, PersistenceId.parse(hop.stops[0].stream)
         onward: Call[Verdict] = Call(NOWHERE, pid, handler, (hop,), call.key, within_s, call.trace)
         onward.command_id, onward.fence = call.command_id, call.fence
@@ -235,9 +239,8 @@ class Participant:
     def _begin(self, onward: Call[Verdict]) -> None:
         onward.age_s = self._entity.services.loop.time() - self._call.begun_s
         self._holds.begin(onward).add_done_callback(partial(self._answered, onward.deadline))
-        if self._hop.held is None and onward.deadline + EXPIRY_MARGIN_S > self._call.deadline:
-            # The caller's deadline is too short for a hold. A hop that still waits on this node can be taken back.
-            self._entity.services.loop.call_at(self._call.deadline - _TAKE_BACK_S, onward.expire_if_queued)
+        if (hold_s := onward.args[0].hold_s) < 0:
+            self._entity.services.loop.call_at(self._call.begun_s - hold_s, onward.expire_if_queued)
 
     def _decide(self, hop: Hop, draft: Append | None) -> None:
         """Decide the transaction as its last entity, and commit it if there is anything to store."""

@@ -50,14 +50,17 @@ async def test_calls_during_an_outage_of_the_database(simulated_cluster, make, i
         assert await cluster.surely(cluster.get(Wallet, f"w{n}").balance) == is_active
 
 
-@pytest.mark.parametrize(("nodes", "deadlines_s"), [(1, [0.25, 1.0, 5.0]), (3, [1.5, 5.0])])
-async def test_transactions_whose_last_entity_is_not_activated_in_time(
-    simulated_cluster, monkeypatch, nodes, deadlines_s
-):
+def transfer_of_three(system, n, deadline_s):
+    return atomically(*(system.get(Wallet, f"{name}{n}").deposit(1) for name in "uvw"), deadline_s=deadline_s)
+
+
+@pytest.mark.parametrize("make", [transfer, transfer_of_three])
+@pytest.mark.parametrize("nodes", [1, 3])
+async def test_transactions_whose_last_entity_is_not_activated_in_time(simulated_cluster, monkeypatch, nodes, make):
     cluster = await simulated_cluster(Wallet, nodes=nodes)
     await asyncio.sleep(1)
     await transfer(cluster, "-first", 5)
-    await asyncio.gather(*(cluster.get(Wallet, f"v{n}").balance() for n in range(12)))
+    await asyncio.gather(*(cluster.get(Wallet, f"{name}{n}").balance() for n in range(30) for name in "uv"))
     activate = Activator.activate_many
 
     async def activate_late(self, group):
@@ -66,10 +69,10 @@ async def test_transactions_whose_last_entity_is_not_activated_in_time(
 
     monkeypatch.setattr(Activator, "activate_many", activate_late)
     # The activation queue rejects some calls early, which also says that they were not executed.
-    assert set(await outcomes_of(cluster, transfer, 12, deadlines_s)) - {Overloaded} == {Unavailable}
+    assert set(await outcomes_of(cluster, make, 30, [0.1, 0.25, 0.7, 1.0, 1.5, 5.0])) - {Overloaded} == {Unavailable}
     monkeypatch.undo()
     await asyncio.sleep(20)
-    assert [await cluster.get(Wallet, f"{name}{n}").balance() for n in range(12) for name in "vw"] == [0] * 24
+    assert [await cluster.get(Wallet, f"{name}{n}").balance() for n in range(30) for name in "uvw"] == [0] * 90
 
 
 @pytest.mark.parametrize("make", [deposit, transfer])

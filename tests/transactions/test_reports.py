@@ -150,7 +150,7 @@ async def test_a_restart_finishes_or_forgets_an_interrupted_transaction(actor_sy
     system, journal, (a, b, c) = await bank(actor_system)
     last = len(journal.batches) + commits
     journal.on_append = lambda _: BatchFault.UNAVAILABLE if len(journal.batches) > last else None
-    with pytest.raises(OutcomeUnknown):
+    with pytest.raises(OutcomeUnknown if commits else Unavailable):
         await atomically(a.withdraw(2), b.deposit(1), c.deposit(1), deadline_s=0.1)
     await system.stop()
     again = await actor_system(Wallet, journal=journal.inner)
