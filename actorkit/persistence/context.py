@@ -12,7 +12,7 @@ import msgspec
 from actorkit import logs
 from actorkit._util.unix_time import from_unix_us
 from actorkit.persistence.decision import Decision
-from actorkit.persistence.reminders import AHEAD_UTC
+from actorkit.persistence.reminders import AHEAD_UTC, MARK_US
 
 if TYPE_CHECKING:
 
@@ -31,13 +31,17 @@ class EntityContext(msgspec.Struct, DeprecatedContext, eq=False):
     @property
     def now_us(self) -> int:
         """The time of this call and its events, in microseconds since 1970 UTC. It never decreases within an entity."""
-        return self._decision.time_us
+        decision = self._decision
+        # A message or a reminder contains the time of its cause, which must not change afterwards.
+        if decision.entity.ahead_us(decision.time_us) and not (decision.sends or decision.reminders):
+            decision.time_us += (MARK_US - decision.time_us) % 1_000
+        return decision.time_us
 
     @property
     def now(self) -> datetime:
         """``now_us`` as an aware datetime in UTC."""
         decision = self._decision
-        now = from_unix_us(decision.time_us)
+        now = from_unix_us(self.now_us)
         return now.replace(tzinfo=AHEAD_UTC) if decision.entity.ahead_us(decision.time_us) else now
 
     def new_id(self) -> str:

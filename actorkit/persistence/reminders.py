@@ -17,6 +17,8 @@ from actorkit.persistence.records import decode_stored_reminder, encode_stored_c
 
 AHEAD_UTC: Final = timezone(timedelta(0), "UTC")
 """The zone of ``context.now`` while the entity is ahead. It equals UTC, and marks the times computed from ``now``."""
+MARK_US: Final = 617
+"""The last digits of ``context.now_us`` while the entity is ahead. This mark outlasts serialization."""
 
 _SPREAD_US: Final = 1_000
 
@@ -30,7 +32,8 @@ def set_reminder(decision: Decision, name: str, at_us: int, call: bytes, *, is_w
     now_us = decision.time_us
     due_us = entity_us = max(at_us, now_us + 1)
     if ahead_us := decision.entity.ahead_us(now_us):
-        if is_wall_time:
+        # A marked time stands still, so a time that is whole seconds away from it was computed from it.
+        if is_wall_time and (now_us % 1_000 != MARK_US or (at_us - now_us) % 1_000_000):
             due_us = max(at_us, now_us - ahead_us + 1)
         else:
             due_us = entity_us - ahead_us

@@ -21,15 +21,24 @@ class Rang(Event):
     at: datetime
 
 
+class Planned(Event):
+    due: datetime
+
+
 class Rings(State):
     times: tuple[datetime, ...] = ()
+    due: datetime | None = None
+
+    @applies(Planned)
+    def planned(self, event: Planned) -> None:
+        self.due = event.due
 
     @applies(Rang)
     def rang(self, event: Rang) -> None:
         self.times += (event.at,)
 
 
-class Bell(PersistentActor[Rings, Rang], name="wrong-clock.Bell"):
+class Bell(PersistentActor[Rings, Rang | Planned], name="wrong-clock.Bell"):
     @command
     def ring(self, again: int = 0) -> None:
         self.emit(Rang(self.context.now))
@@ -39,6 +48,14 @@ class Bell(PersistentActor[Rings, Rang], name="wrong-clock.Bell"):
     @command
     def ring_at(self, at: datetime | None = None) -> None:
         self.remind("ring", self.ring(), at=at or self.context.now + DELAY)
+
+    @command
+    def plan(self, due: datetime | None = None) -> None:
+        self.emit(Planned(due or self.context.now + DELAY))
+
+    @command
+    def ring_when_due(self) -> None:
+        self.remind("ring", self.ring(), at=self.state.due)
 
     @command
     def ring_other(self, id: str) -> None:
@@ -88,6 +105,24 @@ async def test_a_reminder_is_neither_early_nor_late(actor_system, how):
         await bell.ring_at(None if how == "from now" else from_unix_us(actor_system.clock.wall_us()) + DELAY)
     rings = [await rings_after(bell, seconds) for seconds in (595, 10, 590, 10)]
     assert rings == [0, 1, 1, 2 if how == "regularly" else 1]
+
+
+@pytest.mark.parametrize("ahead_s", [300, MONTH_S])
+@pytest.mark.parametrize("how", ["from now", "in a transaction", "on the clock", "before the clock was ahead"])
+async def test_a_time_from_the_state_is_neither_early_nor_late(actor_system, how, ahead_s):
+    system = await actor_system(Bell)
+    bell = system.get(Bell, "b")
+    await bell.plan()
+    await while_ahead(actor_system, bell.ring, ahead_s)
+    if how == "from now":
+        await bell.plan()
+    elif how == "in a transaction":
+        await system.atomically(bell.plan(), system.get(Bell, "c").plan())
+    elif how == "on the clock":
+        await bell.plan(from_unix_us(actor_system.clock.wall_us()) + DELAY)
+    bell = (await restarted(actor_system, system, Bell)).get(Bell, "b")
+    await bell.ring_when_due()
+    assert [await rings_after(bell, seconds) for seconds in (590, 20)] == [0, 1]
 
 
 async def test_a_time_beyond_that_of_the_entity_is_not_moved(actor_system):
@@ -153,6 +188,24 @@ async def test_a_run_sleeps_and_times_out_on_time_across_a_restart(actor_system)
     system = await restarted(actor_system, system)
     async with asyncio.timeout(1000):
         assert await system.get(corrected, "r").result() == [0, 1200, 1500]
+
+
+@workflow(name="wrong-clock-napping")
+async def napping(run: Run, rounds: int) -> None:
+    await asyncio.sleep(600)
+    await run.get(Bell, "b").ring()
+    if rounds > 1:
+        run.again(napping, rounds - 1)
+
+
+async def test_the_first_timer_of_a_reused_run_id_is_on_time(actor_system):
+    system = await actor_system(Bell)
+    await system.get(Bell, "b").ring()
+    run = system.get(napping, "r")
+    await while_ahead(actor_system, lambda: run.start(1))
+    await run.replace(2)
+    bell = (await restarted(actor_system, system, Bell)).get(Bell, "b")
+    assert [await rings_after(bell, seconds) for seconds in (590, 20, 580, 30)] == [0, 1, 1, 2]
 
 
 rate = Limit("wrong-clock-rate", total=Rule(per_second=0.1))

@@ -86,9 +86,7 @@ class UndoLog:
         self._steps: list[tuple[Any, ...]] = []
         """Each inverse is a function, followed by its arguments."""
         self._copied: set[int] = set()
-        self._sizes = [
-            (each, len(each)) for each in astuple(state) if isinstance(each, dict) and type(each) is not dict
-        ]
+        self._sizes = [(one, len(one)) for one in astuple(state) if isinstance(one, dict) and type(one) is not dict]
         """The fields that may be a ``defaultdict``, with their sizes. Any code that reads one may add a key to it."""
         self.unordered_field: Callable[[Any], str] | None = None
         """Returns the name of the field that holds a dict if no handler can see that dict's order, or else ""."""

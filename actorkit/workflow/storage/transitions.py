@@ -171,7 +171,8 @@ class RunTransitions(PersistentActor[S, Any]):
             salted = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
         else:
             salted = removals > 0
-        at, now_us = self.version + 1, decision.time_us
+        at = self.version + 1
+        now_us = decision.time_us - entity.ahead_us(decision.time_us)
         scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
         if scope and self._environment.has_old_owners():
             scope = ""
