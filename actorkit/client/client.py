@@ -27,8 +27,8 @@ from actorkit.persistence.events import Event
 from actorkit.remoting.tls import TlsContexts
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.transactions.api import Of, Options, atomically
-from actorkit.workflow.function.execution import Follower
 from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.output import Part
 
 A = TypeVar("A", bound="PersistentActor[Any, Any]")

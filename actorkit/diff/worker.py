@@ -36,7 +36,8 @@ from actorkit.serialization.model_types import name_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.events import Began
-from actorkit.workflow.function.execution import Failed, FunctionExecution, NonDeterminismError
+from actorkit.workflow.function.endings import Failed
+from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.model.messages import HistorySummary
 from actorkit.workflow.model.texts import located_error_text, storable
 from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay

@@ -20,6 +20,7 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.work import Step, Wait, scopes
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
+from actorkit.workflow.function.permits import Permits
 
 P = ParamSpec("P")
 
@@ -33,7 +34,7 @@ _FULL_FIRST_S, _FULL_MAX_S = 30.0, 1800.0
 class _Tickets:
     """The tickets of one run at one limit. They share one wait, so that a save does not grow with their number."""
 
-    __slots__ = ("_execution", "_name", "_wait", "_waiting", "count", "expected", "open")
+    __slots__ = ("_execution", "_name", "_wait", "_waiting", "count", "expected", "open", "permits")
 
     def __init__(self, execution: FunctionExecution, limit: str) -> None:
         self._execution = execution
@@ -45,7 +46,8 @@ class _Tickets:
         """The requested tickets whose grant has not arrived. A grant can overtake the answer to its request."""
         self.open: dict[Permit, None] = {}
         """The blocks that have a ticket."""
-        execution.on_rewind.append(self._renew)
+        self.permits = execution.permits = execution.permits or Permits()
+        self.permits.on_rewind.append(self._renew)
 
     def new_id(self) -> int:
         id = self._execution.seed + self.count
@@ -143,7 +145,7 @@ class Permit:
             if self._close():
                 self._execution.loop.clean_up(self._leave_later())
             raise
-        self._execution.permits.add(self)
+        self._tickets.permits.held.add(self)
         self._context = copy_context()
         self._context.run(scopes.set, self._outer)
 
@@ -173,8 +175,8 @@ class Permit:
         if entering is not None and entering.outcome is None:
             # A rewind is followed by a replay, so the request has not been sent yet.
             cast("Call[Any]", entering.work).args = self._request()
-        if self._context is not None and self not in execution.suspended:
-            execution.suspended.add(self)
+        if self._context is not None and self not in self._tickets.permits.suspended:
+            self._tickets.permits.suspended.add(self)
             self._context.copy().run(execution.loop.clean_up, self._acquire_again())
 
     async def _acquire_again(self) -> None:
@@ -182,7 +184,7 @@ class Permit:
             # In the outer blocks' scopes, the request waits for their permits. So limits keep their usual order.
             self._renewal = asyncio.current_task()
             await self._acquire()
-            self._execution.suspended.discard(self)
+            self._tickets.permits.suspended.discard(self)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -213,7 +215,7 @@ class Permit:
     def _forget(self) -> None:
         """Drops the references that lead back to this permit, so that no garbage collection is needed."""
         self._tickets.open.pop(self, None)
-        self._execution.permits.discard(self)
+        self._tickets.permits.held.discard(self)
         self._entering = self._renewal = None
 
     def _open_steps(self) -> list[Step[Any]]:
@@ -237,7 +239,7 @@ class Permit:
 
     def _leave(self) -> Step[Any]:
         assert self._id is not None
-        self._execution.suspended.discard(self)
+        self._tickets.permits.suspended.discard(self)
         if self._renewal is not None:
             self._renewal.cancel()
         self._forget()

@@ -21,7 +21,8 @@ from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_
 from actorkit.workflow.attempt.scope import current_attempt
 from actorkit.workflow.attempt.threads import in_thread
 from actorkit.workflow.function.closures import closure_call, result_encoding
-from actorkit.workflow.function.execution import Failed, FunctionExecution, current_execution
+from actorkit.workflow.function.endings import Failed
+from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.failures import permanent_cause
 from actorkit.workflow.model.outcomes import Request, decode_rejection, encode_checked_rejection
 from actorkit.workflow.run_context import digest_of

@@ -36,8 +36,8 @@ from actorkit.testing.simulation.node import Node, NodeSettings
 from actorkit.testing.simulation.world import World
 from actorkit.transactions.api import ATOMICALLY_METHOD
 from actorkit.workflow.attempt.dependencies import Override
-from actorkit.workflow.function.execution import Follower
 from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.per_node.answer_watcher import stored_answer
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity

@@ -34,7 +34,8 @@ from actorkit.workflow.attempt.dependencies import Override
 from actorkit.workflow.attempt.work import Step, Work
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.events import Began, Progressed
-from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError, Returned
+from actorkit.workflow.function.endings import Returned
+from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.model.outcomes import StepOutcome, decode_outcomes
 from actorkit.workflow.replaying.fork_points import new_run
 from actorkit.workflow.run_context import digest_of

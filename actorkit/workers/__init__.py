@@ -11,7 +11,7 @@ A pool's entity decides where a step runs. The run's node then sends the step st
 4. The commit that stores the attempt's end also sends ``leave`` to the pool.
 5. The worker calls ``sync`` every second. It keeps the attempts and results that the pool lists, and stops the others.
 
-The run's side is ``workflow.runner.pooled_steps``, and the messages are in ``workflow.attempt.pools``. Here are:
+The run's side is ``workflow.runner.pooled_step``, and the messages are in ``workflow.attempt.pools``. Here are:
 
 - the API: ``declaration`` (``Workers``), ``worker`` (``Worker``) and ``listing``;
 - the pool: its ``entity`` and ``state``, the order of its ``backlog``, and the ``monitor`` that watches its workers;

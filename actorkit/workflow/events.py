@@ -48,7 +48,7 @@ class Attempts(msgspec.Struct, frozen=True):
     error: str
     progress: bytes = added(default=b"")
     tickets: int = added(default=0)
-    """The number of tickets that the step has returned to its pool. This and the next fields are as in ``Job``."""
+    """The number of tickets that the step has returned to its pool. ``OpenStep`` explains this and the next fields."""
     turn: int = added(default=0)
     is_alone: bool = added(default=False)
     is_exhausted: bool = added(default=False)
@@ -56,7 +56,7 @@ class Attempts(msgspec.Struct, frozen=True):
     due_us: int = added(default=0)
     """The earliest time of the next attempt, or 0. ``Resumed`` clears it."""
     verdict: bytes = added(default=b"")
-    """As ``Job.verdict``."""
+    """As ``OpenStep.verdict``."""
 
 
 class Segment(msgspec.Struct, frozen=True):

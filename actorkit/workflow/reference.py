@@ -13,10 +13,11 @@ from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration, Method
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.workflow.function.asking import Request, request_type
-from actorkit.workflow.function.execution import Follower, FunctionExecution
+from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.attributes import AttributeValue, checked_attributes, merged
 from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.model.messages import RunStatus
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, decode_rejection
 from actorkit.workflow.model.texts import storable

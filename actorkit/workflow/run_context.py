@@ -28,7 +28,8 @@ from actorkit.workflow.function.asking import Received, Request
 from actorkit.workflow.function.captures import Captures, callers
 from actorkit.workflow.function.closures import closure_call, guarded, result_encoding
 from actorkit.workflow.function.deterministic_loop import function_loop
-from actorkit.workflow.function.execution import Again, FunctionExecution, current_execution
+from actorkit.workflow.function.endings import Again
+from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.attributes import AttributeValue, checked_attributes, merged
 from actorkit.workflow.output import checked_channel, encode_part
 

@@ -11,7 +11,7 @@ from actorkit import ActorSystem, Worker, Workers, progress, step
 from actorkit.console.rendering import url
 from actorkit.queries.run_timeline import read_run
 from actorkit.workers import read_pool
-from actorkit.workflow.runner import open_step as jobs
+from actorkit.workflow.runner import open_step
 from tests.cli.kit import command
 from tests.console.bank import HOSTILE
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page, reaches, screenshots
@@ -65,7 +65,7 @@ async def busy(journal):
 
 
 async def test_the_console_leads_from_a_pool_to_its_runs_and_back(journal, monkeypatch):
-    monkeypatch.setattr(jobs, "_SAVE_PROGRESS_S", 3600)
+    monkeypatch.setattr(open_step, "_SAVE_PROGRESS_S", 3600)
     async with busy(journal) as system:
         visitor, idle = Visitor(system), url("/pool", name="con-idle")
         for path in url(), url("/run", id=UNSERVED):
@@ -90,7 +90,7 @@ async def test_the_console_leads_from_a_pool_to_its_runs_and_back(journal, monke
 
 
 async def test_the_command_line_shows_pools_progress_and_why_a_run_waits(journal, monkeypatch):
-    monkeypatch.setattr(jobs, "_SAVE_PROGRESS_S", 0)
+    monkeypatch.setattr(open_step, "_SAVE_PROGRESS_S", 0)
     monkeypatch.setenv("COLUMNS", "300")
 
     async def output(name, *arguments, status=0):

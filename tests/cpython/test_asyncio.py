@@ -10,7 +10,8 @@ import uvloop
 
 from actorkit import ActorSystem, Run, step, workflow
 from actorkit.journal.memory import MemoryJournal
-from actorkit.workflow.function.execution import FunctionExecution, Returned
+from actorkit.workflow.function.endings import Returned
+from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.outcomes import StepOutcome
 from tests.persistence.actors import Account
 

@@ -10,9 +10,9 @@ from actorkit.workers import backlog, entity
 from actorkit.workers.monitor import PoolMonitor
 from actorkit.workers.placements import Placements
 from actorkit.workflow.attempt.pools import Report
-from actorkit.workflow.runner import pooled_steps
+from actorkit.workflow.runner import pooled_step
 from actorkit.workflow.runner.host import RunHost
-from actorkit.workflow.runner.pooled_steps import PooledStep
+from actorkit.workflow.runner.pooled_step import PooledStep
 from actorkit.workflow.runner.progress_saver import ProgressSaver
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
@@ -150,7 +150,7 @@ def forget_all_unlisted(placements, round, known, listed, synced=Placements.sync
 
 
 async def stop_without_asking(step, ask=PooledStep._ask):
-    return pooled_steps._ABSENT if step._job.is_stopped else await ask(step)
+    return pooled_step._ABSENT if step.is_stopped else await ask(step)
 
 
 def trust_the_membership(monitor, state):

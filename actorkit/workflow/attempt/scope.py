@@ -19,7 +19,7 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The run's ``began_seed``."""
     now_s: int
     failure: bytes
-    """As ``Job.verdict``."""
+    """As ``OpenStep.verdict``."""
 
 
 class Attempt:

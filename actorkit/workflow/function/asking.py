@@ -12,7 +12,8 @@ from actorkit.errors import DeclarationError, Rejected
 from actorkit.serialization.encoding import Encoding, check_size
 from actorkit.workflow.attempt.work import Wait
 from actorkit.workflow.events import Answered
-from actorkit.workflow.function.execution import FunctionExecution, leaves
+from actorkit.workflow.function.endings import leaves
+from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.answers import REQUEST, unanswered
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, encode_checked_rejection
 from actorkit.workflow.model.rejections import as_rejection

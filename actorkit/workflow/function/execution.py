@@ -8,8 +8,8 @@ each the function runs until it waits again. So a replay reaches the same point.
 **Running ahead of the journal.** A step *depends on* the outcomes that must be stored before it starts: all those that
 could turn out differently a second time. An entity command returns the same reply under the same key. So its outcome
 need not be stored first, provided that no other outcome could have come in its place and the function has not read the
-clock since. A run that is a sequence of commands therefore stores them all at its end. ``coordinator`` explains how a
-new owner catches up with such commands after a fail-over.
+clock since. A run that is a sequence of commands therefore stores them all at its end. ``runner.delivery`` explains
+how a new owner catches up with such commands after a fail-over.
 
 This module does no I/O: it receives the time, and starts no step itself.
 """
@@ -17,19 +17,17 @@ This module does no I/O: it receives the time, and starts no step itself.
 from __future__ import annotations
 
 import asyncio
-from abc import ABC, abstractmethod
-from asyncio import CancelledError
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from contextvars import Context
-from functools import cache
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from functools import cache, partial
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
 from actorkit._util.spans import tracing
 from actorkit._util.unix_time import AHEAD_FROM_US
 from actorkit.call_context import ambient, capture
-from actorkit.errors import Rejected, RunCancelled
+from actorkit.errors import Rejected
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call, Handler
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
@@ -38,15 +36,18 @@ from actorkit.workflow.events import Answered
 from actorkit.workflow.function.children import Child
 from actorkit.workflow.function.compensations import Compensation, Compensations
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop, function_loop
+from actorkit.workflow.function.endings import Ending, Failed, function_ended, leaves
+from actorkit.workflow.function.permits import Permits
 from actorkit.workflow.function.step_inputs import Matcher
 from actorkit.workflow.function.variables import Memory
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.failures import mark_permanent
+from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.model.outcomes import StepOutcome, decode_rejection
 from actorkit.workflow.model.rejections import as_rejection
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.step_names import transaction_name
-from actorkit.workflow.model.texts import located_error_text
+from actorkit.workflow.model.texts import located_error_text, storable
 from actorkit.workflow.storage.calls import run_entity, run_handler
 
 T = TypeVar("T")
@@ -55,72 +56,12 @@ _ENDING: Final = Encoding(tuple[bytes, bytes], "the end of a run")
 _NONE: Final = Encoding(None, "the end of forwarding")
 
 
-class Follower(ABC):
-    """Base class of the objects that can wait for a run's end: a node, a client, or the execution of another run."""
-
-    __slots__ = ()
-
-    @abstractmethod
-    async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]:
-        """Wait until the run has ended, and return its encoded result and rejection, one of which is empty.
-
-        ``has_ended`` is a hint: it may be False although the run has ended.
-        """
-
-    @abstractmethod
-    async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
-        """Wait until the run has answered a request, and return the encoded reply and rejection."""
-
-    async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
-        """Start the run if ``start`` is given, and return its result or raise its rejection."""
-        has_ended = start is None or await start
-        result, rejection = await self.follow(pid, has_ended=has_ended)
-        if rejection:
-            raise decode_rejection(rejection)
-        return reply.decode(result)
-
-
 class NonDeterminismError(Exception):
     """The stored history does not match the workflow's code. The message names the difference."""
 
 
 class Closed(BaseException):
     """Raised when a ``finally`` or ``except`` block requests a step in a discarded execution. The step does not run."""
-
-
-class Returned(msgspec.Struct, frozen=True):
-    """The workflow function has returned a value."""
-
-    value: Any
-
-
-class FunctionRejected(msgspec.Struct, frozen=True):
-    """The workflow function was rejected, was cancelled or timed out, and its steps are compensated."""
-
-    rejection: Rejected
-
-
-class Failed(msgspec.Struct, frozen=True):
-    """The workflow function has raised an error other than a rejection. The run is held, without compensation."""
-
-    error: BaseException
-
-
-class Replaced(msgspec.Struct, frozen=True):
-    """The workflow function has called ``run.again``: the run restarts with these arguments and a new history."""
-
-    again: Any
-
-
-Ending: TypeAlias = Returned | FunctionRejected | Failed | Replaced
-
-
-class Again(BaseException):
-    """Raised by ``run.again`` to end the workflow function, so that the run can restart."""
-
-    def __init__(self, again: Any) -> None:
-        super().__init__()
-        self.again = again
 
 
 class FunctionExecution(Follower):
@@ -135,7 +76,6 @@ class FunctionExecution(Follower):
         "_context",
         "_counts",
         "_defect_at",
-        "_is_cancelled_late",
         "_main",
         "_matcher",
         "_memory",
@@ -151,6 +91,7 @@ class FunctionExecution(Follower):
         "fork_points",
         "function",
         "handle",
+        "is_cancelled_late",
         "is_closed",
         "is_forked",
         "last_step",
@@ -160,14 +101,12 @@ class FunctionExecution(Follower):
         "newly_asked",
         "on_answer",
         "on_publish",
-        "on_rewind",
         "open",
         "outcome_count",
         "permits",
         "rules",
         "seed",
         "started",
-        "suspended",
         "trace",
         "waits",
         "waits_changes",
@@ -243,12 +182,8 @@ class FunctionExecution(Follower):
         """The number that identifies the run's current history. ``again``, ``replace`` and some rewinds change it."""
         self.attached: dict[object, object] = {}
         """The state that cluster-wide limits and LLM agents keep for this execution."""
-        self.on_rewind: list[Callable[[], None]] = []
-        """Callbacks to run on the workflow's event loop when a rewind has given back all the run's permits."""
-        self.permits: set[object] = set()
-        """The blocks under a limit that the function has entered."""
-        self.suspended: set[object] = set()
-        """The permits that the run must acquire again after a rewind. Steps in the blocks that they guard must wait."""
+        self.permits: Permits | None = None
+        """The permits of cluster-wide limits, once the function has used a limit."""
         self.newly_asked: list[Step[Any]] = []
         self.newly_abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
@@ -262,7 +197,7 @@ class FunctionExecution(Follower):
         self._claim: Compensation | None = None
         """The compensation that ``run.do`` has registered for the next step to be requested."""
         self._defect_at = -1
-        self._is_cancelled_late = False
+        self.is_cancelled_late = False
         """True if a cancellation arrived while the run was finishing its tasks and compensations.
 
         The workflow function itself had already ended by then.
@@ -277,6 +212,11 @@ class FunctionExecution(Follower):
         self._matcher: Matcher | None = None
 
     @property
+    def last_label(self) -> str:
+        """The label of ``last_step`` as storable text, or ""."""
+        return "" if self.last_step is None else storable(self.last_step.label)
+
+    @property
     def memory(self) -> Memory:
         """Finds the workflow function's variables. It is used to check that closures and tools do not change them."""
         if self._memory is None:
@@ -288,7 +228,7 @@ class FunctionExecution(Follower):
     def run(self, coroutine: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
         """Run the workflow function until it waits. If the run is ``cancelled`` already, none of its code runs."""
         self._main = self.loop.create_task(coroutine, context=self._context.copy())
-        self._main.add_done_callback(self._returned, context=self._context.copy())
+        self._main.add_done_callback(partial(function_ended, self), context=self._context.copy())
         if cancelled:
             self.outcome_count = self.depends_on = 1
             self._main.cancel()
@@ -314,12 +254,14 @@ class FunctionExecution(Follower):
             if not loop.pass_time(msgspec.msgpack.decode(outcome.reply, type=int) if outcome.reply else loop.now_us):
                 raise self.mismatch("the history has a timer here, but the code does not sleep")
         elif not outcome.digest and outcome.is_cancel:
-            self._wind_up()
-            self._is_cancelled_late = not main.cancel()
+            if self.winds_up_since is None:
+                self.winds_up_since = self.outcome_count
+            self.is_cancelled_late = not main.cancel()
         elif not outcome.digest and outcome.is_rewind:
             self.seed = msgspec.msgpack.decode(outcome.reply, type=int)
-            for renew in self.on_rewind:
-                loop.call_soon(renew, context=self._context)
+            if self.permits is not None:
+                for renew in self.permits.on_rewind:
+                    loop.call_soon(renew, context=self._context)
         elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or not step.has_digest(outcome.digest):
@@ -367,7 +309,8 @@ class FunctionExecution(Follower):
         self._awaiting.clear()
         for collection in (self.open, self.waits, self.started, self.attached, self.newly_asked, self.newly_abandoned):
             collection.clear()
-        self.on_rewind, self.suspended, self.permits = [], set(), set()
+        if self.permits is not None:
+            self.permits.clear()
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = self.fork_points = None
 
     def _waits_for_more(self) -> bool:
@@ -583,69 +526,6 @@ class FunctionExecution(Follower):
             self.committed, self.committed_after = True, self.outcome_count
         self.compensations.keep_taken()
 
-    # ----------------------------------------------------------------------------------------------------------- ending
-
-    def _returned(self, main: asyncio.Task[Any]) -> None:
-        """Record how the workflow function has ended, cancel its remaining tasks, and run the due compensations."""
-        if self.is_closed:
-            return
-        error = CancelledError() if main.cancelled() else main.exception()
-        ending: Ending
-        if error is None:
-            ending = Returned(main.result())
-        elif isinstance(error, Again):
-            ending = Replaced(error.again)
-        elif (rejection := _rejection_of(error)) is None:
-            self.ending = Failed(error)
-            return
-        elif self.committed:
-            self.ending = Failed(
-                RuntimeError(f"The run was rejected after commit(), so it cannot be compensated: {rejection}")
-            )
-            return
-        else:
-            ending = FunctionRejected(rejection)
-        self._conclude(ending)
-
-    def _conclude(self, ending: Ending) -> None:
-        compensate_all = isinstance(ending, FunctionRejected)
-        self._wind_up()
-        if (
-            self.loop.tasks
-            or self.loop.generators
-            or any(compensate_all or not each.taken for each in self.compensations.stack)
-        ):
-            unwinding = self.loop.create_task(self._unwind(ending))
-            unwinding.add_done_callback(lambda task: self._unwound(task, ending))
-        else:
-            self.ending = ending
-
-    def _wind_up(self) -> None:
-        if self.winds_up_since is None:
-            self.winds_up_since = self.outcome_count
-
-    def _unwound(self, unwinding: asyncio.Task[None], ending: Ending) -> None:
-        if not self.is_closed:
-            error = None if unwinding.cancelled() else unwinding.exception()
-            if error is None and self._is_cancelled_late and not isinstance(ending, FunctionRejected):
-                # The function had ended before the cancellation reached it, but the entity has accepted the
-                # cancellation.
-                self._conclude(FunctionRejected(RunCancelled("the run was cancelled")))
-            else:
-                self.ending = ending if error is None else Failed(error)
-
-    async def _unwind(self, ending: Ending) -> None:
-        """Cancel the remaining tasks, and run the compensations that are due, newest first."""
-        loop = self.loop
-        left = [task for task in loop.tasks if task is not asyncio.current_task() and task not in loop.cleanups]
-        for task in left:
-            task.cancel()
-        if left:
-            await asyncio.wait(left)
-        await loop.finish_cleanups()
-        await self.compensations.run(ending.rejection if isinstance(ending, FunctionRejected) else None)
-        await loop.finish_cleanups()
-
 
 @cache
 def _start_handlers() -> tuple[Handler, ...]:
@@ -672,26 +552,5 @@ def current_execution() -> FunctionExecution | None:
     return None if loop is None else loop.owner  # type: ignore[return-value]
 
 
-def _rejection_of(error: BaseException) -> Rejected | None:
-    """Convert an error of the workflow function to the run's rejection. Return ``None`` if the error is a bug."""
-    errors = [as_rejection(each) for each in leaves(error)]
-    for each in errors:
-        if not isinstance(each, Rejected | TimeoutError | CancelledError):
-            return None
-    first = next((each for each in errors if isinstance(each, Rejected)), errors[0])
-    if isinstance(first, Rejected):
-        return first
-    return RunCancelled("the run was cancelled") if isinstance(first, CancelledError) else RunCancelled("time was up")
-
-
 def _is_defect(error: BaseException) -> bool:
     return isinstance(error, Exception) and not isinstance(as_rejection(error), Rejected | TimeoutError)
-
-
-def leaves(error: BaseException) -> Iterator[BaseException]:
-    """Yield the errors in an exception group, recursively, or else the error itself."""
-    if isinstance(error, BaseExceptionGroup):
-        for each in cast("BaseExceptionGroup[BaseException]", error).exceptions:
-            yield from leaves(each)
-    else:
-        yield error

@@ -25,11 +25,13 @@ class AfterRewind:
         permit.
         """
         steps, self._withheld = self._withheld + asked, []
+        if execution.permits is None:
+            return steps
         admitted: list[Step[Any]] = []
         for step in steps:
             # The dispatcher stops an abandoned step without starting it.
             would_run = step.is_needed or not step.is_abandoned
-            waits = would_run and not execution.suspended.isdisjoint(step.scopes)
+            waits = would_run and not execution.permits.suspended.isdisjoint(step.scopes)
             (self._withheld if waits else admitted).append(step)
         return admitted
 

@@ -22,8 +22,8 @@ from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.function.execution import Follower
 from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.per_node.answer_watcher import AnswerWatcher
 from actorkit.workflow.per_node.output_streamer import PartStreamer
 from actorkit.workflow.replaying.forking import fork

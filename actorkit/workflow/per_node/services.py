@@ -86,7 +86,7 @@ class RunServices:
     execute_later: Callable[[str, float, int], None]
     """Schedules the replay of a run. It takes the run's stream, a delay in seconds, and a number of outcomes.
 
-    The replay no longer holds back signals after that many outcomes (see ``RunCoordinator._signals_after``).
+    The replay no longer holds back signals after that many outcomes (see ``Delivery.signals_after``).
     """
     set_idle: Callable[[str, bool], None]
     """Records whether a run in memory only waits for other runs. Such a run does not count against ``runs_max``."""

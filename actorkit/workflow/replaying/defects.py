@@ -13,7 +13,8 @@ from collections.abc import Callable
 from typing import Final, NoReturn
 
 from actorkit.workflow.events import Began
-from actorkit.workflow.function.execution import Failed, FunctionExecution, NonDeterminismError, leaves
+from actorkit.workflow.function.endings import Failed, leaves
+from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.replaying.replay import HistoryReader, replay
 
 _CLEANUPS_MAX: Final = 100
@@ -28,7 +29,40 @@ class _Unknown:
     __bool__ = __eq__ = __ne__ = __hash__ = _unknown  # pyright: ignore[reportAssignmentType]
 
 
-async def escaping_defect(
+class Suspects:
+    """The places where an ``except`` or ``finally`` block has requested a step, possibly because of a bug."""
+
+    __slots__ = ("_checked", "_in_check", "unchecked")
+
+    def __init__(self) -> None:
+        self.unchecked: set[object] = set()
+        """No step starts until these places are checked."""
+        self._in_check: set[object] = set()
+        self._checked: set[object] = set()
+
+    def add(self, place: object) -> None:
+        if place not in self._checked:
+            self.unchecked.add(place)
+
+    def begin_check(self) -> bool:
+        """Select the unchecked places for ``check``. Return False if a check is under way."""
+        if self._in_check:
+            return False
+        self._in_check = set(self.unchecked)
+        return True
+
+    async def check(
+        self, read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution]
+    ) -> BaseException | None:
+        """Return the result of ``_escaping_defect``, and count the selected places as checked."""
+        defect = await _escaping_defect(read, start)
+        self._checked |= self._in_check
+        self.unchecked -= self._in_check
+        self._in_check = set()
+        return defect
+
+
+async def _escaping_defect(
     read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution]
 ) -> BaseException | None:
     """Use trial replays to find an error that will hold the run, and return it. Return ``None`` if none is found.

@@ -2,7 +2,8 @@
 
 - ``host`` gives each run in memory a ``coordinator``, which connects the workflow function to the ``step_dispatcher``
   and the ``progress_saver``. ``stalled_runs`` keeps the runs that wait for a silent partition from crowding out others.
-- The dispatcher has an ``open_step`` for each unfinished step, and ``retry_delays`` times the next attempt.
-- ``attempts`` runs a step on this node, and ``claims`` connects it to a transaction of ``actorkit.sql``.
-- ``pooled_steps`` follows the steps that run on workers.
+- ``delivery`` chooses the function's next outcome, and ``waiting`` decides whether a waiting run stays in memory.
+- The dispatcher has an ``open_step`` for each unfinished step: an ``entity_step``, a ``pooled_step``, a ``local_step``
+  or a ``run_wait``. The last two share ``task_step``.
+- ``retry_delays`` times the next attempt, and ``claims`` connects a step to a transaction of ``actorkit.sql``.
 """

@@ -12,16 +12,16 @@ from actorkit.workflow.attempt.scope import Claim
 from actorkit.workflow.attempt.threads import step_threads
 from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.per_node.services import RunServices
-from actorkit.workflow.runner.open_step import Job
+from actorkit.workflow.runner.open_step import OpenStep
 
 _log = get_logger("actorkit.workflow")
 
 _SWEEP_EVERY_S: Final = 600.0
 
 
-def prepare_claim(services: RunServices, job: Job, history: int) -> Claim | None:
-    """Return the claim of the job's next attempt. Only attempts add rows, so this also starts a sweep if one is due."""
-    transaction = job.step.transaction
+def prepare_claim(pending: OpenStep) -> Claim | None:
+    """Return the claim of a step's next attempt. Only attempts add rows, so this also starts a sweep if one is due."""
+    services, transaction = pending.dispatcher.services, pending.step.transaction
     if transaction is None:
         return None
     now_s = services.clock.wall_us() // 1_000_000
@@ -29,7 +29,7 @@ def prepare_claim(services: RunServices, job: Job, history: int) -> Claim | None
     if is_due and not services.dependencies.is_overridden(transaction):
         services.sweeps_due_s[transaction] = inf
         services.begin_task(_sweep(services, transaction, now_s))
-    return Claim(journal_id(services.store), history, now_s, job.verdict)
+    return Claim(journal_id(services.store), pending.dispatcher.saver.began_seed, now_s, pending.verdict)
 
 
 async def _sweep(services: RunServices, transaction: StepTransaction[Any], now_s: int) -> None:

@@ -1,77 +1,50 @@
 """Coordinates one run in this node's memory, from its start or its replay until it ends, waits or moves away.
 
-The coordinator takes outcomes from the ``StepDispatcher`` and from ``Signals``, delivers them to the
-``FunctionExecution``, and has the ``ProgressSaver`` send them to the run's entity.
+The coordinator has ``Delivery`` pass outcomes to the ``FunctionExecution``, has the ``StepDispatcher`` start the steps
+that follow, and has the ``ProgressSaver`` send the outcomes to the run's entity. ``delivery`` explains how a run
+catches up after a fail-over.
 
 A coordinator is never repaired. If the entity has another history than expected, or does not reply, the execution is
 discarded, and a new coordinator replays the run from the journal. The execution of a waiting run may be kept in
 ``parking`` for the next coordinator.
-
-**Catching up after a fail-over.** The workflow function runs ahead of the journal: a sequence of entity commands
-proceeds without storing their outcomes, because a repeated command returns its first reply. So after a fail-over, the
-stored history may end before commands that have already taken effect, and nothing records which. The new coordinator
-finds them by running the function on. The function requests the same commands under the same idempotency keys, gets the
-first replies, and registers their compensations. A signal or a cancellation that is delivered during this time could
-send the function down another path. It would then never reissue those commands, and never compensate them. Therefore
-pending signals are held back while the function waits for exactly one entity command and has no timer. Catching up ends
-as soon as it waits for anything else, because the previous owner had to store its progress before it went past such a
-point. It also ends at ``StepDispatcher.surely_new`` outcomes, which is the furthest that any owner runs ahead.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain
 from typing import Any, Final, NamedTuple, Unpack, cast
 
 import msgspec
 import structlog
 
-from actorkit._util.unix_time import AHEAD_FROM_US
-from actorkit.errors import CallError, EventError, JournalError, Rejected
+from actorkit.errors import CallError, EventError, JournalError
 from actorkit.ids import PersistenceId, Trace
-from actorkit.serialization.encoding import UNDECODABLE, check_size
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.attempt.work import Step, Wait
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.events import Answered, Attempts, Began, PendingSignal
+from actorkit.workflow.events import Attempts, Began, PendingSignal
 from actorkit.workflow.function.deterministic_loop import NEVER_US
-from actorkit.workflow.function.execution import (
-    Ending,
-    Failed,
-    FunctionExecution,
-    FunctionRejected,
-    NonDeterminismError,
-    Replaced,
-    Returned,
-)
+from actorkit.workflow.function.endings import Ending, Failed, FunctionRejected, Replaced, Returned, encode_ending
+from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.function.rewound import AfterRewind
-from actorkit.workflow.function.signals import Signals, waiting_for
 from actorkit.workflow.model.answers import request_id
 from actorkit.workflow.model.identity import scopes_of
 from actorkit.workflow.model.messages import TOO_LONG, Activity, CancelledBefore, HistorySummary, StaleExecution
-from actorkit.workflow.model.outcomes import (
-    CANCELLED,
-    GIVEN_MAX_BYTES,
-    OVERTAKING,
-    StepOutcome,
-    encode_checked_rejection,
-)
+from actorkit.workflow.model.outcomes import CANCELLED, OVERTAKING, StepOutcome
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.model.texts import located_error_text, storable
 from actorkit.workflow.output import Channels
 from actorkit.workflow.per_node.cohorts import Stages
 from actorkit.workflow.per_node.services import RunServices
-from actorkit.workflow.replaying.defects import escaping_defect
 from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
-from actorkit.workflow.runner.pooled_steps import ASK_AGAIN_S
+from actorkit.workflow.runner.delivery import NEVER, Delivery
 from actorkit.workflow.runner.progress_saver import ProgressFields, ProgressSaver
-from actorkit.workflow.runner.retry_delays import describe_delays
 from actorkit.workflow.runner.step_dispatcher import StepDispatcher
+from actorkit.workflow.runner.waiting import Hold, Stay, plan_wait
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.status import paused_text
@@ -82,16 +55,7 @@ AGAIN_S: Final = 0.1
 """The delay before a run is replayed again, or a failed read of the journal is retried."""
 _TIMER_MAX_S: Final = 60.0
 """The longest sleep while a workflow's timer is pending. The wall clock is then read again, in case it was adjusted."""
-_ASKED_LINGER_S: Final = 1.0
-"""A run stays in memory for so long after a request. The next one then shares its commit with its answer."""
-_CHILDREN_MAX: Final = 1_000
-"""A run that waits for more child runs and slots than this stays in memory."""
-_POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
-"""The shortest and the longest interval at which a waiting run polls its child runs.
-
-Polling is needed because a node of release 0.1.1 does not wake the parent when a child ends.
-"""
-_NEVER: Final = 1 << 62
+_LAST_PHASES: Final[dict[type, str]] = {Returned: Phase.DONE, FunctionRejected: Phase.REFUSED}
 
 
 @dataclass(slots=True)
@@ -148,33 +112,18 @@ class RunCoordinator:
         self._saver = ProgressSaver(services.region, pid, fence, channels)
         self._steps = StepDispatcher(services, self._stream, fence, self._saver, channels)
         self._steps.changed, self._steps.proceed_after = self._proceed, self._proceed_after
-        self._signals = Signals()
+        self._delivery = Delivery(self._steps)
+        self._signals = self._delivery.signals
         self._execution: FunctionExecution | None = None
-        self._signals_after = _NEVER
-        """Catching up ends once this many outcomes are delivered, so that signals can pass. See ``_is_catching_up``.
-
-        It is set after the entity has rejected a save with ``CancelledBefore``. The next execution then receives the
-        cancellation just before the outcome that made the function commit or return.
-        """
         self._extended_at = self._replayed_count = 0
         self._replayed = _Replayed()
         self._is_woken = False
         """True if a signal may have arrived since the run was saved as waiting, held or ended."""
-        self._suspects: set[object] = set()
-        """The places where an ``except`` or ``finally`` block has requested a step, possibly because of a bug.
-
-        No step starts until the module ``defects`` has checked these places.
-        """
-        self._checked: set[object] = set()
-        self._is_checking = False
         self._timer: tuple[int, asyncio.TimerHandle] | None = None
-        self._active_s = services.loop.time()
-        """The event loop's time when the newest outcome was delivered, or when this coordinator was created."""
         self._last_saved: str = Phase.RUNNING
         """The phase of the newest save."""
         self._has_own_pause = False
         self._resumes = 0
-        self._was_asked = False
         self._may_park = True
         """False if a step waits for a retry. Its attempts can change without an outcome, so it needs a replay."""
         self._steps.is_paused = pid.type in services.pauses.paused
@@ -194,7 +143,7 @@ class RunCoordinator:
             or entity.state.signals
             or entity.state.pause is not None
         ):
-            self._signals_after = signals_after
+            self._delivery.signals_after = signals_after
             self._services.begin_task(self._recover())
         else:
             # The entity is still handling its commit, and the user's code must not run inside that.
@@ -220,21 +169,22 @@ class RunCoordinator:
         if self._closed:
             return
         self._closed, self.is_live = True, False
-        self._set_timer(None)
-        attempts = {job.step.key: job.record(running=False) for job in self._steps.pooled} if parks else {}
+        if self._timer is not None:
+            self._set_timer(None)
+        attempts = {each.step.key: each.record(running=False) for each in self._steps.pooled.values()} if parks else {}
         self._steps.close(cancel=cancel)
         self._saver.close()
         if (execution := self._execution) is not None:
             parked = _Parked(execution, self._saver, self._replayed, attempts) if parks else None
             if parked is None or not self._services.parking.park(
-                self._stream, parked, execution.outcome_count, parked.close, is_urgent=self._was_asked
+                self._stream, parked, execution.outcome_count, parked.close, is_urgent=self._delivery.was_asked
             ):
                 self._replayed.is_replaying = True
                 execution.close()
         self.channels.changed(None)
         self._services.left(self._stream)
 
-    def start_over(self, signals_after: int = _NEVER) -> None:
+    def start_over(self, signals_after: int = NEVER) -> None:
         """Close this coordinator, and schedule a new replay of the run.
 
         The replay happens only if this node owns the run's shard at that time. The shard may have moved away and back.
@@ -248,7 +198,7 @@ class RunCoordinator:
         if not self._closed:
             self.close(parks=parks)
             if continues or self._is_woken or self.is_wanted:
-                self._services.execute_later(self._stream, 0, _NEVER)
+                self._services.execute_later(self._stream, 0, NEVER)
 
     async def _recover(self) -> None:
         """Restore the workflow function from the cache of waiting runs, or else by replay, and continue the run."""
@@ -289,7 +239,7 @@ class RunCoordinator:
         self._extended_at, self._replayed_count = summary.extended_at, summary.outcome_count
 
     def _go_live(self, execution: FunctionExecution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
-        self._suspects.update(step.suspect for step in asked if step.suspect is not None)
+        self._delivery.suspects.unchecked.update(step.suspect for step in asked if step.suspect is not None)
         if (after_rewind := self._replayed.after_rewind) is not None:
             asked = after_rewind.admit(execution, asked)
         self._steps.resume(asked, execution.outcome_count, attempts, self._replayed.dropped)
@@ -329,10 +279,10 @@ class RunCoordinator:
             cancel is None
             or summary.committed
             or not summary.outcome_count
-            or self._signals_after >= summary.outcome_count
+            or self._delivery.signals_after >= summary.outcome_count
         ):
             return False
-        if self._signals_after < summary.outcome_count - 1:
+        if self._delivery.signals_after < summary.outcome_count - 1:
             raise NonDeterminismError(
                 "The run was cancelled, but the code calls commit() before steps that the history already has. Commit "
                 "after those steps, or terminate the run."
@@ -345,7 +295,7 @@ class RunCoordinator:
         self._replayed.is_replaying = summary.version > summary.began_at
         # A negative number means that the function calls ``run.commit()`` before its first outcome. It is then
         # cancelled before any of its code runs.
-        cancel = self._signals.cancel if not summary.outcome_count and self._signals_after < 0 else None
+        cancel = self._signals.cancel if not summary.outcome_count and self._delivery.signals_after < 0 else None
 
         def start(began: Began, never_began: bool) -> FunctionExecution:
             if cancel is not None:
@@ -377,10 +327,8 @@ class RunCoordinator:
 
     def _attach(self, execution: FunctionExecution) -> None:
         self._execution, execution.on_answer = execution, self._saver.add_answer
-        execution.on_publish, self.channels.outcome_count = (
-            self.channels.add_from_function,
-            lambda: execution.outcome_count,
-        )
+        execution.on_publish = self.channels.add_from_function
+        self.channels.outcome_count = lambda: execution.outcome_count
 
     def _read_summary(self) -> asyncio.Future[HistorySummary]:
         region = self._services.region
@@ -424,8 +372,7 @@ class RunCoordinator:
 
     def placed(self, id: int, place: Place | None) -> bool:
         """Pass a pool's news to the step with this ticket. Return False if the run certainly has no such step."""
-        tickets = self._steps.tickets
-        step = None if tickets is None else tickets.by_id.get(id)
+        step = self._steps.pooled.get(id)
         if not self.is_live:
             # If the run is being saved as waiting, the next coordinator takes the news.
             self._is_woken |= step is not None and self._last_saved == Phase.WAITING
@@ -445,7 +392,7 @@ class RunCoordinator:
         if self.is_live:
             self._read_summary().add_done_callback(self._compare_history)
         elif self._last_saved == Phase.RUNNING:
-            self.start_over(self._signals_after)
+            self.start_over(self._delivery.signals_after)
 
     def _compare_history(self, asked: asyncio.Future[HistorySummary]) -> None:
         stored = None if asked.cancelled() or asked.exception() is not None else asked.result()
@@ -475,7 +422,7 @@ class RunCoordinator:
             return False
         if (timer_us := execution.loop.next_due_us) is not None:
             after_s = (timer_us - services.clock.wall_us()) / 1e6
-            services.execute_later(self._stream, min(max(after_s, 0.0), _TIMER_MAX_S), _NEVER)
+            services.execute_later(self._stream, min(max(after_s, 0.0), _TIMER_MAX_S), NEVER)
         services.note_alive(self._stream, self.shard.tenure)
         self.close()
         return True
@@ -493,7 +440,7 @@ class RunCoordinator:
                 self._steps.save_progress()
             if self._saver.has_unsaved(execution) or execution.compensations.changed:
                 self._save()
-            if (self._steps.children or self._steps.queued or self._was_asked) and not self._steps.is_busy:
+            if (self._steps.children or self._steps.queued or self._delivery.was_asked) and not self._steps.is_busy:
                 self._proceed()
 
     def activity(self) -> Activity:
@@ -505,13 +452,9 @@ class RunCoordinator:
         if activity is None:
             step = next(iter(execution.open.values()), None)
             activity = Activity("" if step is None else storable(step.label))
-        if not (execution.waits or execution.loop.timers or self._steps.has_followed or self._steps.delayed):
-            return activity
-        slots: Iterable[str] = (step.wanted for step in self._steps.queued) if self._steps.queued else ()
-        if self._steps.delayed:
-            slots = chain(slots, describe_delays(self._steps.delayed))
-        awaited = waiting_for(execution, self._steps.children.values(), slots)
-        return msgspec.structs.replace(activity, waiting_for=awaited) if awaited else activity
+        if execution.waits or execution.loop.timers or self._steps.has_followed or self._steps.delayed:
+            return msgspec.structs.replace(activity, waiting_for=self._steps.waiting.describe(execution))
+        return activity
 
     def compensations(self) -> dict[str, str]:
         """Return the names of the pending compensations, by the key of their step."""
@@ -537,8 +480,9 @@ class RunCoordinator:
             return
         yield True
         if self.is_live and self._steps.outcomes:
-            self._deliver_outcomes(execution)
-            self._note_ending(execution)
+            self._delivery.deliver(execution, self._replayed.after_rewind)
+            if execution.ending is not None:
+                self.last_phase = _LAST_PHASES.get(type(execution.ending), "")
             yield True
         self._saver.is_corked = True
         try:
@@ -558,7 +502,7 @@ class RunCoordinator:
             self.start_over()
             return
         while True:
-            self._deliver_outcomes(execution)
+            self._delivery.deliver(execution, self._replayed.after_rewind)
             if steps.why_held:
                 self._hold(steps.why_held)
                 return
@@ -570,13 +514,13 @@ class RunCoordinator:
                     f"{TOO_LONG} (WorkflowSettings.outcomes_max). Add run.again(...) and retry the run, or cancel it."
                 )
                 return
-            if self._suspects:
+            if self._delivery.suspects.unchecked:
                 self._check_suspects(execution)
             else:
                 steps.begin(execution.outcome_count)
             if not steps.outcomes:
                 break
-        if steps.has_followed or self._was_asked:
+        if steps.has_followed or self._delivery.was_asked:
             self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
@@ -586,73 +530,6 @@ class RunCoordinator:
             self._stay_in_memory(execution, is_awaited=bool(steps.blocked))
         else:
             self._wait_or_passivate(execution)
-
-    def _deliver_outcomes(self, execution: FunctionExecution) -> None:
-        steps, signals, after_rewind = self._steps, self._signals, self._replayed.after_rewind
-        while True:
-            if execution.newly_asked or after_rewind is not None:
-                asked = execution.asked()
-                steps.add(asked if after_rewind is None else after_rewind.admit(execution, asked))
-                for step in asked:
-                    if step.suspect is not None and step.suspect not in self._checked:
-                        self._suspects.add(step.suspect)
-            if execution.newly_abandoned:
-                for step in execution.abandoned():
-                    steps.abandon(step)
-            if execution.ending is not None:
-                return
-            delivery = None
-            if steps.is_paused and not steps.outcomes and not steps.has_attempts:
-                return
-            if signals.pending or (execution.loop.timers and not steps.outcomes):
-                delivery = signals.next_outcome(
-                    execution,
-                    self._services.clock.wall_us(),
-                    timers_only=bool(signals.pending) and self._is_catching_up(execution),
-                    cancel_first=execution.outcome_count >= self._signals_after,
-                    step_has_ended=bool(steps.outcomes),
-                )
-            if delivery is None:
-                if not steps.outcomes:
-                    return
-                outcome = steps.outcomes.popleft()
-                if outcome.at_us <= execution.loop.now_us - AHEAD_FROM_US:
-                    # An outcome that has only waited must not look like a clock that was set back.
-                    at_us = min(self._services.clock.wall_us(), execution.loop.now_us)
-                    outcome = msgspec.structs.replace(outcome, at_us=at_us)
-                delivery = outcome if after_rewind is None else after_rewind.restored(outcome), None
-            elif self._saver.requests and self._turns_away(execution, *delivery):
-                continue
-            self._active_s = self._services.loop.time()
-            self._saver.add(*delivery)
-            try:
-                execution.deliver(delivery[0])
-            except NonDeterminismError as error:
-                execution.ending = Failed(error)
-
-    def _turns_away(self, execution: FunctionExecution, outcome: StepOutcome, signal: PendingSignal | None) -> bool:
-        """Reject a request that does not match its class on this node. Delivering it would hold the run."""
-        if signal is None or (id := request_id(signal)) not in self._saver.requests:
-            return False
-        self._was_asked = True
-        try:
-            execution.open[outcome.name, outcome.number].reply.decode(signal.value)
-        except UNDECODABLE as error:
-            why = f"The {signal.name} does not match its class in the code of run {self._stream}: {error}"
-            self._saver.turn_away(signal, Answered(id, b"", encode_checked_rejection(Rejected(storable(why)))))
-            return True
-        return False
-
-    def _is_catching_up(self, execution: FunctionExecution) -> bool:
-        """Return True if, after a fail-over, the run may still be reissuing commands that the previous owner had sent.
-
-        No signal may be delivered meanwhile: a cancelled run would not reissue those commands, and so never compensate
-        them. The module's docstring has the whole argument.
-        """
-        if execution.outcome_count >= min(self._steps.surely_new, self._signals_after) or len(execution.open) != 1:
-            return False
-        (step,) = execution.open.values()
-        return step.is_command and execution.loop.next_due_us is None
 
     def _is_too_long(self, execution: FunctionExecution) -> bool:
         """Return True if the run has more outcomes than ``outcomes_max`` allows, and is still busy.
@@ -674,42 +551,22 @@ class RunCoordinator:
 
     def _wait_or_passivate(self, execution: FunctionExecution) -> None:
         """Handle a run that has no running step. Keep it in memory for a short wait, or else store it as waiting."""
-        services, children, queued = self._services, self._steps.children, self._steps.queued
-        count = len(children) + len(queued)
-        # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
-        lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
-        timer_us, now_us, linger_s = execution.loop.next_due_us, services.clock.wall_us(), services.settings.linger_s
-        self._may_park = not (self._steps.delayed or self._steps.why_exhausted)
-        for job in self._steps.delayed:
-            timer_us = min(job.due_us, timer_us or NEVER_US)
-        why_held = "" if queued else self._steps.why_exhausted
-        if timer_us is None and not execution.waits and not count and not why_held:
-            self._hold(
-                "The workflow function waits for something that can never happen. It may await only steps, signals and "
-                "timers."
-            )
-        elif timer_us is not None and timer_us - now_us < linger_s * 1e6:
-            self._stay_in_memory(execution, is_awaited=True)
-        elif self._was_asked and services.loop.time() - self._active_s < min(linger_s, _ASKED_LINGER_S):
-            services.set_idle(self._stream, True)
-            self._stay_in_memory(execution, is_awaited=True)
-        elif count > _CHILDREN_MAX or services.loop.time() - self._active_s < linger_s * lingering:
-            # Each wake-up queries all children, so a parent of many children stays in memory for longer.
-            self._stay_in_memory(execution, is_awaited=False)
+        services, waiting, delivery = self._services, self._steps.waiting, self._delivery
+        self._may_park = not (waiting.delayed or waiting.why_exhausted)
+        now_us, idle_s = services.clock.wall_us(), services.loop.time() - delivery.active_s
+        plan = plan_wait(execution, waiting, now_us, idle_s, services.settings.linger_s, was_asked=delivery.was_asked)
+        if isinstance(plan, Hold):
+            self._hold(plan.why)
+        elif isinstance(plan, Stay):
+            if plan.is_idle:
+                services.set_idle(self._stream, True)
+            self._stay_in_memory(execution, is_awaited=plan.is_awaited)
         else:
-            wake_us = NEVER_US if timer_us is None else timer_us
-            if children:
-                wake_us = min(wake_us, now_us + min(max(now_us - execution.loop.now_us, _POLL_MIN_US), _POLL_MAX_US))
-            if queued and any(step.place.kind == "absent" for step in queued):
-                # No pool will wake the run. It asks less often the longer it has waited.
-                pause_us = max((now_us - execution.loop.now_us) // 2, int(ASK_AGAIN_S * 1e6))
-                wake_us = min(wake_us, now_us + min(pause_us, _POLL_MIN_US))
-            tickets = tuple(filter(None, (step.ticket for step in queued))) if queued else ()
-            awaited = tuple(dict.fromkeys(children.values()))
-            phase, wake_us = Phase.HELD if why_held else Phase.WAITING, 0 if wake_us >= NEVER_US else wake_us
-            if why_held:
-                _log.error("workflow.held", run=self._stream, why=why_held)
-            self._save(phase, wake_us=wake_us, children=awaited, tickets=tickets, resumes=self._resumes)
+            if plan.why_held:
+                _log.error("workflow.held", run=self._stream, why=plan.why_held)
+            self._save(
+                plan.phase, wake_us=plan.wake_us, children=plan.children, tickets=plan.tickets, resumes=self._resumes
+            )
 
     def _pause(self, execution: FunctionExecution) -> None:
         """Store the run as paused, now that no attempt is in flight."""
@@ -717,12 +574,12 @@ class RunCoordinator:
         why = "" if reason is None else paused_text(f"workflow {self._pid.type}", reason)
         self._steps.halt(records_all=True)
         # The previous owner may have got a permit and sent commands under it. Catching up needs the same permit.
-        may_be_ahead = execution.depends_on <= self._replayed_count and self._is_catching_up(execution)
+        may_be_ahead = execution.depends_on <= self._replayed_count and self._delivery.is_catching_up(execution)
         self._save(
             Phase.PAUSED,
             msgspec.structs.replace(self.activity(), why=why),
             wake_us=0 if timer_us is None or timer_us >= NEVER_US else timer_us,
-            leaves_limits=bool(execution.on_rewind) and not execution.permits and not may_be_ahead,
+            leaves_limits=execution.permits is not None and not execution.permits.held and not may_be_ahead,
         )
 
     def _set_timer(self, at_us: int | None) -> None:
@@ -746,20 +603,16 @@ class RunCoordinator:
 
         The trial starts only when all earlier outcomes are stored. See ``defects``.
         """
-        if not self._is_checking and self._saver.stored == execution.outcome_count:
-            self._is_checking = True
-            self._services.begin_task(self._check(execution.rules, set(self._suspects)))
+        if self._saver.stored == execution.outcome_count and self._delivery.suspects.begin_check():
+            self._services.begin_task(self._check(execution.rules))
 
-    async def _check(self, rules: int, suspects: set[object]) -> None:
+    async def _check(self, rules: int) -> None:
         try:
             read = partial(HistoryReader, self._services.store, self._stream, await self._read_summary())
-            defect = await escaping_defect(read, partial(self._run, rules, is_trial=True))
+            defect = await self._delivery.suspects.check(read, partial(self._run, rules, is_trial=True))
         except (CallError, JournalError, EventError):
             self.start_over()
             return
-        self._is_checking = False
-        self._checked |= suspects
-        self._suspects -= suspects
         if defect is None:
             self._proceed()
         elif self.is_live:
@@ -776,8 +629,7 @@ class RunCoordinator:
         if is_last:
             self.is_live = self._is_woken = False
             self._last_saved = phase
-            if self._steps.tickets is not None:
-                self._steps.tickets.is_halted = True
+            self._steps.is_leaving = True
         self._saver.save(execution, activity, self._saved, phase, more)
 
     def _saved(self, phase: str, error: BaseException | None, continues: bool) -> None:
@@ -794,47 +646,33 @@ class RunCoordinator:
             self.start_over()
         elif phase != Phase.RUNNING:
             if self.last_phase == Phase.DONE and self._signals.pending:
-                self._log_unreceived()
+                self._delivery.log_unreceived()
             self._leave(continues=continues, parks=phase == Phase.WAITING and self._may_park)
         else:
             self._proceed()
-
-    def _log_unreceived(self) -> None:
-        # Leave out the grants of limits. Their names have brackets, which no class name has.
-        names = sorted({signal.name for signal in self._signals.pending if signal.name.isidentifier()})
-        if names:
-            why = "The run has returned without waiting for these signals."
-            _log.warning("workflow.signals_not_received", run=self._stream, signals=names, why=why)
-
-    def _note_ending(self, execution: FunctionExecution) -> None:
-        if execution.ending is not None and isinstance(execution.ending, (Returned, FunctionRejected)):
-            self.last_phase = Phase.DONE if isinstance(execution.ending, Returned) else Phase.REFUSED
 
     def _end(self, execution: FunctionExecution, ending: Ending) -> None:
         """Store how the workflow function has ended, once its cancelled steps have stopped."""
         if isinstance(ending, Failed):
             self._hold(located_error_text(ending.error))
             return
-        self._note_ending(execution)
+        self.last_phase = _LAST_PHASES.get(type(ending), "")
         if not self._steps.stop_all():
             self._set_timer(None)
             return
         more: ProgressFields = {"not_compensated": tuple(execution.compensations.not_compensated)}
-        activity = Activity()
         try:
-            if isinstance(ending, FunctionRejected):
-                more["rejection"], last = encode_checked_rejection(ending.rejection), execution.last_step
-                activity = Activity(self._last_step(), attempt=int(last is not None and last.outcome is None))
-            elif isinstance(ending, Replaced):
+            if isinstance(ending, Replaced):
                 more["again"] = ending.again
             else:
-                result, _ = self._workflow.signature.reply.store(ending.value, "the result")
-                check_size("the result", result, GIVEN_MAX_BYTES)
-                more["result"] = result
+                more["result"], more["rejection"] = encode_ending(ending, self._workflow.signature.reply)
         except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
             self._hold(f"The run's result or rejection cannot be stored: {error}")
-        else:
-            self._save(Phase.DONE, activity, **more)
+            return
+        activity, last = Activity(), execution.last_step
+        if isinstance(ending, FunctionRejected):
+            activity = Activity(execution.last_label, attempt=int(last is not None and last.outcome is None))
+        self._save(Phase.DONE, activity, **more)
 
     def _hold(self, why: str) -> None:
         """Hold a run that cannot continue with this code. No step is compensated, and no new step starts."""
@@ -844,8 +682,5 @@ class RunCoordinator:
         _log.error("workflow.held", run=self._stream, why=why)
         now = self.activity()
         self._steps.halt()
-        self._save(Phase.HELD, Activity(now.step or self._last_step(), now.attempt, now.error, why, (), now.failures))
-
-    def _last_step(self) -> str:
-        step = None if self._execution is None else self._execution.last_step
-        return "" if step is None else storable(step.label)
+        step = now.step or ("" if self._execution is None else self._execution.last_label)
+        self._save(Phase.HELD, Activity(step, now.attempt, now.error, why, (), now.failures))

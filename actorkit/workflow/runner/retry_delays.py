@@ -9,7 +9,7 @@ from actorkit._util.unix_time import from_unix_us
 from actorkit.workflow.attempt.retries import next_delay_s
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.per_node.services import RunServices
-from actorkit.workflow.runner.open_step import Job
+from actorkit.workflow.runner.open_step import OpenStep
 
 _STORED_MIN_S: Final = 1.0
 _STORED_FAILURES: Final = 100
@@ -18,26 +18,28 @@ _TIMER_MAX_S: Final = 60.0
 """The wall clock is read again at this interval, in case it was adjusted."""
 
 
-def plan_retry(services: RunServices, job: Job, asked_s: float | None) -> float:
-    """Return the delay after a failure, and set ``job.due_us`` if the delay has to be stored."""
-    retry, settings = job.retry, services.settings
-    delay_s = next_delay_s(retry, job.failed, asked_s, settings, services.randomness.uniform)
-    if retry and delay_s >= _STORED_MIN_S and (job.failed <= _STORED_FAILURES or delay_s > settings.retry_max_s):
-        job.due_us = services.clock.wall_us() + int(delay_s * 1e6)
+def plan_retry(services: RunServices, pending: OpenStep, asked_s: float | None) -> float:
+    """Return the delay after a failure, and set ``due_us`` if the delay has to be stored."""
+    retry, settings = pending.retry, services.settings
+    delay_s = next_delay_s(retry, pending.failed, asked_s, settings, services.randomness.uniform)
+    if retry and delay_s >= _STORED_MIN_S and (pending.failed <= _STORED_FAILURES or delay_s > settings.retry_max_s):
+        pending.due_us = services.clock.wall_us() + int(delay_s * 1e6)
     return delay_s
 
 
-def wait_until_due(services: RunServices, job: Job, wake: Callable[[Job], None]) -> bool:
-    """Set the job's timer and return True if ``job.due_us`` is still ahead. ``wake`` has to ask again."""
-    left_s = (job.due_us - services.clock.wall_us()) / 1e6
+def wait_until_due(services: RunServices, pending: OpenStep, wake: Callable[[OpenStep], None]) -> bool:
+    """Set the step's timer and return True if ``due_us`` is still ahead. ``wake`` has to ask again."""
+    left_s = (pending.due_us - services.clock.wall_us()) / 1e6
     if left_s > 0:
-        job.attempt, job.timer = job.spent, services.loop.call_later(min(left_s, _TIMER_MAX_S), wake, job)
+        pending.attempt = pending.spent
+        pending.timer = services.loop.call_later(min(left_s, _TIMER_MAX_S), wake, pending)
     else:
-        job.due_us = 0
+        pending.due_us = 0
     return left_s > 0
 
 
-def describe_delays(jobs: Iterable[Job]) -> Iterator[str]:
+def describe_delays(steps: Iterable[OpenStep]) -> Iterator[str]:
     """Yield the entries of ``RunStatus.waiting_for`` for delayed steps."""
-    for job in jobs:
-        yield storable(f"attempt {job.spent + 1} of {job.step.name} at {from_unix_us(job.due_us):%Y-%m-%dT%H:%M:%SZ}")
+    for pending in steps:
+        due = from_unix_us(pending.due_us)
+        yield storable(f"attempt {pending.spent + 1} of {pending.step.name} at {due:%Y-%m-%dT%H:%M:%SZ}")

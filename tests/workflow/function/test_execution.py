@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from actorkit.errors import Rejected
 from actorkit.persistence.calls import Call
-from actorkit.workflow.function.execution import FunctionExecution, Returned
+from actorkit.workflow.function.endings import Returned
+from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.outcomes import CANCELLED, TIME, StepOutcome, rejection_as_stored
 from actorkit.workflow.run_context import Run
 from tests.workflow.plans import Plan, drawn, encoded, play

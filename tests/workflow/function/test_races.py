@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from actorkit import Run, step, workflow
-from actorkit.workflow.function.execution import FunctionExecution, Returned
+from actorkit.workflow.function.endings import Returned
+from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.outcomes import TIME, StepOutcome
 
 PROJECT = Path(__file__).parents[3]

@@ -16,6 +16,7 @@ from unittest.mock import patch
 
 from actorkit.persistence.entity import Entity
 from actorkit.workflow.cleanup.descendants import Sweeper
+from actorkit.workflow.function import endings
 from actorkit.workflow.function.children import Child as ChildAwait
 from actorkit.workflow.function.compensations import Compensation, Compensations
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
@@ -24,8 +25,10 @@ from actorkit.workflow.function.rewound import AfterRewind
 from actorkit.workflow.function.signals import Signals
 from actorkit.workflow.replaying.replay import HistoryReader
 from actorkit.workflow.runner.coordinator import RunCoordinator
+from actorkit.workflow.runner.delivery import Delivery
 from actorkit.workflow.runner.host import RunHost
 from actorkit.workflow.runner.step_dispatcher import StepDispatcher
+from actorkit.workflow.runner.task_step import TaskStep
 from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.model.programs import (
     NEVER,
@@ -160,12 +163,12 @@ SWITCHES = [
     Switch(
         "a CancelledError from a library leaves the step hanging",
         Scenario(program(Step(kind="meets cancellation"))),
-        edited(StepDispatcher._attempted, "elif not self._is_halted and", "elif isinstance(reply, Exception) and"),
+        edited(TaskStep._attempted, "elif not dispatcher.is_halted and", "elif isinstance(reply, Exception) and"),
     ),
     Switch(
         "attempts start over after a crash",
         Scenario(program(Step(kind="kills"))),
-        edited(StepDispatcher.resume, "attempts.get(job.step.key)", "None"),
+        edited(StepDispatcher.resume, "attempts.get(step.key)", "None"),
     ),
     Switch(
         "an abandoned step is retried",
@@ -224,7 +227,7 @@ SWITCHES = [
     Switch(
         "a cancellation after the function has returned is ignored",
         Scenario(program(Step(undo="step"), Catch(Timeout(1, Step(3, undo="by result")))), (Cancel(4),)),
-        edited(FunctionExecution._unwound, "self._is_cancelled_late", "False"),
+        edited(endings._unwound, "execution.is_cancelled_late", "False"),
     ),
     Switch(
         "a step that is rewound runs without its permit",
@@ -239,7 +242,7 @@ SWITCHES = [
     Switch(
         "a paused run receives a signal",
         Scenario(program(Wait()), (Pause(1, whole=True), Signal(2))),
-        edited(RunCoordinator._deliver_outcomes, "if steps.is_paused and", "if False and"),
+        edited(Delivery.deliver, "if steps.is_paused and", "if False and"),
     ),
     Switch(
         "a pause cuts off the attempt in flight",

@@ -1,0 +1,71 @@
+"""A step that calls an entity, or the entities of a transaction."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Any
+
+from actorkit.errors import ConfigurationError, IdempotencyKeyReused, Rejected
+from actorkit.persistence.calls import Call
+from actorkit.workflow.attempt.retries import failure_of
+from actorkit.workflow.model.outcomes import rejection_as_stored
+from actorkit.workflow.model.texts import error_text
+from actorkit.workflow.runner.open_step import OpenStep
+
+
+class EntityStep(OpenStep):
+    """Sends a step's call. A command takes effect once, because its reply is stored under the step's key."""
+
+    __slots__ = ()
+
+    def called_streams(self) -> list[str]:
+        asked = self.step.work
+        assert isinstance(asked, Call)
+        return [str(each.pid) for each in asked.args] if asked.handler.kind.is_transaction else [str(asked.pid)]
+
+    def start(self) -> None:
+        dispatcher, step = self.dispatcher, self.step
+        services, asked = dispatcher.services, step.work
+        assert isinstance(asked, Call)
+        if dispatcher.is_lost or not dispatcher.shard.lease_is_valid():
+            # Another node may execute the run by now.
+            dispatcher.start_later(self, services.settings.retry_first_s)
+            return
+        is_command = asked.handler.kind.writes
+        key = dispatcher.key_of(step) if is_command and not step.is_idempotent else None
+        deadline_s = asked.deadline_s or services.settings.call_deadline_s
+        call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s, step.trace)
+        if is_command:
+            call.fence = dispatcher.fence
+            if key is not None and (self.failed or dispatcher.dropped or step.asked_at < dispatcher.surely_new):
+                call.attempt = 2
+        self.began_s = services.loop.time()
+        try:
+            answer = services.region.begin(call)
+        except ConfigurationError as error:
+            # For example, the journal cannot store transactions.
+            call.close()
+            dispatcher.hold(self, f"{step.key} cannot run on this node. {error_text(error)}", error_text(error))
+            services.loop.call_soon(dispatcher.changed)
+        else:
+            dispatcher.remote += 1
+            answer.add_done_callback(partial(dispatcher.proceed_after, self._answered))
+
+    def _answered(self, answer: asyncio.Future[Any]) -> bool:
+        """Take the reply to the call. Return True if the run must proceed."""
+        dispatcher = self.dispatcher
+        error = asyncio.CancelledError() if answer.cancelled() else answer.exception()
+        dispatcher.remote -= 1
+        if self.is_stopped:
+            return dispatcher.is_paused
+        if error is None:
+            dispatcher.finish(self, self.step.reply.encode(answer.result()))
+        elif isinstance(error, IdempotencyKeyReused):
+            why = f"Non-determinism: {self.step.key} is called with other arguments than before. {error}"
+            dispatcher.hold(self, why, error_text(error))
+        elif isinstance(error, Rejected):
+            dispatcher.finish(self, rejection=rejection_as_stored(error))
+        else:
+            dispatcher.fail(self, failure_of(error, None))
+        return True

@@ -1,0 +1,108 @@
+"""Decides whether a run that has no running step stays in memory, is held or is passivated. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from itertools import chain
+from typing import Final, NamedTuple
+
+from actorkit.workflow.function.deterministic_loop import NEVER_US
+from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.function.signals import waiting_for
+from actorkit.workflow.model.state import Phase
+from actorkit.workflow.runner.open_step import OpenStep
+from actorkit.workflow.runner.pooled_step import ASK_AGAIN_S, PooledStep
+from actorkit.workflow.runner.retry_delays import describe_delays
+
+_ASKED_LINGER_S: Final = 1.0
+"""A run stays in memory for so long after a request. The next one then shares its commit with its answer."""
+_CHILDREN_MAX: Final = 1_000
+"""A run that waits for more child runs and slots than this stays in memory."""
+_POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
+"""The shortest and the longest interval at which a waiting run polls its child runs.
+
+Polling is needed because a node of release 0.1.1 does not wake the parent when a child ends.
+"""
+
+
+class WaitingSteps(NamedTuple):
+    """The steps of a run that only wait, and so do not keep it in memory. ``StepDispatcher`` explains the fields."""
+
+    children: Collection[str]
+    queued: dict[PooledStep, None]
+    delayed: Collection[OpenStep]
+    why_exhausted: str
+
+    def describe(self, execution: FunctionExecution) -> tuple[str, ...]:
+        """Return ``RunStatus.waiting_for``: these steps, and the signals and the timer that the function awaits."""
+        slots = chain((step.wanted for step in self.queued), describe_delays(self.delayed))
+        return waiting_for(execution, self.children, slots)
+
+
+class Stay(NamedTuple):
+    """The run stays in memory."""
+
+    is_awaited: bool
+    """True if the run's progress should be stored at once."""
+    is_idle: bool = False
+    """True if the run only lingers for another request, and so does not count against ``runs_max``."""
+
+
+class Hold(NamedTuple):
+    """The run can never continue with this code."""
+
+    why: str
+
+
+class Passivate(NamedTuple):
+    """The run is stored with what it waits for, and is removed from memory."""
+
+    wake_us: int
+    """The time at which the run wakes by itself, or 0."""
+    children: tuple[str, ...]
+    tickets: tuple[tuple[str, int], ...]
+    why_held: str
+    """Why a step with ``hold=True`` waits for an operator, or ""."""
+
+    @property
+    def phase(self) -> str:
+        return Phase.HELD if self.why_held else Phase.WAITING
+
+
+def plan_wait(
+    execution: FunctionExecution, steps: WaitingSteps, now_us: int, idle_s: float, linger_s: float, *, was_asked: bool
+) -> Stay | Hold | Passivate:
+    """Decide what becomes of a run whose newest outcome was delivered ``idle_s`` ago."""
+    queued, timer_us = steps.queued, execution.loop.next_due_us
+    count = len(steps.children) + len(queued)
+    for step in steps.delayed:
+        timer_us = min(step.due_us, timer_us or NEVER_US)
+    why_held = "" if queued else steps.why_exhausted
+    if timer_us is None and not execution.waits and not count and not why_held:
+        return Hold(
+            "The workflow function waits for something that can never happen. It may await only steps, signals and "
+            "timers."
+        )
+    if timer_us is not None and timer_us - now_us < linger_s * 1e6:
+        return Stay(is_awaited=True)
+    if was_asked and idle_s < min(linger_s, _ASKED_LINGER_S):
+        return Stay(is_awaited=True, is_idle=True)
+    # A backlog of jobs must not fill the memory, so one step in a long queue is no reason to linger.
+    lingering = count - (bool(queued) and next(reversed(queued)).place.kind != "near")
+    if count > _CHILDREN_MAX or idle_s < linger_s * lingering:
+        # Each wake-up queries all children, so a parent of many children stays in memory for longer.
+        return Stay(is_awaited=False)
+    wake_us = _wake_us(steps, timer_us, now_us, waited_us=now_us - execution.loop.now_us)
+    tickets = tuple(filter(None, (step.ticket for step in queued)))
+    return Passivate(wake_us, tuple(dict.fromkeys(steps.children)), tickets, why_held)
+
+
+def _wake_us(steps: WaitingSteps, timer_us: int | None, now_us: int, *, waited_us: int) -> int:
+    wake_us = NEVER_US if timer_us is None else timer_us
+    if steps.children:
+        wake_us = min(wake_us, now_us + min(max(waited_us, _POLL_MIN_US), _POLL_MAX_US))
+    if any(step.place.kind == "absent" for step in steps.queued):
+        # No pool will wake the run. It asks less often the longer it has waited.
+        pause_us = max(waited_us // 2, int(ASK_AGAIN_S * 1e6))
+        wake_us = min(wake_us, now_us + min(pause_us, _POLL_MIN_US))
+    return 0 if wake_us >= NEVER_US else wake_us
