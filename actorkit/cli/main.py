@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+import os
 import pkgutil
+import sys
 from collections import UserDict
 from typing import Any, Final
 
@@ -49,6 +51,14 @@ class _LazyCommands(UserDict[str, Any]):
         return self.data[name]
 
 
+def _flush_or_discard_output() -> None:
+    """Output that cannot be written would fail again at Python's exit, with a second message and status 120."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
 class _Commands(click.Group):
     """The top-level group. It reports an actorkit error or an I/O error in one line, without a traceback."""
 
@@ -74,6 +84,7 @@ class _Commands(click.Group):
         except OSError as error:
             if error.errno == errno.EPIPE:
                 raise  # the reader has closed the pipe, which click handles quietly
+            _flush_or_discard_output()
             raise click.ClickException(printable(str(error))) from error
 
 

@@ -162,7 +162,9 @@ async def test_passwords_are_not_shown(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="platform: there is no /dev/full")
-def test_a_full_disk_is_one_line(tmp_path: Path) -> None:
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_a_full_disk_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unbuffered: str) -> None:
+    monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
     url = f"sqlite:///{tmp_path}/boxes.db"
     CliRunner().invoke(main, ["journal", "init", url])
     program = [sys.executable, "-c", "from actorkit.cli.main import main; main()", "shards", "--journal", url]
