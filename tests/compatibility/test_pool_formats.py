@@ -1,7 +1,7 @@
 """The stored forms of pools and jobs, and the calls to a pool, are pinned in ``pools.json``.
 
-``test_wire`` sees ``Attach`` and ``Report``, but not the arguments of calls. Until 0.3.0 is released, run
-``python -m tests.compatibility.test_pool_formats`` to record a change. After that, only add fields with defaults.
+``test_wire`` sees ``Attach`` and ``Report``, but not the arguments of calls. They are released, so only add fields
+with defaults. ``python -m tests.compatibility.test_pool_formats`` records a change.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """The stored forms of a transaction, and its messages between nodes, are pinned to the bytes in ``transactions.json``.
 
-``test_wire`` cannot see a hop, which travels as the arguments of a call. Until 0.3.0 is released, run
-``python -m tests.compatibility.test_transaction_formats`` to record a change. After that the bytes never change: add
-fields only at the end, with defaults, and keep these bytes readable.
+``test_wire`` cannot see a hop, which travels as the arguments of a call. Released bytes never change: add fields
+only at the end, with defaults, and keep these bytes readable.
+``python -m tests.compatibility.test_transaction_formats`` records a change.
 """
 
 import asyncio
