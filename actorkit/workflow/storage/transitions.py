@@ -172,7 +172,7 @@ class RunTransitions(PersistentActor[S, Any]):
         else:
             salted = removals > 0
         at = self.version + 1
-        now_us = decision.time_us - entity.ahead_us(decision.time_us)
+        now_us = decision.time_us - (entity.ahead_us(decision.time_us) if self.version else 0)
         scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
         if scope and self._environment.has_old_owners():
             scope = ""
