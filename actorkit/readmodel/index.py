@@ -473,8 +473,8 @@ class Indexes(Generic[V]):
         best = selections[0] if candidates is None or selections[0].steps() <= candidates.steps() else candidates
         if isinstance(best, _KeysInSpans) and best.size * _SCANNED_PER_RESULT > len(self._entries):
             # For a wide range, the view's first keys usually hold enough matches, and are several times as fast.
-            keys = _switching(self._order, _SCANNED_PER_RESULT * (most + 1), lambda: best.in_order(most))
-            return self._check(keys, selections, where, most)
+            scanned = _switching(self._order, _SCANNED_PER_RESULT * (most + 1), lambda: best.in_order(most))
+            return self._check(scanned, selections, where, most)
         keys = best.in_order(most)
         spans = candidates or next((each for each in selections if isinstance(each, _KeysInSpans)), None)
         if isinstance(best, _Keys) and spans is not None:
