@@ -119,7 +119,7 @@ class OutputGate:
     """True if the shard's epoch must be raised before recovery, as when the outcome of a commit is unknown."""
     keys: Keys | None = None
     """The tracker of the entity's idempotency keys. Set it before committing an append that has such a key."""
-    on_empty: Callable[[], None] | None = None
+    on_empty: Callable[[], object] | None = None
     """Called once, when the last held answer has been sent."""
     on_results: Callable[[], None] | None = None
     """Called when a closed gate need not wait any longer.
