@@ -116,7 +116,7 @@ def test_one_that_has_stood_still_joins_again_as_another() -> None:
     assert still.core.myself.node != before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_a_hundred_nodes_of_which_ten_die_while_ten_others_join() -> None:
     names = [f"n{number:03}" for number in range(100)]
     village = Village(4, *names)
