@@ -213,8 +213,14 @@ def pytest_plugin():
         def addoption(self, flag, **_):
             self.flags.append(flag)
 
+        def parse_known_and_unknown_args(self, args):
+            return None, args
+
     plugin, parser = importlib.import_module("pytest_actorkit"), Parser()
-    plugin.pytest_addoption(parser)
+    if hasattr(plugin, "pytest_load_initial_conftests"):
+        plugin.pytest_load_initial_conftests(parser, ["--help"])
+    else:
+        plugin.pytest_addoption(parser)
     fixtures = re.findall(r"@pytest\.fixture.*\n(?:async )?def (\w+)", inspect.getsource(plugin))
     return [(f"pytest {name}", {"kind": "pytest"}) for name in (*parser.flags, *fixtures)]
 
