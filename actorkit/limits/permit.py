@@ -154,7 +154,7 @@ class Permit:
         while True:
             self._entering = self._call(LimitEntity.enter, *self._request())
             reply = await self._entering.future
-            # The trial of ``workflow.defects`` gives steps made-up results, and must get through the block.
+            # The trial of ``replaying.defects`` gives steps made-up results, and must get through the block.
             answer = reply if isinstance(reply, str) else "granted"
             assert self._id is not None
             if answer == "full":

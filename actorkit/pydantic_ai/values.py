@@ -214,6 +214,9 @@ def _class(name: str, base: Any) -> Any:
         found = getattr(found, "__dict__", {}).get(part)
     if not isinstance(found, type):
         same = [each for each in _classes(object) if each.__qualname__ == qualified]
+        if module.startswith("actorkit."):
+            # A release may move a class such as ``Part``, whose name other packages use too.
+            same = [each for each in same if each.__module__.startswith("actorkit.")]
         # A function defines its classes again in each call.
         same = [each for each in same if each.__module__ == module][-1:] or same
         found = same[0] if len(same) == 1 else None

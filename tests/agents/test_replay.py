@@ -23,9 +23,10 @@ from pydantic_ai import Agent, BinaryContent, ModelResponse, ModelRetry, RunCont
 from pydantic_ai.capabilities import AbstractCapability, durable_operation
 from pydantic_ai.models.function import FunctionModel
 
-from actorkit import HoldRun, Rejected, Run, step_key, workflow
+from actorkit import HoldRun, Part, Rejected, Run, step_key, workflow
 from actorkit.pydantic_ai import Durable, publish_text, record_messages
 from actorkit.pydantic_ai.changes import apply_changes, stored_changes
+from actorkit.pydantic_ai.values import Reader
 from actorkit.workflow.function.variables import Memory, Snapshot
 from tests.agents.kit import agent_of, model
 from tests.workflow.kit import Approval, effects, no_effects, reaches
@@ -502,3 +503,11 @@ async def test_the_operation_of_a_capability_keeps_aliased_fields_and_is_matched
 async def test_a_handler_that_is_given_to_one_run_publishes_the_text_once(replay):
     await replay(asking(agent_of(model()), "hi", event_stream_handler=publish_text))
     assert "".join(await read(replay.run)) == "m says hi "
+
+
+def test_a_part_that_release_0_3_0_has_stored_is_read_although_the_program_has_a_class_of_that_name():
+    namesake = type("Part", (tuple,), {})
+    (part,) = Reader(Memory(None), {}).values([["fixed", "actorkit.workflow.parts:Part", [0, "a"]]])
+    assert not isinstance(part, namesake)
+    assert isinstance(part, Part)
+    assert part.value == "a"
