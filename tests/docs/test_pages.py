@@ -38,3 +38,11 @@ def test_every_link_to_a_file_leads_somewhere():
 
 def prose_of(page):
     return re.sub(r"^```.*?^```$|`[^`\n]*`", "", page.read_text(), flags=re.MULTILINE | re.DOTALL)
+
+
+def test_the_first_pages_can_be_followed_in_one_directory():
+    path = re.findall(r"^\d\. \[.*?\]\((.*?)\)", text_of("index.md"), re.MULTILINE)
+    assert len(path) == 5
+    texts = [(PROJECT / "README.md").read_text(), *map(text_of, path)]
+    files = [name for text in texts for name in set(re.findall(r"(?:sqlite:///|\n# )(\w+\.(?:db|py))", text))]
+    assert sorted(files) == sorted(set(files))
