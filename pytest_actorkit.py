@@ -16,6 +16,7 @@ import inspect
 import random
 import re
 from collections.abc import Callable, Generator, Iterable, Sequence
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -31,9 +32,15 @@ pytest.register_assert_rewrite("actorkit.testing.contract")
 
 _OPTIONS: dict[str, dict[str, Any]] = {
     "sim-seed": {"type": int, "metavar": "N", "help": "The seed of simulated runs (default: a new one each time)."},
-    "sim-runs": {"type": int, "metavar": "N", "help": "Run each test that uses a seed with N seeds (default: 1)."},
+    "sim-runs": {
+        "type": int,
+        "default": 1,
+        "metavar": "N",
+        "help": "Run each test that uses a seed with N seeds (default: 1).",
+    },
     "golden-update": {
         "action": "store_true",
+        "default": False,
         "help": "Add missing entries to golden files. Existing entries are not changed.",
     },
 }
@@ -52,9 +59,17 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
         _add_options(parser, _OPTIONS)
 
 
-@pytest.hookimpl(trylast=True)
-def pytest_load_initial_conftests(parser: pytest.Parser, args: list[str]) -> None:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_load_initial_conftests(
+    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
+) -> Generator[None, Any, None]:
     """Add only the options that this run uses and the project does not define. pytest refuses a duplicate."""
+    # pytest has taken the value of an unknown option for a path, and would skip the conftest.py of ``testpaths``.
+    paths: list[str] = early_config.known_args_namespace.file_or_dir
+    for flag, value in pairwise(args):
+        if flag in ("--sim-seed", "--sim-runs") and value in paths:
+            paths.remove(value)
+    yield
     if "--help" in args or "-h" in args:
         _add_options(parser, [name for name in _OPTIONS if name in _unknown_options(parser, [f"--{name}"])])
     else:
@@ -76,7 +91,24 @@ def _add_options(parser: pytest.Parser, names: Iterable[str]) -> None:
 
 
 def _option(config: pytest.Config, name: str) -> Any:
-    return config.getoption(f"actorkit-{name}", None)
+    return config.getoption(f"actorkit-{name}", _OPTIONS[name].get("default"))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Let a project read the options with ``getoption``, also those that this run has not added."""
+    values = vars(config.option)
+    for name in _OPTIONS:
+        values[f"--{name}"] = _option(config, name)
+        if f"actorkit-{name}" in values:
+            values.setdefault(name.replace("-", "_"), _option(config, name))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config) -> None:
+    """Set the remaining names only now. They would hide the defaults of a ``conftest.py`` that collection loads."""
+    for name in _OPTIONS:
+        vars(config.option).setdefault(name.replace("-", "_"), _option(config, name))
 
 
 def _first_seed(config: pytest.Config) -> int:
@@ -95,7 +127,7 @@ def _new_seed(config: pytest.Config) -> int:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    runs = _option(metafunc.config, "sim-runs") or 1
+    runs = _option(metafunc.config, "sim-runs")
     if runs <= 1:
         return
     pinned = any("sim_seed" in str(mark.args[:1]) for mark in metafunc.definition.iter_markers("parametrize"))

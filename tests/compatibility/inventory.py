@@ -21,6 +21,7 @@ import urllib.request
 import warnings
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import msgspec
@@ -218,7 +219,8 @@ def pytest_plugin():
 
     plugin, parser = importlib.import_module("pytest_actorkit"), Parser()
     if hasattr(plugin, "pytest_load_initial_conftests"):
-        plugin.pytest_load_initial_conftests(parser, ["--help"])
+        config = SimpleNamespace(known_args_namespace=SimpleNamespace(file_or_dir=[]))
+        list(plugin.pytest_load_initial_conftests(config, parser, ["--help"]))
     else:
         plugin.pytest_addoption(parser)
     fixtures = re.findall(r"@pytest\.fixture.*\n(?:async )?def (\w+)", inspect.getsource(plugin))

@@ -383,3 +383,28 @@ import pytest_actorkit
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    ("given", "values"),
+    [([], [None, 1, False]), (["--sim-seed=7", "--sim-runs=2", "--golden-update"], [7, 2, True])],
+)
+def test_a_project_reads_the_options_by_flag_and_by_name(pytester, given, values):
+    pytester.makeconftest(f"""
+        def pytest_configure(config):
+            assert [config.getoption(each) for each in ("--sim-seed", "--sim-runs", "--golden-update")] == {values}
+            assert config.getoption("sim_seed", None) == {values[0]}
+    """)
+    pytester.makepyfile(f"""
+        def test_it(pytestconfig):
+            assert [pytestconfig.getoption(each) for each in ("sim_seed", "sim_runs", "golden_update")] == {values}
+    """)
+    pytester.runpytest_inprocess("-p", "no:asyncio", *given).assert_outcomes(passed=1)
+
+
+def test_the_value_of_an_option_is_not_taken_for_a_path(pytester):
+    pytester.makeini("[pytest]\ntestpaths = shop/checks")
+    conftest = "def pytest_addoption(parser): parser.addoption('--fast', action='store_true')"
+    test = "def test_it(sim_seed): assert sim_seed == 7"
+    pytester.makepyfile(**{"shop/checks/conftest": conftest, "shop/checks/test_it": test})
+    pytester.runpytest_inprocess("-p", "no:asyncio", "--sim-seed", "7", "--fast").assert_outcomes(passed=1)
