@@ -71,7 +71,9 @@ def handler_or_member(handler: Any, entity: Any, name: str) -> Any:
 
     def either(*args: Any, **kwargs: Any) -> Any:
         for given in (*args, *kwargs.values()):
-            if isinstance(given, type | Call) or callable(getattr(given, "reference", None)):
+            # The user's data may have a method named ``reference`` too.
+            is_workflow = type(given).__module__.startswith("actorkit.") and hasattr(given, "reference")
+            if is_workflow or isinstance(given, type | Call):
                 return member(entity, *args, **kwargs)
         return handler(*args, **kwargs)
 

@@ -120,6 +120,36 @@ async def test_a_handler_with_a_reserved_name_leaves_the_member_usable_and_is_lo
     assert logged["compatibility.tower"] == ["get", "remind", "send"]
 
 
+class Invoice(msgspec.Struct):
+    number: int
+
+    def reference(self) -> str:
+        return f"invoice-{self.number}"
+
+
+with pytest.warns(DeprecationWarning, match="hides PersistentActor.send"):
+
+    class Biller(PersistentActor[Rings, Rung], name="compatibility.biller"):
+        @command
+        def send(self, invoice: Invoice) -> None:
+            self.emit(*[Rung()] * invoice.number)
+
+        @command
+        def plan(self, invoice: Invoice) -> None:
+            self.remind(invoice.reference(), self.send(invoice), after=timedelta(seconds=10))
+
+        @actorkit.query
+        def count(self) -> int:
+            return self.state.count
+
+
+async def test_a_handler_with_a_reserved_name_gets_data_that_has_a_method_named_reference(actor_system):
+    biller = (await actor_system(Biller)).get(Biller, "b")
+    await biller.plan(Invoice(2))
+    await asyncio.sleep(20)
+    assert await biller.count() == 2
+
+
 @pytest.mark.parametrize("for_another", [True, False])
 async def test_a_handler_that_waits_fails_names_the_replacement_and_keeps_nothing(actor_system, for_another):
     system = await actor_system(Bell)
