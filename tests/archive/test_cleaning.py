@@ -308,7 +308,7 @@ async def test_the_command_takes_an_expired_run_out_of_the_archive(tmp_path, col
 
 OLD_READER = """
 import asyncio, sys
-from actorkit.journal.tools.survey import survey
+from actorkit.journal.survey import survey
 from actorkit.journal.urls import journal_from_url
 
 async def main():
