@@ -30,6 +30,7 @@ BASE_HTTP ?= 8080
 JOURNAL ?= sqlite:///capacity.db
 WORKERS ?= 2
 # Many slow tests wait for processes, leases and disks, so it takes three workers to keep two cores busy.
+# Each test then takes longer, so test-slow also allows it more time.
 SLOW_WORKERS ?= $(if $(filter 2,$(WORKERS)),3,$(WORKERS))
 # Any value makes test-pythons and test-compiled also run the repeats that CI leaves out.
 REPEATS ?=
@@ -94,7 +95,7 @@ test: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' $(PYTEST_ARGS)
 
 test-slow: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) -m 'slow and not long' $(PYTEST_ARGS)
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m 'slow and not long' $(PYTEST_ARGS)
 
 # These rely on asyncio, annotations, frames, bytecode, sqlite3 or the garbage collector. Each Python runs them.
 CPYTHON_TESTS := tests/cpython tests/node/test_gc_tuning.py tests/serialization/test_fingerprint.py \
