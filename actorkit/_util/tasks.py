@@ -29,8 +29,8 @@ class Tasks:
     """The background tasks of one component. It can be used again after ``close``.
 
     A task has crashed if it raised an exception, even while it was being cancelled. That includes a ``CancelledError``
-    that only came from something that it awaited. A task on which ``cancel`` was called has not crashed, whoever the
-    caller was: ``asyncio.run`` cancels all tasks at its end.
+    from an awaited future, if the task itself was not cancelled. Cancelling a task is never a crash, even from outside
+    this class, because ``asyncio.run`` cancels all tasks at its end.
 
     Args:
         name: The default name of the tasks.
