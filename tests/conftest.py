@@ -11,6 +11,7 @@ import structlog
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from tests.support.entity_classes import classes_of
+from tests.support.hangs import Hangs
 from tests.support.postgres import PostgresServer, running_server
 
 # No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
@@ -23,6 +24,11 @@ settings.load_profile("pinned")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--compiled", action="store_true", help="expect the compiled form, and leave out the `pure` tests")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.pluginmanager.hasplugin("timeout"):
+        config.pluginmanager.register(Hangs())
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker

@@ -81,6 +81,7 @@ def test_what_a_trial_raises_is_what_it_has_found() -> None:
     assert len(failures) == 4
 
 
+@pytest.mark.timeout(0)
 def test_a_trial_that_never_ends_is_ended() -> None:
     class Endless(Toy):
         def run(self, trial: Trial[Asked]) -> Result:
@@ -90,6 +91,13 @@ def test_a_trial_that_never_ends_is_ended() -> None:
     [finding] = attempt(Endless(), TOY.trial(1), limit_s=0.05).findings
     assert str(finding) == "[TimeoutError] The run has not ended after 0.05 s of real time."
     assert signal.getitimer(signal.ITIMER_REAL)[0] == 0
+
+
+@pytest.mark.timeout(100)
+def test_a_trial_leaves_the_alarm_of_its_caller_running() -> None:
+    attempt(TOY, TOY.trial(1), limit_s=1000)
+    left_s, _ = signal.getitimer(signal.ITIMER_REAL)
+    assert 0 < left_s <= 100
 
 
 def test_a_simulation_is_found_by_its_name() -> None:

@@ -71,12 +71,16 @@ def _limited(seconds: float) -> Generator[None]:
         raise TimeoutError(f"The run has not ended after {seconds:g} s of real time.")
 
     before = signal.signal(signal.SIGALRM, ring)
-    signal.setitimer(signal.ITIMER_REAL, seconds)
+    outer_s, _ = signal.setitimer(signal.ITIMER_REAL, seconds)
+    outer_ends_s = time.monotonic() + outer_s
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
+        if outer_s:
+            # The caller's alarm, such as that of pytest-timeout, goes on. A delay of 0 would cancel it.
+            signal.setitimer(signal.ITIMER_REAL, max(outer_ends_s - time.monotonic(), 0.001))
 
 
 _stop: Event | None = None
@@ -131,7 +135,8 @@ def _interrupt_kept() -> Generator[None]:
 @contextmanager
 def _interrupt_sets(stop: Event) -> Generator[None]:
     def interrupted(*_: object) -> None:
-        stop.set()
+        # The interrupted code may hold the event's lock, which is not reentrant.
+        threading.Thread(target=stop.set).start()
 
     before = signal.signal(signal.SIGINT, interrupted)
     try:
