@@ -74,6 +74,7 @@ class _Filter(NamedTuple):
 )
 @click.option("--held", is_flag=True, help="Short for --phase held.")
 @click.option("--failed", is_flag=True, help="Short for --phase refused --phase stuck.")
+@click.option("--failing", is_flag=True, help="Select runs with a step that keeps failing.")
 @click.option("--step", help="Select runs at this step, such as Wallet.hold.")
 @click.option(
     "--attribute", "pairs", metavar="NAME=VALUE", multiple=True, help="Select runs by an attribute. May be repeated."
@@ -92,6 +93,7 @@ def runs(
     phases: tuple[str, ...],
     held: bool,
     failed: bool,
+    failing: bool,
     step: str | None,
     pairs: tuple[str, ...],
     parent: str | None,
@@ -126,6 +128,7 @@ def runs(
         started_since=None if since is None else datetime.now(UTC) - since,
         started_before=before,
         attributes=attributes,
+        is_failing=failing,
         parent=None if parent is None else str(_pid_of(parent)),
         fork_of=None if fork_of is None else str(_pid_of(fork_of)),
     )

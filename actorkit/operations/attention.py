@@ -1,4 +1,4 @@
-"""Counts the items in the journal that need an operator: held, paused and stuck runs, and dead-lettered messages.
+"""Counts the items in the journal that need an operator: held, paused, failing and stuck runs, and dead letters.
 
 These outlive the process that caused them, so no counter can show them. Each scrape reports the result of the previous
 read of the journal, and starts the next one. A node that is never scraped reads nothing.
@@ -22,6 +22,7 @@ from actorkit.journal.reading.browsing import browser_of
 from actorkit.journal.records import RunSearch
 from actorkit.sharding.region import Region
 from actorkit.workflow.model.state import Phase
+from actorkit.workflow.storage.failing import failing_runs
 
 _log = structlog.get_logger("actorkit.operations")
 
@@ -45,6 +46,7 @@ class Waiting(NamedTuple):
     newly_stuck_runs: int
     dead_letters: int
     paused_runs: int
+    failing_runs: int
 
 
 class Attention:
@@ -106,4 +108,5 @@ async def _count(store: Store, now_us: int) -> Waiting:
     letters = after = 0
     while letters < _MESSAGES_MAX and (page := await store.read_refused(after=after, limit=_MESSAGES_AT_ONCE)):
         letters, after = letters + len(page), page[-1].id
-    return Waiting(len(held), sum(run.changed_us > now_us - _NEWLY_STUCK_US for run in stuck), letters, len(paused))
+    newly_stuck = sum(run.changed_us > now_us - _NEWLY_STUCK_US for run in stuck)
+    return Waiting(len(held), newly_stuck, letters, len(paused), len(await failing_runs(store, now_us)))

@@ -207,12 +207,13 @@ def _of_the_node(node: Measured) -> Iterator[Metric]:
 
 
 def _of_attention(attention: Attention) -> Iterator[Metric]:
-    held, stuck, dead_letters, paused = attention.waiting or (math.nan,) * 4
+    held, stuck, dead_letters, paused, failing_runs = attention.waiting or (math.nan,) * 5
     failing = "1 if this node's last attempt to count held runs and dead letters in the journal failed."
     unknown = "NaN until the node has read the journal."
     yield _gauge("journal_reads_failing", failing, attention.has_failed)
     yield _gauge("runs_held", f"Held runs in the journal, up to 1,000. {unknown}", held)
     yield _gauge("runs_paused", f"Paused runs in the journal, up to 1,000. {unknown}", paused)
+    yield _gauge("runs_failing", f"Runs with a step that has failed for a minute, up to 1,000. {unknown}", failing_runs)
     yield _gauge("runs_newly_stuck", f"Runs that became stuck in the last hour, up to 1,000. {unknown}", stuck)
     yield _gauge("messages_dead_letters", f"Dead-lettered messages in the journal, up to 100. {unknown}", dead_letters)
 

@@ -57,6 +57,8 @@ class Attempts(msgspec.Struct, frozen=True):
     """The earliest time of the next attempt, or 0. ``Resumed`` clears it."""
     verdict: bytes = added(default=b"")
     """As ``OpenStep.verdict``."""
+    failed_us: int = added(default=0)
+    """The time of the first failure, or 0."""
 
 
 class Segment(msgspec.Struct, frozen=True):
@@ -136,6 +138,8 @@ class Progressed(_SparseEvent, name="Told"):
     """True if an operator has allowed the history to grow by another ``outcomes_max`` outcomes."""
     attributes: dict[str, str | None] | None = None
     """All that the function has passed to ``run.set_attributes`` in this history, if that has changed."""
+    failing_us: int | None = None
+    """The new ``RunState.failing_us``, if that has changed."""
 
 
 class Rewound(_SparseEvent):

@@ -195,6 +195,12 @@ groups:
         annotations:
           summary: "{{ $value }} workflow runs are held."
           description: Run `actorkit runs --held`, and deploy a fix.
+      - alert: ActorkitStepsFailing
+        expr: max by (job) (actorkit_runs_failing) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} workflow runs have a step that has failed for over a minute."
+          description: Run `actorkit runs --failing`, which shows each step and its error.
       - alert: ActorkitRunsStuck
         expr: max by (job) (actorkit_runs_newly_stuck) > 0
         labels: {severity: critical}

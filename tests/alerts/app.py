@@ -84,7 +84,7 @@ class AlertShelf(PersistentActor[AlertTakings, AlertSold]):
 
 @step
 async def alert_charge() -> None:
-    pass
+    _works("charge")
 
 
 @step

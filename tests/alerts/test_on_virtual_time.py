@@ -391,6 +391,19 @@ async def test_a_run_is_held(prometheus, start, defects):
     prometheus.firing()
 
 
+@scenario("StepsFailing")
+async def test_a_step_keeps_failing(prometheus, start, defects):
+    system = await start()
+    await healthy(prometheus)
+    defects.add("charge")
+    await system.get(alert_order, "a").start()
+    await prometheus.passes(3)
+    prometheus.firing("StepsFailing")
+    defects.clear()
+    await prometheus.passes(3)
+    prometheus.firing()
+
+
 @scenario("RunsStuck")
 async def test_a_compensation_is_rejected(prometheus, start):
     run = (await start()).get(alert_order, "a")

@@ -15,15 +15,18 @@ from actorkit.console.page import Page, Route
 from actorkit.console.rendering import counted, duration, number, url
 from actorkit.console.source import CHECKED_MAX
 from actorkit.errors import EventError, JournalError
+from actorkit.journal.records import RunEntry
 from actorkit.limits import LimitStatus
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.operations.activity import SAMPLE_S
 from actorkit.operations.partitions import PartitionHealth
 from actorkit.queries.cluster import NodeActivity, Point, percentile
 from actorkit.queries.runs import RunCount
+from actorkit.queries.values import time_of
 from actorkit.schedules import ScheduleStatus
 from actorkit.workers import PoolStatus
 from actorkit.workflow.model.state import Phase
+from actorkit.workflow.storage.failing import FAILING_MAX
 
 T = TypeVar("T")
 
@@ -54,6 +57,7 @@ async def overview(page: Page) -> web.Response:
         *_of_blocked_entities(nodes),
         *_of_pauses(await source.pauses.get()),
         *_of_runs(counts),
+        *_of_failing_steps(await source.failing.get()),
         *_of_messages(rejected, backlog.failing_channels),
         *_of_projections(databases),
         *await _checked("schedules", source.schedules, _of_schedules),
@@ -174,6 +178,20 @@ def _of_runs(counts: Sequence[RunCount]) -> Iterator[Finding]:
             link = url("/runs", workflow=count.workflow, phase=count.phase, step=count.step)
             tone = "error" if count.phase == Phase.STUCK else "warning"
             yield Finding(tone, f"{title} at {count.step}" if count.step else title, advice[count.phase], link)
+
+
+def _of_failing_steps(runs: Sequence[tuple[int, RunEntry]]) -> Iterator[Finding]:
+    groups: dict[tuple[str, str], list[tuple[int, RunEntry]]] = {}
+    for since_us, run in runs:
+        groups.setdefault((run.stream.partition("/")[0], run.step), []).append((since_us, run))
+    for (workflow, step), group in groups.items():
+        since_us, first = min(group, key=lambda each: each[0])
+        amount = "at least " * (len(runs) == FAILING_MAX) + counted(len(group), f"{workflow} run")
+        detail = f"Since {time_of(since_us):%Y-%m-%d %H:%M} UTC. {first.why}"
+        link = url("/runs", workflow=workflow, step=step, failing="on")
+        if len(group) == 1:
+            link = url("/run", id=first.stream)
+        yield Finding("warning", f"{step or 'A step'} keeps failing in {amount}", detail, link)
 
 
 def _of_messages(rejected: int, failing: int) -> Iterator[Finding]:

@@ -60,6 +60,7 @@ def filter_of(page: Page) -> RunFilter:
         parent=page.text("parent") or None,
         fork_of=page.text("fork_of") or None,
         workflow=page.text("workflow") or None,
+        is_failing=bool(page.text("failing")),
         phases=phases,
         step=page.text("step") or None,
         id_contains=page.text("q"),
@@ -70,7 +71,8 @@ def filter_of(page: Page) -> RunFilter:
 
 def query_of(page: Page) -> dict[str, Any]:
     """The filter's parameters, for links that keep it."""
-    single = {key: page.text(key) for key in ("workflow", "step", "q", "since", "until", "parent", "fork_of")}
+    keys = "workflow", "step", "q", "since", "until", "parent", "fork_of", "failing"
+    single = {key: page.text(key) for key in keys}
     return {"phase": page.texts("phase"), "attribute": page.texts("attribute"), **single}
 
 

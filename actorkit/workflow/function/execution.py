@@ -21,6 +21,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import cache, partial
 from typing import Any, Final, TypeVar, cast
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -76,9 +77,11 @@ class FunctionExecution(Follower):
         "_context",
         "_counts",
         "_defect_at",
+        "_last_ordinary",
         "_main",
         "_matcher",
         "_memory",
+        "_rejected",
         "attached",
         "attributes",
         "began_attributes",
@@ -148,6 +151,10 @@ class FunctionExecution(Follower):
 
         The run's status shows this step.
         """
+        self._last_ordinary: Step[Any] | None = None
+        """Like ``last_step``, but never a step that has cleaned up after an error."""
+        self._rejected: WeakValueDictionary[Step[Any], Rejected] | None = None
+        """The rejections of steps that the function still refers to."""
         self.open: dict[tuple[str, int], Step[Any]] = {}
         """The requested steps that have no outcome yet. A cancelled ``run.wait`` is not included."""
         self.waits: dict[tuple[str, bytes], dict[Step[Any], int]] = {}
@@ -216,6 +223,11 @@ class FunctionExecution(Follower):
         """The label of ``last_step`` as storable text, or ""."""
         return "" if self.last_step is None else storable(self.last_step.label)
 
+    def failed_at(self, rejection: Rejected) -> Step[Any] | None:
+        """Return the step at which the run has failed with ``rejection``. Cleanup and other tasks may end later."""
+        rejected = () if self._rejected is None else self._rejected.items()
+        return next((step for step, each in rejected if each is rejection), self._last_ordinary or self.last_step)
+
     @property
     def memory(self) -> Memory:
         """Finds the workflow function's variables. It is used to check that closures and tools do not change them."""
@@ -276,6 +288,8 @@ class FunctionExecution(Follower):
             self.fork_points.pop(self.outcome_count, _nothing)()
         if not main.done():
             self.last_step = step or next(reversed(self.open.values()), self.last_step)
+            if self.last_step is not None and not self.last_step.in_handler:
+                self._last_ordinary = self.last_step
         if not repeatable or self._waits_for_more():
             self.depends_on = self.outcome_count
         if runs:
@@ -312,6 +326,7 @@ class FunctionExecution(Follower):
         if self.permits is not None:
             self.permits.clear()
         self._main = self._claim = self.last_step = self.defect = self.ending = self.handle = self.fork_points = None
+        self._last_ordinary = self._rejected = None
 
     def _waits_for_more(self) -> bool:
         """Return True if another step or a timer is pending. Its outcome could then have come before the newest one."""
@@ -328,7 +343,10 @@ class FunctionExecution(Follower):
             if step.surely_rejected:
                 self.compensations.needless(step)
             if not future.done():
-                future.set_exception(decode_rejection(outcome.rejection))
+                rejection = decode_rejection(outcome.rejection)
+                self._rejected = self._rejected or WeakValueDictionary()
+                self._rejected[step] = rejection
+                future.set_exception(rejection)
         else:
             try:
                 step.value = step.reply.decode(outcome.reply)

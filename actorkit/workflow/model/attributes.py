@@ -1,6 +1,6 @@
 """Checks and merges the attributes by which runs are found. Does no I/O.
 
-The links between runs are attributes with reserved names, so one index serves both.
+The links between runs and the mark of a failing step are attributes with reserved names, so one index serves all.
 """
 
 from __future__ import annotations
@@ -14,6 +14,9 @@ AttributeValue: TypeAlias = str | int | UUID | None
 
 PARENT: Final = "actorkit.parent"
 FORK_OF: Final = "actorkit.fork_of"
+FAILING: Final = "actorkit.failing"
+"""Marks a run whose step keeps failing, with this name as its value. It and the next exist only in the index."""
+FAILING_SINCE: Final = "actorkit.failing_since_us"
 _COUNT_MAX: Final = 16
 _VALUE_MAX_CHARS: Final = 256
 _NAME: Final = re.compile(r"[^\W\d]\w{0,63}")
@@ -50,4 +53,4 @@ def merged(attributes: Mapping[str, str], changes: Mapping[str, str | None]) -> 
 
 
 def without_links(attributes: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in attributes.items() if name not in (PARENT, FORK_OF)}
+    return {name: value for name, value in attributes.items() if name not in (PARENT, FORK_OF, FAILING, FAILING_SINCE)}

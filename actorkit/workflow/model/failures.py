@@ -28,6 +28,9 @@ KEEPS_DYING: Final = "a step keeps losing its process on a worker"
 EXHAUSTED: Final = "a step has used all its attempts"
 """The prefix of the reason for holding a run, if a step has ``hold=True``."""
 
+FAILING_MIN_US: Final = 60_000_000
+"""A step that has failed for so long needs attention."""
+
 _PERMANENT: Final = (HoldRun, SubjectErased, SealedValueInvalid, ValueTooLarge, DeclarationError, InvalidId)
 # Only the text of a handler's failure travels between nodes.
 _PERMANENT_IN_HANDLER: Final = re.compile(

@@ -42,6 +42,8 @@ class Activity(msgspec.Struct, frozen=True):
     failures: int = 0
     """The number of failed attempts of the step."""
     progress: bytes = b""
+    failing_us: int = 0
+    """The time of the step's first failure if the step keeps failing, or else 0."""
 
 
 class RunProgress(msgspec.Struct, frozen=True):

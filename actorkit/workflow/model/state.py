@@ -34,7 +34,7 @@ from actorkit.workflow.events import (
     Waits,
 )
 from actorkit.workflow.model.answers import request_id
-from actorkit.workflow.model.attributes import merged
+from actorkit.workflow.model.attributes import FAILING, FAILING_SINCE, merged
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.outcomes import decode_rejection
 from actorkit.workflow.model.replay_rules import RULES
@@ -128,6 +128,8 @@ class RunState(State):
     began_attributes: dict[str, str] | None = None
     set_attributes: dict[str, str | None] | None = None
     """The function's changes to ``began_attributes``. A replay computes them again, so a rewind takes them back."""
+    failing_us: int = 0
+    """As ``Activity.failing_us``."""
 
     @applies(Began)
     def begin(self, event: Began) -> None:
@@ -163,6 +165,8 @@ class RunState(State):
             self.extended_at = self.outcome_count
         if event.attributes is not None:
             self.set_attributes = event.attributes
+        if event.failing_us is not None:
+            self.failing_us = event.failing_us
 
     @applies(Rewound)
     def rewind(self, event: Rewound) -> None:
@@ -307,6 +311,10 @@ class RunState(State):
     def attributes(self) -> dict[str, str]:
         """The run's attributes, including its links to other runs."""
         return merged(self.began_attributes or {}, self.set_attributes or {})
+
+    @property
+    def indexed_attributes(self) -> dict[str, str]:
+        return self.attributes | ({FAILING: FAILING, FAILING_SINCE: str(self.failing_us)} if self.failing_us else {})
 
     @property
     def is_over(self) -> bool:

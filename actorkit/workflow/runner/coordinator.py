@@ -438,6 +438,8 @@ class RunCoordinator:
         elif self.is_live and execution is not None:
             if self._steps.running or self._steps.pooled:
                 self._steps.save_progress()
+            if self._steps.notable:
+                self._steps.save_failing()
             if self._saver.has_unsaved(execution) or execution.compensations.changed:
                 self._save()
             if (self._steps.children or self._steps.queued or self._delivery.was_asked) and not self._steps.is_busy:
@@ -669,9 +671,9 @@ class RunCoordinator:
         except Exception as error:  # noqa: BLE001 - the user's classes check their values, and may raise anything
             self._hold(f"The run's result or rejection cannot be stored: {error}")
             return
-        activity, last = Activity(), execution.last_step
-        if isinstance(ending, FunctionRejected):
-            activity = Activity(execution.last_label, attempt=int(last is not None and last.outcome is None))
+        activity = Activity()
+        if isinstance(ending, FunctionRejected) and (failed := execution.failed_at(ending.rejection)) is not None:
+            activity = Activity(storable(failed.label), attempt=int(failed.outcome is None))
         self._save(Phase.DONE, activity, **more)
 
     def _hold(self, why: str) -> None:

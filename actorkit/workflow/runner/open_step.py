@@ -72,6 +72,8 @@ class OpenStep:
     is_replayed: bool = False
     """True if the step was already pending when the run was replayed or woken, so it may have started before."""
     failed: int = 0
+    failed_us: int = 0
+    """The wall-clock time of the first failure, or 0."""
     interrupted: int = 0
     """The number of attempts that were cut off.
 
@@ -179,17 +181,25 @@ class OpenStep:
         self.progress = self.saved_progress = record.progress
         self.tickets, self.turn, self.is_alone = record.tickets, record.turn, record.is_alone
         self.is_exhausted, self.due_us = record.is_exhausted, record.due_us
+        self.failed_us = record.failed_us
+        if self.failed:
+            self.note_failure(record.error)  # Release 0.3.0 stores no time.
         if record.verdict and self.step.transaction is not None:
             self.verdict = record.verdict
             self.limit = None
         self.attempt = self.spent + 1
         self.is_recorded = self.interrupted > 0
 
+    def note_failure(self, error: str) -> None:
+        self.error = error
+        self.failed_us = self.failed_us or self.dispatcher.services.clock.wall_us()
+        self.dispatcher.notable[self] = None
+
     def record(self, *, running: bool) -> Attempts:
         """Return the record of the attempts so far, which the caller saves."""
         self.saved_progress = self.newest_progress
         rest = self.error, self.saved_progress, self.tickets, self.turn, self.is_alone, self.is_exhausted, self.due_us
-        return Attempts(self.step.key, self.failed, self.interrupted, running, *rest, self.verdict)
+        return Attempts(self.step.key, self.failed, self.interrupted, running, *rest, self.verdict, self.failed_us)
 
     @property
     def newest_progress(self) -> bytes:

@@ -251,8 +251,7 @@ class PooledStep(OpenStep):
             dispatcher.channels.ended(key, again=True)
             delay_s = 0.0
             if kind == "mismatch":
-                self.error = error
-                dispatcher.notable[self] = None
+                self.note_failure(error)
                 _log.warning(
                     "workflow.step_not_accepted", run=dispatcher.stream, step=key, worker=self._avoid, why=error
                 )

@@ -16,7 +16,7 @@ from actorkit.workflow.attempt.retries import Failure, step_failed
 from actorkit.workflow.attempt.work import FunctionCall, Step, Wait
 from actorkit.workflow.events import Attempts
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
-from actorkit.workflow.model.failures import EXHAUSTED
+from actorkit.workflow.model.failures import EXHAUSTED, FAILING_MIN_US
 from actorkit.workflow.model.identity import step_key
 from actorkit.workflow.model.messages import Activity
 from actorkit.workflow.model.outcomes import StepOutcome, rejection_as_stored
@@ -53,6 +53,7 @@ class StepDispatcher:
         "__weakref__",
         "_exhausted",
         "_resumed_at",
+        "_saved_failing_us",
         "blocked",
         "changed",
         "channels",
@@ -146,6 +147,8 @@ class StepDispatcher:
         """The number of steps that wait for an entity's reply, or that are followed on a pool."""
         self._exhausted: dict[OpenStep, None] = {}
         """The steps with ``hold=True`` that have used all their attempts."""
+        self._saved_failing_us = 0
+        """The ``Activity.failing_us`` for which ``save_failing`` last asked for a save, or -1 if that is unknown."""
         self.has_results = False
         self.running = 0
         self.flushes = 0
@@ -190,7 +193,8 @@ class StepDispatcher:
 
     def activity(self) -> Activity | None:
         """Describe the step that matters most to an operator; ``None`` if there is no step."""
-        pending = next(iter(self._exhausted or self.notable or self.open.values()), None)
+        failing = self._failing() if self.notable and not self._exhausted else None
+        pending = failing or next(iter(self._exhausted or self.notable or self.open.values()), None)
         if pending is None:
             return None
         step, why = pending.step, pending.why
@@ -200,9 +204,24 @@ class StepDispatcher:
             why = storable(f"{step.key} was abandoned, but keeps running because its compensation needs its result")
         elif step.is_abandoned:
             why = storable(f"{step.key} was abandoned and cancelled, and has not stopped yet")
+        label, progress = storable(step.label), pending.newest_progress
+        if failing is None:
+            return Activity(label, pending.attempt, pending.error, why, (), pending.failed, progress)
+        # An attempt that a worker has not accepted is not counted.
         return Activity(
-            storable(step.label), pending.attempt, pending.error, why, (), pending.failed, pending.newest_progress
+            label, pending.attempt, pending.error, why, (), pending.failed or 1, progress, pending.failed_us
         )
+
+    def _failing(self) -> OpenStep | None:
+        """Return a step that has failed for ``FAILING_MIN_US``, or that may do so while its run is passivated."""
+        now_us = self.services.clock.wall_us()
+        for pending in self.notable:
+            is_long = max(now_us, pending.due_us) - pending.failed_us >= FAILING_MIN_US
+            # After a single failure, a long attempt is no sign of trouble.
+            may_succeed = pending.failed == 1 and pending.timer is None
+            if pending.failed_us and (pending in self.queued or (is_long and not may_succeed)):
+                return pending
+        return None
 
     # ---------------------------------------------------------------------------------------- called by the coordinator
 
@@ -219,8 +238,10 @@ class StepDispatcher:
                 pending = self._enqueue(step)
                 pending.is_replayed = True
                 pending.restore(attempts.get(step.key), after_crash=after_crash)
-                if pending.failed:
+                if pending.failed_us:
                     self.notable[pending] = None
+                    # The run's row may still show this step as failing, or may have lost it in the wake-up.
+                    self._saved_failing_us = -1
 
     def add(self, steps: Iterable[Step[Any]]) -> None:
         """Queue steps that the workflow function has just requested. ``begin`` starts them."""
@@ -285,6 +306,14 @@ class StepDispatcher:
         for pending in self.open.values():
             pending.save_progress(now_s)
 
+    def save_failing(self) -> None:
+        """Ask for a save if a step has begun or ceased to count as failing, because operators should see that."""
+        failing = self._failing()
+        failing_us = 0 if failing is None else failing.failed_us
+        if failing_us != self._saved_failing_us:
+            self._saved_failing_us = failing_us
+            self.saver.is_wanted = True
+
     def lend_slots(self) -> None:
         """Give back the slots of the steps that wait for their attempt to be stored. They queue again after that."""
         if self.running:
@@ -314,6 +343,7 @@ class StepDispatcher:
         exhausted, self._exhausted = self._exhausted, {}
         for pending in reversed(exhausted):
             pending.failed, pending.interrupted, pending.is_exhausted = 0, 0, False
+            pending.failed_us = 0
             self.saver.add_attempts(pending.record(running=False))
             self.blocked.appendleft(pending)
         self.services.loop.call_soon(self.changed)
@@ -417,9 +447,9 @@ class StepDispatcher:
         if kind == "held" or (kind == "incurable" and (pending.limit is None or pending.holds)):
             self.hold(pending, f"{pending.step.key} has failed with an error that no retry can cure. {error}", error)
             return
-        pending.failed, pending.error = pending.failed + 1, error
+        pending.failed += 1
+        pending.note_failure(error)
         pending.is_recorded |= pending.limit is not None
-        self.notable[pending] = None
         if kind in ("final", "incurable") or (pending.limit is not None and pending.spent >= pending.limit):
             self.give_up(pending, is_final=kind == "final")
             return

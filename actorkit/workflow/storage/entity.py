@@ -77,7 +77,7 @@ from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.output import Cut
-from actorkit.workflow.storage.environment import RunAttributes, RunEnvironment, RunRow
+from actorkit.workflow.storage.environment import RunEnvironment, RunRow
 from actorkit.workflow.storage.progress_events import check_signals, has_cancel, store_progress
 from actorkit.workflow.storage.status import status_of
 from actorkit.workflow.storage.steering import require_steering
@@ -277,6 +277,8 @@ class RunEntity(
         self._wake_watchers()
         self._return_tickets(self.state.tickets + (() if live is None else live.tickets()))
         self._close_requests((), "was terminated")
+        if self.state.failing_us:
+            self._index(failing_us=0)
         self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True))
         current_decision().attach(RunRow(RunNote(self.state.phase, False, step, 0, storable(self.state.why))))
         listed = [f"{compensation} for {step}" for step, compensation in pending[:_LISTED_MAX]]
@@ -482,8 +484,8 @@ class RunEntity(
         if progress.consumed or state.signals:
             check_signals(state, progress)
         store_progress(state, progress, self.emit)
-        if progress.attributes is not None:
-            current_decision().attach(RunAttributes(state.attributes))
+        if progress.attributes is not None or now.failing_us != state.failing_us:
+            self._index(now.failing_us)
         if returned := progress.returned + (state.tickets if progress.phase == Phase.DONE else ()):
             # Sent with this commit, so a worker keeps a result until it is stored.
             self._return_tickets(returned)
@@ -527,6 +529,8 @@ class RunEntity(
             # Sent with this commit, so the wake-up cannot arrive before the run is stored as waiting.
             self._send(child, RunEntity.watch, self._entity.stream)
         why = f"waits for {', '.join(now.waiting_for)}" if is_waiting else state.why or now.why or now.error
+        if is_waiting and now.failing_us:
+            why = f"{now.error}; {why}"
         is_active = phase == Phase.RUNNING or (phase == Phase.HELD and not now.why.startswith(_NOT_RETRIED))
         current_decision().attach(RunRow(RunNote(phase, is_active, step, now.failures, storable(why))))
         return phase != progress.phase and phase == Phase.RUNNING

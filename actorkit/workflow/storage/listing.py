@@ -13,7 +13,7 @@ from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.journal.protocols import RunEntry, Store
 from actorkit.journal.reading.run_search import Condition, search_runs, with_attributes
 from actorkit.journal.records import AttributedRun, RunKey, RunSearch
-from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
+from actorkit.workflow.model.attributes import FAILING, FORK_OF, PARENT, without_links
 from actorkit.workflow.model.state import Phase
 
 PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.PAUSED, Phase.DONE, Phase.REFUSED, Phase.STUCK)
@@ -88,6 +88,8 @@ class RunFilter(msgspec.Struct, frozen=True, kw_only=True):
     """A value that the run has under any name, or as its parent or the origin of its fork."""
     parent: str | None = None
     fork_of: str | None = None
+    is_failing: bool = False
+    """Only runs that have a step that keeps failing."""
 
     @property
     def is_set(self) -> bool:
@@ -97,6 +99,8 @@ class RunFilter(msgspec.Struct, frozen=True, kw_only=True):
     def conditions(self) -> list[Condition]:
         """The names and values that the table of attributes must have."""
         pairs = (PARENT, self.parent), (FORK_OF, self.fork_of), *self.attributes.items(), (None, self.attribute_value)
+        if self.is_failing:
+            pairs = *pairs, (FAILING, FAILING)
         return [Condition(name, value) for name, value in pairs if value is not None]
 
 

@@ -185,6 +185,12 @@ class RunTransitions(PersistentActor[S, Any]):
         self.emit(began)
         self._wake()
 
+    def _index(self, failing_us: int) -> None:
+        """Store since when a step keeps failing, and update the index by which the run is found."""
+        if failing_us != self.state.failing_us:
+            self.emit(Progressed(0, b"", RULES, failing_us=failing_us))
+        current_decision().attach(RunAttributes(self.state.indexed_attributes))
+
     def _void_tickets(self) -> None:
         """Notify limits that the run's current history has ended. They then drop the run's permits and requests."""
         for observer, observed in self.state.observers.items():

@@ -1,0 +1,38 @@
+"""Finds the runs whose step keeps failing, by the mark that their entities keep in the index of attributes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from actorkit.journal.protocols import RunEntry, Store
+from actorkit.journal.reading.run_search import Condition, attribute_index, search_runs
+from actorkit.journal.records import RunSearch
+from actorkit.workflow.model.attributes import FAILING, FAILING_SINCE
+from actorkit.workflow.model.failures import FAILING_MIN_US
+from actorkit.workflow.model.state import Phase
+
+FAILING_MAX: Final = 1_000
+_PAGES_MAX: Final = 10
+
+
+async def failing_runs(store: Store, now_us: int) -> list[tuple[int, RunEntry]]:
+    """Return up to ``FAILING_MAX`` runs whose step has failed for a minute, each with the time of the first failure.
+
+    A journal without attributes has only the newest open runs checked, and their start stands in for that time.
+    """
+    until_us = now_us - FAILING_MIN_US
+    search = RunSearch(phases=(Phase.RUNNING, Phase.WAITING), before=(until_us + 1, ""))
+    if await attribute_index(store) is None:
+        newest = await search_runs(store, search, (), limit=FAILING_MAX)
+        return [(run.begun_us, run) for run, _ in newest if run.tries]
+    found: list[tuple[int, RunEntry]] = []
+    for _ in range(_PAGES_MAX):
+        page = await search_runs(store, search, [Condition(FAILING, FAILING)], limit=FAILING_MAX)
+        for run, attributes in page:
+            # A node of release 0.3.0 leaves the mark in place when the step succeeds.
+            if int(attributes[FAILING_SINCE]) <= until_us and (run.tries or run.phase == Phase.RUNNING):
+                found.append((int(attributes[FAILING_SINCE]), run))
+        if len(page) < FAILING_MAX or len(found) >= FAILING_MAX:
+            break
+        search = search._replace(before=(page[-1].entry.begun_us, page[-1].entry.stream))
+    return found[:FAILING_MAX]
