@@ -166,6 +166,8 @@ class GuardedProcess:
             self._loop.remove_reader(self._link.fileno())
             self._loop.remove_writer(self._link.fileno())
             lines = self._report.split()
+            if lines[2:]:
+                _log.warning("worker.processes_left", group=self.pid)
             self._died(_cause(int(lines[1])) if len(lines) > 1 else "has lost its guard process")
 
 

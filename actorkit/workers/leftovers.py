@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import ParamSpec, TypeVar
 
+from actorkit.workers.slot_guard import children_of
 from actorkit.workflow.attempt.scope import Attempt, current_attempt
 
 P = ParamSpec("P")
@@ -36,10 +37,12 @@ def has_new_threads(known: Collection[threading.Thread]) -> bool:
 
 
 def has_programs() -> bool:
-    """Return True if this process is not alone in its process group.
+    """Return True if this process has a child, has left an orphan to its guard, or is not alone in its group.
 
     POSIX cannot list a group. So the process moves to its guard's group for a moment, and sees if its own still exists.
     """
+    if children_of(os.getpid(), os.getppid()) - {os.getpid()}:
+        return True
     try:
         os.setpgid(0, os.getsid(0))
         try:

@@ -14,6 +14,7 @@ import threading
 import traceback
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from actorkit import logs
@@ -25,7 +26,7 @@ from actorkit.workers.leftovers import WatchedExecutor, has_new_threads, has_pro
 from actorkit.workers.local_attempt import LocalAttempt, step_names
 from actorkit.workers.progress_cells import ProgressCells
 from actorkit.workers.slot_imports import import_steps
-from actorkit.workers.slot_threads import SlotThreads
+from actorkit.workers.slot_threads import MainThread, SlotThreads
 from actorkit.workflow.attempt.dependencies import Dependencies, Dependency
 from actorkit.workflow.attempt.pools import AttemptEnd
 from actorkit.workflow.attempt.threads import StepThreads
@@ -58,13 +59,17 @@ def main() -> None:
         return
     slot = _Slot(setup, link, cells, overrides)
     link.send(messages.Loaded(steps))
+    slot.run()
+    _flush()
+
+
+def _or_exit(function: Callable[[], object]) -> None:
     try:
-        slot.loop.run_until_complete(slot.serve())
+        function()
     except BaseException as error:  # noqa: BLE001 - a regular exit would wait for the threads of steps
         traceback.print_exc()
         logs.drain()
         os._exit(error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1)
-    _flush()
 
 
 def _survive_signals() -> None:
@@ -146,7 +151,10 @@ class _Slot:
         self.clock: Clock = SystemClock()
         self.settings = setup.workflows
         threads = self.settings.threads_max + setup.slots.slots_per_process
-        self.threads = StepThreads(threads, SlotThreads(threads))
+        self._main_thread = MainThread(threads, self.loop, partial(_or_exit, self.loop.run_forever))
+        # In a shared process, a step would get the main thread only by chance.
+        is_shared = setup.slots.slots_per_process > 1
+        self.threads = StepThreads(threads, SlotThreads(threads) if is_shared else self._main_thread)
         self.executor = WatchedExecutor(threads)
         self.dependencies = Dependencies(overrides, self.threads, self.settings.open_timeout_s)
         self.begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]] = lambda _, call: call.begin()
@@ -155,8 +163,17 @@ class _Slot:
         """The threads of the imports. A library's pool may reuse any later one for a step's work."""
         self._closing = asyncio.Event()
 
-    async def serve(self) -> None:
-        asyncio.set_event_loop(self.loop)
+    def run(self) -> None:
+        """Run the loop and the calls for the main thread, until the worker closes the slot."""
+        asyncio.set_event_loop(None)  # A ``def`` step must not find a loop that runs in another thread.
+        serving = self.loop.create_task(self._serve())
+        serving.add_done_callback(lambda _: self.loop.stop())
+        while not serving.done():
+            _or_exit(self.loop.run_forever)
+            self._main_thread.make_call()
+        _or_exit(serving.result)
+
+    async def _serve(self) -> None:
         self.loop.set_default_executor(self.executor)
         self.loop.add_reader(self.link.socket, self._read)
         await self._closing.wait()

@@ -6,6 +6,8 @@ always exits with status 1.
 
 from __future__ import annotations
 
+import asyncio
+import signal
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
@@ -58,3 +60,43 @@ class SlotThreads(Executor):
             future.set_exception(error)
         else:
             future.set_result(result)
+
+
+class MainThread(SlotThreads):
+    """Makes a call in the main thread if that is free, because signal handlers and some libraries need it.
+
+    ``async`` steps may need it too. So the event loop moves to another thread only for the duration of the call.
+    """
+
+    def __init__(self, threads_max: int, loop: asyncio.AbstractEventLoop, run_loop: Callable[[], None]) -> None:
+        super().__init__(threads_max)
+        self._loop = loop
+        self._run_loop = run_loop
+        self._call: _Call | None = None
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        if self._call is not None or threading.current_thread() is not threading.main_thread():
+            return super().submit(fn, *args, **kwargs)
+        future: Future[T] = Future()
+        self._call = future, partial(self._without_loop, partial(fn, *args, **kwargs))
+        self._loop.stop()
+        return future
+
+    def make_call(self) -> None:
+        """Make the call for which the loop has stopped, if there is one."""
+        if self._call is not None:
+            self._run(*self._call)
+            self._call = None
+
+    def _without_loop(self, function: Callable[[], object]) -> object:
+        has_moved = threading.Event()
+        self._loop.call_soon(has_moved.set)
+        thread = threading.Thread(target=self._run_loop, name="actorkit-slot-loop")
+        thread.start()
+        has_moved.wait()
+        try:
+            return function()
+        finally:
+            signal.alarm(0)  # A forgotten alarm would hit the next step.
+            self._loop.call_soon_threadsafe(self._loop.stop)
+            thread.join()

@@ -5,6 +5,7 @@ import ctypes
 import multiprocessing
 import os
 import resource
+import signal
 import subprocess
 import sys
 import threading
@@ -178,3 +179,45 @@ def slot_multiprocessing(method: str) -> list[int]:
 def slot_inherited() -> str:
     program = "import os; print([fd for fd in range(3, 2000) if os.path.exists(fd)], end='')"
     return sys.stdin.read() + subprocess.check_output([sys.executable, "-Sc", program], close_fds=False, text=True)
+
+
+@dependency
+def opening_thread():
+    return threading.get_ident()
+
+
+@step(on=pool)
+def slot_sets_an_alarm(seconds: float, opened_in: int = inject(opening_thread)) -> str:
+    def expire(*_):
+        raise TimeoutError
+
+    assert opened_in == threading.get_ident()
+    asyncio.run(asyncio.sleep(0))
+    signal.signal(signal.SIGALRM, expire)
+    publish("the loop still runs")
+    with suppress(TimeoutError):
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+        if seconds > 1:
+            return "forgot the alarm"
+        time.sleep(600)
+    return "gave up"
+
+
+@step(on=pool)
+async def slot_reads_the_alarm() -> float:
+    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    return signal.getitimer(signal.ITIMER_REAL)[0]
+
+
+@step(on=pool)
+def slot_starts_a_session(is_orphan: bool, ending: str) -> None:
+    script = "sleep 600 & echo $!" if is_orphan else "sleep 600 & echo $!; wait"
+    leaked.append(subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE, start_new_session=True))
+    pid = int(leaked[-1].stdout.readline())
+    if is_orphan:
+        leaked[-1].wait()
+    progress([pid])
+    if ending == "crash":
+        os._exit(1)
+    while ending == "ignores" or not step_cancelled():
+        time.sleep(0.01)

@@ -234,3 +234,30 @@ async def test_tracing_django_hooks_overrides_and_sealed_values_work(capfd):
     printed = capfd.readouterr().out
     assert "selected (42,)" in printed
     assert "step slot_unseals" in printed
+
+
+async def test_def_and_async_steps_get_the_main_thread_and_leave_no_alarm_behind():
+    async with processes() as slots:
+        assert await Watched(slots, steps.slot_sets_an_alarm, 0.05).result() == "gave up"
+        assert await Watched(slots, steps.slot_sets_an_alarm, 600).result() == "forgot the alarm"
+        assert await Watched(slots, steps.slot_reads_the_alarm).result() == 0
+
+
+async def test_a_signal_handler_in_a_shared_process_fails_with_the_remedy():
+    async with processes(2, slots_per_process=2) as slots:
+        assert "one slot per process" in (await Watched(slots, steps.slot_sets_an_alarm, 0.05).end).error
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux lets a process adopt orphans")
+@pytest.mark.parametrize(
+    ("is_orphan", "ending"), [(False, "polls"), (True, "polls"), (False, "ignores"), (True, "crash")]
+)
+async def test_a_program_that_leaves_the_process_group_dies_with_its_step(is_orphan, ending):
+    async with processes(kill_after_s=0.05 if ending == "ignores" else 600) as slots:
+        attempt = Watched(slots, steps.slot_starts_a_session, is_orphan, ending)
+        pids = await attempt.pids()
+        if ending == "crash":
+            assert (await attempt.end).kind == "crashed"
+        else:
+            assert await attempt.stopped()
+        assert are_dead(pids)

@@ -97,6 +97,10 @@ def _call(function: Callable[[], T]) -> T:
     except StopIteration as error:
         # An asyncio future cannot hold this error, and its waiter would hang.
         raise RuntimeError("the function raised StopIteration") from error
+    except ValueError as error:
+        if str(error).startswith("signal only works in main thread"):
+            raise ValueError(f"{error}. Run the step on=Workers(...), with one slot per process.") from error
+        raise
 
 
 def _on_loop(loop: asyncio.AbstractEventLoop, process: object, function: Callable[..., object], *args: object) -> None:
