@@ -7,6 +7,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from actorkit.errors import ConfigurationError
+from actorkit.projection import postgres_names
 from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
 from actorkit.projection.names import folded, quoted, versioned_name
 from actorkit.projection.views import drop_views, owners, show
@@ -48,6 +49,8 @@ def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str
     for table, sharer in tables.items():
         if not sharer:
             db.exec_driver_sql(f"DROP TABLE IF EXISTS {quoted(table)}")
+    if db.dialect.name == "postgresql":
+        postgres_names.drop(db, name, version)
     for each in (CURSOR, LETTER, STATE):
         db.execute(sa.delete(each).where(*rows_of(each, state)))
     return sorted(set(tables.values()) - {""})

@@ -15,6 +15,7 @@ import structlog
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
+from actorkit.projection import postgres_names
 from actorkit.projection.json_columns import decoded
 from actorkit.projection.kept import STATE, Followed, exclusive
 from actorkit.projection.names import folded, quoted
@@ -69,6 +70,15 @@ async def prepare(store: Store, progress: Progress, output: Output) -> None:
 
     Raises ``ConfigurationError`` if a name is taken, or if a table exists with other columns.
     """
+    await _create_missing(store, progress, output)
+    tables = output.tables.values()
+    async with progress.engine.connect() as db:
+        names = await db.run_sync(postgres_names.renamed, tables, output.name, output.version)
+    if names:
+        postgres_names.translate(progress.engine.sync_engine, tables, output.name, names)
+
+
+async def _create_missing(store: Store, progress: Progress, output: Output) -> None:
     # Read first, because a write may wait a long time for SQLite's lock.
     async with progress.engine.connect() as db:
         try:
@@ -82,7 +92,7 @@ async def prepare(store: Store, progress: Progress, output: Output) -> None:
         plan = await db.run_sync(_plan, output, journal_id(store))
         if plan.is_new and skips_history:
             await progress.add(db, heads)
-        await db.run_sync(_carry_out, plan, progress)
+        await db.run_sync(_carry_out, plan, progress, output)
 
 
 def json_columns_of(db: sa.Connection, table: str, convertible: Mapping[str, str]) -> dict[str, str]:
@@ -110,7 +120,10 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
             _check_columns(db, output, table, json_columns)
             indexes += _missing_indexes(db, output, table, json_columns)
     tables = [table for table in output.tables.values() if table.name not in existing]
-    _check_free(db, output, [*(name for table in tables for name in _index_names(db, table)), *_names(indexes)])
+    wanted = _names([*indexes, *(index for table in tables for index in table.indexes)])
+    if all(each is row for each in versions):
+        wanted += [name for table in tables for name in _key_names(db, table)]
+    _check_free(db, output, wanted)
     if row is None:
         followed = str(Followed(journal, excludes_old=output.excludes_old))
         state: dict[str, Any] = {
@@ -129,9 +142,10 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
     return _Plan(False, tables, indexes, changes, row.shown and bool(added), converts)
 
 
-def _carry_out(db: sa.Connection, plan: _Plan, progress: Progress) -> None:
-    for table in plan.tables:
-        table.metadata.create_all(db, [table])
+def _carry_out(db: sa.Connection, plan: _Plan, progress: Progress, output: Output) -> None:
+    existing = [table for table in output.tables.values() if table not in plan.tables]
+    is_alone = db.scalar(sa.select(STATE.c.name).where(STATE.c.name == output.name, ~progress.mine(STATE))) is None
+    postgres_names.create(db, plan.tables, existing, output.name, output.version, is_alone=is_alone)
     for index in plan.indexes:
         index.create(db)
     if plan.is_new:
@@ -217,11 +231,10 @@ def _names(indexes: Collection[sa.Index]) -> list[str]:
     return [str(index.name) for index in indexes]
 
 
-def _index_names(db: sa.Connection, table: sa.Table) -> list[str]:
+def _key_names(db: sa.Connection, table: sa.Table) -> list[str]:
     """On PostgreSQL, a named key or unique constraint creates an index of that name."""
-    keys = [each for each in table.constraints if isinstance(each, sa.PrimaryKeyConstraint | sa.UniqueConstraint)]
-    named = [each.name for each in keys if isinstance(each.name, str) and db.dialect.name == "postgresql"]
-    return [*_names(table.indexes), *named]
+    keys = [each for each in table.constraints if isinstance(each, postgres_names.KEYS)]
+    return [each.name for each in keys if isinstance(each.name, str) and db.dialect.name == "postgresql"]
 
 
 def _stored_columns(db: sa.Connection, table: str) -> dict[str, _Column]:
@@ -231,9 +244,12 @@ def _stored_columns(db: sa.Connection, table: str) -> dict[str, _Column]:
 
 def _check_columns(db: sa.Connection, output: Output, table: sa.Table, json_columns: Collection[str]) -> None:
     stored = _stored_columns(db, table.name)
+    renamed = postgres_names.renamed(db, [table], output.name, output.version)
     changes = [f"{name} was removed" for name in stored if name not in {column.name for column in table.columns}]
     for column in table.columns:
         found, declared = stored.get(column.name), column.type.compile(db.dialect).partition(" COLLATE ")[0]
+        base = declared.partition("[")[0]
+        declared = declared.replace(base, renamed.get(base, base), 1)
         if found is None:
             changes.append(f"{column.name} was added")
         elif not _is_same_type(db, found.type, declared):

@@ -19,6 +19,15 @@ def versioned_name(dialect: str, name: str, version: int) -> str:
     return _shortened(name, f"_{_hash([name])}_{version}")
 
 
+def own_name(name: str, projection: str, version: int) -> str:
+    """Returns a version's name for a key, sequence or type whose declared name is taken."""
+    return _shortened(name, f"_{_hash([name])[:6]}{own_suffix(projection, version)}")
+
+
+def own_suffix(projection: str, version: int) -> str:
+    return f"{_hash([projection])}_{version}"
+
+
 def index_name(table: str, columns: Sequence[str]) -> str:
     """The hash keeps an index on ``a_b`` apart from one on ``a`` and ``b``."""
     return _shortened("_".join((table, *columns)), f"_{_hash([table, *columns])}")

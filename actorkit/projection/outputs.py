@@ -21,8 +21,10 @@ from actorkit.journal.protocols import Recorded
 from actorkit.projection.columns import Columns, is_text
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.fold import fold
+from actorkit.projection.isolation import Isolation
 from actorkit.projection.kept import KEEPS_ROWS, STATE, is_passing
 from actorkit.projection.names import quoted
+from actorkit.projection.postgres_names import RUNNING
 from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
 from actorkit.projection.row_store import RowStore
 from actorkit.projection.settings import ProjectionSettings
@@ -244,19 +246,35 @@ class _Statements(Output):
         assert db is not None
         # All nodes may change the same rows, in any order: one after the other, they cannot wait for each other.
         mine = STATE.c.name == self.name, STATE.c.version == self.version
-        await db.execute(sa.select(STATE.c.state).where(*mine).with_for_update())
+        # The lock also delays a switch to another version until the commit.
+        is_shown = await db.scalar(sa.select(STATE.c.shown).where(*mine).with_for_update())
+        if not records:
+            return {}
+        await db.execution_options(**{RUNNING: self.name})
+        if is_shown:
+            return await self._take(db, records, None)
+        isolation = await db.run_sync(Isolation, self.name, self.version, self.tables)
+        failures = await self._take(db, records, isolation)
+        await db.run_sync(isolation.end)
+        return failures
+
+    async def _take(
+        self, db: AsyncConnection, records: Sequence[Recorded], isolation: Isolation | None
+    ) -> dict[str, FailedEvent]:
         failures: dict[str, FailedEvent] = {}
-        if not records or await self._try(db, records) is None:
+        if await self._try(db, records, isolation) is None:
             return failures
         for _, group in groupby(records, lambda record: (self.ordered and transaction_id(record)) or object()):
             together = list(group)
-            if together[0].stream not in failures and (failure := await self._try(db, together)) is not None:
+            if together[0].stream not in failures and (failure := await self._try(db, together, isolation)) is not None:
                 failures[failure.record.stream] = failure
                 if self.ordered:
                     break
         return failures
 
-    async def _try(self, db: AsyncConnection, records: Sequence[Recorded]) -> FailedEvent | None:
+    async def _try(
+        self, db: AsyncConnection, records: Sequence[Recorded], isolation: Isolation | None
+    ) -> FailedEvent | None:
         """Handles all of these events or none. A deferred constraint that fails counts against the last one."""
         record = records[0]
 
@@ -266,6 +284,8 @@ class _Statements(Output):
                 if (found := self.sources.read(record)) is not None:
                     function, arguments = found
                     await _called(function(self._projection, *arguments, db))
+            if isolation is not None:
+                await db.run_sync(isolation.check)
 
         error = await _failure_of(db, self.tables.values(), handle)
         return None if error is None else FailedEvent(record, error)

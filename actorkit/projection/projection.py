@@ -33,7 +33,9 @@ class Projection:
     together. A handler must not commit, or have effects outside the database.
 
     Tables that are class attributes are created with the version in their name (`customer_1`), and exposed through a
-    view (`customer`). Events of one entity arrive in order. Events of different entities arrive in any order.
+    view (`customer`). A handler cannot write into the version that readers see while its own is being built.
+
+    Events of one entity arrive in order. Events of different entities arrive in any order.
 
     The class definition takes these keywords, as in `class Spending(Projection, version=2)`:
 
