@@ -10,9 +10,10 @@ one function in `checks`. A failure prints its sequence; SYSTEM_PATIENCE_S=2 mak
 | `outside` | the clock and the services around the shop, which no restore takes back |
 | `model` | what the shop must do, in plain Python |
 | `deployment`, `databases` | the real nodes, workers, projections, command line and databases |
+| `crashes` | ends a node without a hand-off, or a background task |
 | `operations` | what customers and operators do, each to the deployment and to the model |
 | `checks` | what must hold after every operation |
-| `machine` | runs operations and checks, as a fixed sequence or as a Hypothesis state machine |
+| `machine` | runs operations and checks, as a fixed or a generated sequence |
 """
 
 import pytest

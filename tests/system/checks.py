@@ -94,11 +94,11 @@ async def runs_are_where_they_should_be(model: Model, real: Deployment) -> None:
 def _phase_shown(model: Model, name: str, phase: str) -> str:
     """A parent or a queued job counts as running until it is passivated.
 
-    A run of a paused workflow counts as waiting until something wakes it.
+    A run of a paused workflow counts as waiting or held until something wakes it.
     """
     run = model.journal.runs.get(name)
     if run is not None and run.workflow == app.REPAIR and model.journal.repairs_are_paused and not run.is_paused:
-        phase = "waiting" if phase == "paused" else phase
+        phase = run.phase if phase == "paused" and run.is_open else phase
     return "waiting" if phase == "running" and run is not None and run.stage in ("child", "engraver") else phase
 
 
@@ -122,7 +122,7 @@ async def open_requests_are_stored(model: Model, real: Deployment) -> None:
 
 @eventually
 async def steps_are_attempted_only_when_due(model: Model, real: Deployment) -> None:
-    assert real.outside.supplier_calls == model.supplier_calls
+    assert model.supplier_calls <= real.outside.supplier_calls <= model.supplier_calls + model.interrupted
     assert list(await paused_workflows(real.node.system.store)) == [app.REPAIR] * model.journal.repairs_are_paused
 
 
@@ -212,6 +212,13 @@ async def each_effect_happens_once(model: Model, real: Deployment) -> None:
     keys = real.outside.keys
     assert {what: len(each) for what, each in keys.items()} == dict(Counter(what for what, _ in model.effects))
     assert len(set().union(*keys.values())) == len(model.effects), "Different actions share a step key."
+
+
+@check
+async def only_a_crash_repeats_an_attempt(model: Model, real: Deployment) -> None:
+    await steps_are_attempted_only_when_due(model, real)
+    model.supplier_calls = real.outside.supplier_calls.copy()
+    model.interrupted.clear()
 
 
 @check

@@ -7,9 +7,12 @@ import json
 import os
 import sqlite3
 import subprocess
+import threading
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Future
 from contextlib import asynccontextmanager, closing
+from contextvars import copy_context
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -39,10 +42,25 @@ class Output(NamedTuple):
         return json.loads(self.stdout)
 
 
+async def _in_thread(function: Callable[[], Any]) -> Any:
+    """Unlike `asyncio.to_thread`, this uses a daemon thread. A call that hangs then lets the process exit."""
+    future: Future[Any] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            future.set_exception(error)
+
+    threading.Thread(target=copy_context().run, args=[run], daemon=True).start()
+    return await asyncio.wrap_future(future)
+
+
 async def cli(*words: object, may_fail: bool = False) -> Output:
     """Runs the command line in a thread, which takes a fiftieth of the time of a new process."""
     arguments = [str(word) for word in words]
-    result = await asyncio.to_thread(CliRunner().invoke, main, arguments, catch_exceptions=False)
+    result = await _in_thread(lambda: CliRunner().invoke(main, arguments, catch_exceptions=False))
     logs.configure(level="WARNING")  # the command has sent the log to its own stream
     assert may_fail or result.exit_code == 0, f"actorkit {' '.join(arguments)}: {result.output}"
     return Output(result.exit_code, result.stdout, result.output)
@@ -130,7 +148,9 @@ class Postgres:
 
     async def _tool(self, name: str, *arguments: str) -> None:
         command = [self._server.programs / name, f"--dbname={self._plain_url}", *arguments]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+        done = await _in_thread(
+            lambda: subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
+        )
         assert done.returncode == 0, done.stderr
 
 

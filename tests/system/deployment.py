@@ -6,7 +6,7 @@ import asyncio
 import shutil
 import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import cache, partial
 from importlib.util import module_from_spec, spec_from_file_location
@@ -33,7 +33,9 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 from tests.system import application as app
+from tests.system.crashes import Fuse, Network, cut_off
 from tests.system.databases import Database, Partitioned, Postgres, Sqlite
 from tests.system.outside import Outside, SkippingClock
 
@@ -42,13 +44,18 @@ SHARDS = 3
 """Each shopper has a shard of its own."""
 POLL_S = 0.05
 _LEASE_S = 120.0
-_SETTINGS = SystemSettings(
-    # No load on the machine may end a lease or a call. Only polling notices that the clock has skipped.
-    cluster=ClusterSettings(lease_s=_LEASE_S, announce_s=_LEASE_S / 10, patience_s=_LEASE_S),
-    persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=7),
-    sharding=ShardingSettings(due_poll_s=POLL_S, acquire_retry_s=0.02, acquire_timeout_s=60, redelivery_first_s=0.05),
-    workflows=WorkflowSettings(linger_s=0.02),
-)
+
+
+def _settings() -> SystemSettings:
+    """No load on the machine may end a lease or a call. Only polling notices that the clock has skipped."""
+    return SystemSettings(
+        cluster=ClusterSettings(lease_s=_LEASE_S, announce_s=_LEASE_S / 10, patience_s=_LEASE_S),
+        persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=7),
+        sharding=ShardingSettings(
+            due_poll_s=POLL_S, acquire_retry_s=0.02, acquire_timeout_s=60, redelivery_first_s=0.05
+        ),
+        workflows=WorkflowSettings(linger_s=0.02),
+    )
 
 
 @cache
@@ -66,6 +73,7 @@ def _load(release: int) -> Any:
 @dataclass
 class Node:
     system: ActorSystem
+    network: Network
     release: Any
     receipts: Any
     projections: Projections | None = None
@@ -104,6 +112,7 @@ class Deployment:
         self._server = server
         self._numbers = count()
         self._turn = 0
+        self._gateway: Node | None = None
         self.journal = self.new_journal(on_postgres=server is not None, partitions=partitions)
         self.reports = Postgres(server, whole_database=True) if server else Sqlite(directory / "reports.db")
         self.books = create_async_engine((self.reports if server else Sqlite(directory / "books.db")).engine_url)
@@ -136,7 +145,7 @@ class Deployment:
     @property
     def node(self) -> Node:
         """The node that takes the calls of the current operation."""
-        return self.nodes[self._turn % len(self.nodes)]
+        return self._gateway or self.nodes[self._turn % len(self.nodes)]
 
     def next_node(self) -> None:
         self._turn += 1
@@ -148,16 +157,15 @@ class Deployment:
         await self.add_node()
 
     async def close(self) -> None:
-        try:
-            while self.nodes:
-                await self.nodes.pop().stop()
-        finally:
-            await self.vault.stop()
-            await self.books.dispose()
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self.books.dispose)
+            stack.push_async_callback(self.vault.stop)
+            for node in self.nodes:
+                stack.push_async_callback(node.stop)
 
-    async def add_node(self, *, outwait_members: bool = False) -> None:
-        """`outwait_members` skips the leases of the members that a backup lists."""
+    async def _start_node(self, *, owns: bool) -> Node:
         release = _load(self.release)
+        network = Network()
         system = ActorSystem(
             self.journal.url,
             shards=SHARDS,
@@ -169,23 +177,39 @@ class Deployment:
             ],
             listen="127.0.0.1:0",
             operations="",
-            settings=_SETTINGS,
+            owns=owns,
+            transport=network,
+            settings=_settings(),
             clock=self.clock,
             on_fatal=self.outside.failures.append,
         )
         await system.start()
-        self.nodes.append(node := Node(system, release, app.Receipts(self.outside)))
         # Retention is an operation here, so its own timer must not start a pass.
         await system.retention.close()
-        served = asyncio.ensure_future(system.served())
+        return Node(system, network, release, app.Receipts(self.outside))
+
+    async def add_node(self, *, outwait_members: bool = False) -> None:
+        """`outwait_members` skips the leases of the members that a backup lists, or that have crashed."""
+        node = await self._start_node(owns=True)
+        self.nodes.append(node)
+        served = asyncio.ensure_future(node.system.served())
         while outwait_members and not (await asyncio.wait([served], timeout=0.1))[0]:
-            self.clock.lease_skipped_s += _LEASE_S / 3
-            system.clustering.cluster.look()
+            await self._skip_third_of_lease()
         await served
         if self.has_workers:
             await self.start_workers()
         if self.has_projections:
             await self._open_projections(node)
+
+    async def _skip_third_of_lease(self) -> None:
+        """Waits for a heartbeat of each running node, whose lease must not end."""
+        self.clock.lease_skipped_s += _LEASE_S / 3
+        for node in filter(None, [*self.nodes, self._gateway]):
+            cluster = node.system.clustering.cluster
+            has_beaten = asyncio.Event()
+            cluster.on_heartbeat.append(has_beaten.set)
+            cluster.look()
+            await until(has_beaten.is_set, "a heartbeat")
 
     async def start_workers(self) -> None:
         """From now on each node has a worker. Sequences without pooled steps do not pay for them."""
@@ -249,6 +273,45 @@ class Deployment:
                 yield is_paused
             finally:
                 is_over.set()
+
+    @asynccontextmanager
+    async def crashing(self, commit: int, *, is_stored: bool) -> AsyncIterator[None]:
+        """Kills the node that makes the block's `commit`-th commit, or else the oldest one, and starts another.
+
+        The block's calls go through a node without shards, which outlives the crash as a web server would.
+        """
+        fuse = Fuse(commit, is_stored=is_stored)
+        self._gateway = gateway = await self._start_node(owns=False)
+        try:
+            await gateway.system.served()
+            with pytest.MonkeyPatch.context() as patch:
+                for system in (node.system for node in self.nodes):
+                    patch.setattr(system.store, "append", partial(fuse.append, system, system.store.append))
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(self._replace_victim(fuse))
+                    yield
+                    commits = -1
+                    while commits < fuse.commits < commit:
+                        commits = fuse.commits
+                        await asyncio.sleep(3 * POLL_S)  # any point of the work is a right one to crash at
+                    if fuse.commits < commit:
+                        fuse.victim.set_result(self.nodes[0].system)
+        finally:
+            self._gateway = None
+            await gateway.stop()
+
+    async def _replace_victim(self, fuse: Fuse) -> None:
+        system = await fuse.victim
+        (node,) = [each for each in self.nodes if each.system is system]
+        self.nodes.remove(node)
+        try:
+            await cut_off(system, node.network)
+        finally:
+            fuse.has_died.set()
+            await node.stop()
+        await self.add_node(outwait_members=True)
+        while any(each.node == system.node for other in self.nodes for each in other.system.members):
+            await self._skip_third_of_lease()
 
     async def probe_partitions(self) -> None:
         """Ends the probes that began during an outage. One could otherwise report it after the checks have begun."""

@@ -1,4 +1,4 @@
-"""Runs operations, and all checks after each: as a fixed sequence, or as a Hypothesis state machine."""
+"""Runs operations, and all checks after each: as a fixed or a generated sequence. Each wait has a bound."""
 
 from __future__ import annotations
 
@@ -6,25 +6,27 @@ import asyncio
 import os
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import wraps
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
 
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, rule
-
 import actorkit
 from actorkit import logs
+from tests.support.hangs import awaited_lines
 from tests.support.postgres import PostgresServer
 from tests.system.deployment import Deployment
 from tests.system.model import Model
 
 PATIENCE_S = float(os.environ.get("SYSTEM_PATIENCE_S", "60"))
 """How long the deployment may take to agree with the model. Only a failing test waits this long."""
-_OPERATION_MAX_S = 300.0
+STEP_MAX_S = 300.0
+"""The time limit of an operation together with its checks."""
+_CLOSE_MAX_S = 40.0
+_CANCEL_MAX_S = 5.0
 
 Check = Callable[[Model, Deployment], Awaitable[None]]
 Choices = Sequence[Any] | Callable[[Model], Sequence[Any]]
@@ -71,6 +73,7 @@ def operation(
         when: Whether the operation is possible now.
         weight: How often the search picks it, in relation to others.
         choices: The values for each further parameter, in their order: a list, or a function of the model.
+            A value that is an operation gets its own arguments drawn, and is passed as a `Step`.
     """
 
     def declare(function: Callable[..., Awaitable[None]]) -> Operation:
@@ -108,9 +111,8 @@ async def perform(step: Step, model: Model, real: Deployment) -> None:
     assert step.operation.when(model), f"{step} is not possible here"
     model.requests += 1
     real.next_node()
-    async with asyncio.timeout(_OPERATION_MAX_S):
-        with actorkit.context(request=model.request):
-            await step.operation.function(model, real, *step.arguments)
+    with actorkit.context(request=model.request):
+        await step.operation.function(model, real, *step.arguments)
     await agree(model, real)
 
 
@@ -124,72 +126,63 @@ async def agree(model: Model, real: Deployment) -> None:
 
 @dataclass
 class Trial:
-    """One model and one deployment, from empty databases on."""
+    """One model and one deployment, from empty databases on.
+
+    It does not use `asyncio.run` or `asyncio.timeout`, which wait for ever for a task that ignores its cancellation.
+    """
 
     server: PostgresServer | None
     partitions: int
     steps: list[Step] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        logs.configure(level="WARNING")
-        self._directory = tempfile.TemporaryDirectory(prefix="actorkit-system-")
-        self._runner = asyncio.Runner()
         self.model = Model(self.partitions, has_server=self.server is not None)
-        self.real = Deployment(Path(self._directory.name), self.server, self.partitions)
-        self._run(self.real.open())
 
-    def perform(self, step: Step) -> None:
-        self.steps.append(step)
-        self._run(perform(step, self.model, self.real))
+    def run(self, steps: Iterable[Step]) -> None:
+        logs.configure(level="WARNING")
+        with ExitStack() as stack:
+            directory = tempfile.TemporaryDirectory(prefix="actorkit-system-", ignore_cleanup_errors=True)
+            real = Deployment(Path(stack.enter_context(directory)), self.server, self.partitions)
+            self._loop = asyncio.new_event_loop()
+            stack.callback(self._loop.close)
+            stack.callback(lambda: self._run(self._loop.shutdown_asyncgens(), _CANCEL_MAX_S))
+            stack.callback(lambda: self._cancel(asyncio.all_tasks(self._loop)))
+            stack.callback(lambda: self._run(real.close(), _CLOSE_MAX_S))
+            self._run(real.open(), STEP_MAX_S)
+            for step in steps:
+                self.steps.append(step)
+                self._run(perform(step, self.model, real), STEP_MAX_S)
 
-    def close(self) -> None:
-        with self._directory, self._runner:
-            self._run(self.real.close())
-
-    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+    def _run(self, work: Coroutine[Any, Any, None], limit_s: float) -> None:
+        task = self._loop.create_task(work)
         try:
-            self._runner.run(work)
-        except Exception as error:
+            self._loop.run_until_complete(asyncio.wait([task], timeout=limit_s))
+            if not task.done():
+                raise TimeoutError("\n".join([f"No end within {limit_s:g} s. It waits at:", *awaited_lines(task)]))
+            task.result()
+        except BaseException as error:
             error.add_note(f"To repeat this, add to test_sequences.py: {self.steps}")
+            self._cancel({task})
             raise
+
+    def _cancel(self, tasks: set[asyncio.Task[Any]]) -> None:
+        if cancelled := [task for task in tasks if task.cancel()]:
+            self._loop.run_until_complete(asyncio.wait(cancelled, timeout=_CANCEL_MAX_S))
+
+    def generate(self, seed: int) -> Iterator[Step]:
+        """Yields possible steps without end. Operations that have not occurred yet are more likely."""
+        random = Random(seed)
+
+        def draw(operation: Operation) -> Step:
+            values = [random.choice(each) for each in operation.options(self.model)]
+            return operation(*(draw(each) if isinstance(each, Operation) else each for each in values))
+
+        while True:
+            used = {step.operation for step in self.steps}
+            possible = [each for each in OPERATIONS if each.is_possible(self.model)]
+            weights = [each.weight + 2 * (each not in used) for each in possible]
+            yield draw(random.choices(possible, weights)[0])
 
 
 def run_sequence(steps: Iterable[Step], server: PostgresServer | None, partitions: int = 1) -> None:
-    trial = Trial(server, partitions)
-    try:
-        for step in steps:
-            trial.perform(step)
-    finally:
-        trial.close()
-
-
-def state_machine(server: PostgresServer | None, seed: int, partitions: int) -> type[RuleBasedStateMachine]:
-    """Returns a machine whose one rule draws a possible operation and its arguments.
-
-    A step takes a tenth of a second, so there are few examples. Hypothesis would spend them on repeating the first
-    choice, and on variants of one sequence. So the choices are shuffled, by the seed and the steps so far, and
-    operations that have not occurred yet are more likely.
-    """
-
-    class Shop(RuleBasedStateMachine):
-        def __init__(self) -> None:
-            super().__init__()
-            self.trial = Trial(server, partitions)
-
-        @rule(data=st.data())
-        def step(self, data: st.DataObject) -> None:
-            model, steps = self.trial.model, self.trial.steps
-            random, used = Random(f"{seed} {steps}"), [step.operation for step in steps]
-
-            def draw(choices: Sequence[Any]) -> Any:
-                return data.draw(st.sampled_from(random.sample(choices, len(choices))))
-
-            possible = {repr(each): each for each in OPERATIONS if each.is_possible(model)}
-            weights = {name: each.weight + 2 * (each not in used) for name, each in possible.items()}
-            chosen = possible[draw([name for name, weight in weights.items() for _ in range(weight)])]
-            self.trial.perform(chosen(*map(draw, chosen.options(model))))
-
-        def teardown(self) -> None:
-            self.trial.close()
-
-    return Shop
+    Trial(server, partitions).run(steps)

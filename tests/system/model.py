@@ -177,6 +177,8 @@ class Model:
         self.engraver_is_on = False
         self.supplier_is_down = False
         self.supplier_calls: Counter[str] = Counter()
+        self.interrupted: Counter[str] = Counter()
+        """The calls to the supplier that a crash in the current operation may have made happen twice."""
         self.bills: set[tuple[str, int]] = set()
         """The id and incarnation of each repair that has a row in the shop's own table."""
         self.last_question: Question | None = None

@@ -14,9 +14,10 @@ from actorkit.journal.archive import archive_journal
 from tests.support.waiting import until
 from tests.system import application as app
 from tests.system import checks
+from tests.system.crashes import crash_tasks
 from tests.system.databases import Database, Partitioned, Sqlite, cli
 from tests.system.deployment import POLL_S, Deployment
-from tests.system.machine import PATIENCE_S, agree, operation, perform
+from tests.system.machine import PATIENCE_S, Operation, Step, agree, operation, perform
 from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, Model, Payment, Question, Run
 
 SHOPPERS = ["ann", "bob", "cyd"]
@@ -550,6 +551,32 @@ async def partition_outage(model: Model, real: Deployment, partition: int, meanw
             await pass_time.function(model, real, 37)
             await asyncio.sleep(4 * POLL_S)  # any point of the work is a right one for the partition to return
     await real.probe_partitions()
+
+
+def _work_to_crash(model: Model) -> list[Operation]:
+    work = [deposit, transfer, pay, pay, check_out, buy, buy, approve, approve, cancel, print_flyer, toggle_engraver]
+    work += [ask, ask, pass_time, pass_time, rewind, terminate_tree, resume, fork]
+    return [each for each in work if each.is_possible(model)]
+
+
+@operation(step=_work_to_crash, commit=[1, 1, 2, 2, 3, 3, 4, 5, 6, 8, 11], side=["before", "after"], weight=10)
+async def crash_during(model: Model, real: Deployment, step: Step, commit: int, side: str) -> None:
+    """A node dies just before or after one of the step's commits. The callers get their usual answers."""
+    calls = model.supplier_calls.copy()
+    await real.start_workers()
+    async with real.crashing(commit, is_stored=side == "after"):
+        await step.operation.function(model, real, *step.arguments)
+    model.settle()
+    model.interrupted = model.supplier_calls - calls
+
+
+@operation()
+async def crash_background_tasks(model: Model, real: Deployment) -> None:
+    """The tasks that find runs and fill projections crash. Their restart must take up what has become due."""
+    for node in real.nodes:
+        projectors = node.projections._projectors.values() if node.projections else ()
+        assert sum(map(crash_tasks, [node.system.runner, *projectors]))
+    await pass_time.function(model, real, 37)
 
 
 @operation(name=["balances", "receipts"])

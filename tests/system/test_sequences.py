@@ -35,6 +35,10 @@ ON_SQLITE: dict[str, list[Step]] = {
     "a request that starts its run is repeated by the next release, on any node": [
         op.toggle_second_node(), op.ask("repair-1", "ann", 5), op.release("at once"), op.ask_again(), op.ask_again(),
     ],
+    "a request to a held run of a paused workflow starts no attempt": [
+        op.toggle_supplier(), op.ask("repair-1", "ann", 0), op.resume("repair-1"), op.toggle_repairs(),
+        op.ask("repair-1", "ann", 0), op.toggle_repairs(),
+    ],
     "a run keeps its time limit after its schedule is removed": [
         op.schedule_hanging_runs(), op.pass_time(31), op.toggle_schedule(), op.pass_time(37),
     ],
@@ -77,6 +81,16 @@ ON_SQLITE: dict[str, list[Step]] = {
         *map(op.engrave, op.GIFTS), op.back_up(), op.stop_engraving("gift-1", "cancel"), op.release("at once"),
         op.restore(), op.pass_time(31), op.archive(), op.copy_journal(), op.toggle_engraver(), op.engrave("gift-1"),
         op.pass_time(7), op.retention(), op.engrave("gift-1"),
+    ],
+    "an order outlasts crashes in its transaction, its hand-over to a child and its compensation": [
+        op.crash_during(op.buy("order-1", "ann"), 5, "after"), op.toggle_second_node(), op.buy("order-2", "bob"),
+        op.crash_during(op.approve("order-1", "yes"), 4, "before"), op.crash_during(op.cancel("order-2"), 3, "after"),
+        op.crash_background_tasks(),
+    ],
+    "callers get one answer from a node that crashes": [
+        op.crash_during(op.deposit("ann", 10), 1, "after"),
+        op.crash_during(op.pay("ann", "bob", 1, "message", "unkeyed"), 1, "after"),
+        op.crash_during(op.ask("repair-1", "ann", 0), 3, "before"),
     ],
 }
 
