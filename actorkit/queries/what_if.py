@@ -15,7 +15,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
 from actorkit.queries.fields import STATE_MAX_BYTES, FieldChange, field_changes, size_of
 from actorkit.queries.replaying import Replayer
-from actorkit.serialization.models import validated
+from actorkit.queries.typed_json import read_typed
 from actorkit.serialization.sealed import Sealed
 
 EDITS_MAX: Final = 20
@@ -53,11 +53,7 @@ def _event_of(entity_type: EntityType, edit: Edit) -> Any:
         known = ", ".join(sorted(entity_type.codec.by_name))
         raise ConfigurationError(f"{entity_type.name} has no event {edit.event!r}. Its events are {known}.")
     try:
-        event = msgspec.json.decode(edit.fields, type=cls, dec_hook=validated)
-        given = msgspec.json.decode(edit.fields)
-        names = {*cls.__struct_encode_fields__, cls.__struct_config__.tag_field}
-        if isinstance(given, dict) and (unknown := {*plain(given)} - names):
-            raise ValueError(f"it has no field {min(unknown)!r}")
+        event = read_typed(edit.fields, cls)
         # The round trip gives the event as a replay would see it.
         return entity_type.codec.encode(event)[1]
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
