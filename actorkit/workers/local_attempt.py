@@ -118,7 +118,11 @@ class LocalAttempt:
     def _failure(self, error: BaseException) -> AttemptEnd:
         call, step = self._call, POOLS[self._pool].steps.get(self._call.step)
         if not self._is_stopped:
-            _log.warning("worker.attempt_failed", run=call.run, step=call.step, attempt=call.attempt, exc_info=error)
+            where = {"run": call.run, "step": call.step, "attempt": call.attempt}
+            try:
+                _log.warning("worker.attempt_failed", **where, exc_info=error)
+            except UnicodeError:  # The application's log cannot print the message, but the attempt must end.
+                _log.warning("worker.attempt_failed", **where, why=ascii(error_text(error)))
         failure = failure_of(error, None if step is None or self._is_stopped else step.retry)
         return AttemptEnd(failure.kind, error=failure.error, delay_s=failure.delay_s)
 

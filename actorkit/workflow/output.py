@@ -126,7 +126,13 @@ class TooManyParts(RuntimeError):
 
 def encode_part(value: object) -> bytes:
     """Encode a part. Raises ``TypeError`` for a value that cannot be encoded, or is too large."""
-    data = msgspec.msgpack.encode(tagged(value, "a part"))
+    try:
+        data = msgspec.msgpack.encode(tagged(value, "a part"))
+    except (ValueError, OverflowError, RecursionError) as error:
+        raise TypeError(
+            f"A part cannot be encoded: {error}. Use integers of up to 64 bits, little nesting, and valid Unicode. "
+            "For a file name, use os.fsencode(name)."
+        ) from None
     if len(data) > _PART_MAX_BYTES:
         raise TypeError(f"A part has {len(data)} bytes, and the limit is {_PART_MAX_BYTES}. Split it.")
     return data

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, TypeVar, cast, overload
 from actorkit._util.introspection import signature_of
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.logs import get_logger
+from actorkit.workflow.attempt.generators import YieldsOnce
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.model.failures import mark_permanent
 
@@ -46,10 +47,11 @@ class Dependency(Generic[T]):
         """
         dependencies = step_dependencies.get(None)
         if dependencies is None:
-            raise RuntimeError(
+            error = RuntimeError(
                 f"The dependency {self.name} is available only in a step of a running workflow. To call a step "
                 "directly, pass the value as an argument."
             )
+            raise mark_permanent(error)
         return cast("T", await dependencies.get(self))
 
     def override(self, value: T) -> Override:
@@ -268,14 +270,15 @@ class Dependencies:
     async def _open(self, dependency: Dependency[Any], holder: _Holder, stack: AsyncExitStack) -> object:
         provider = dependency.provider
         needed = {name: await self.get(each) for name, each in dependency.needs.items()}
+        subject = f"The dependency {dependency.name}"
         if inspect.isasyncgenfunction(provider):
-            return await stack.enter_async_context(asynccontextmanager(provider)(**needed))
+            return await stack.enter_async_context(YieldsOnce(asynccontextmanager(provider)(**needed), subject))
         if inspect.iscoroutinefunction(provider):
             return await provider(**needed)
         holder.is_in_thread = True
         if not inspect.isgeneratorfunction(provider):
             return await self._threads.run(partial(provider, **needed))
-        manager = contextmanager(provider)(**needed)
+        manager = YieldsOnce(contextmanager(provider)(**needed), subject)
         value = await self._threads.run(manager.__enter__)
         stack.push_async_callback(self._threads.run, partial(manager.__exit__, None, None, None))
         return value

@@ -10,7 +10,9 @@ from typing import Any, Final, TypeVar
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
+from actorkit.workflow.attempt.generators import YieldsOnce
 from actorkit.workflow.attempt.scope import Attempt, current_attempt
+from actorkit.workflow.model.failures import mark_permanent
 
 T = TypeVar("T")
 
@@ -35,10 +37,8 @@ def step_attempt() -> StepAttempt:
     """
     attempt = current_attempt.get(None)
     if attempt is None:
-        raise RuntimeError(
-            "step_attempt() was called outside of a workflow step. Call it in a function marked with @step that a "
-            "workflow awaits."
-        )
+        remedy = "Call it in a function marked with @step that a workflow awaits."
+        raise mark_permanent(RuntimeError(f"step_attempt() was called outside of a workflow step. {remedy}"))
     return StepAttempt(attempt.run, attempt.step, attempt.number)
 
 
@@ -94,7 +94,8 @@ def step_hook(function: Callable[[StepAttempt], Iterator[None] | AsyncIterator[N
         raise DeclarationError(f"The step hook {name} must take one argument, a StepAttempt.") from None
     hook, is_async = StepHook(), inspect.isasyncgenfunction(function)
     manager: Any = asynccontextmanager if is_async else contextmanager
-    hooks[hook] = is_async, manager(function)
+    begin = manager(function)
+    hooks[hook] = is_async, lambda attempt: YieldsOnce(begin(attempt), f"The step hook {name}")
     return hook
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Final, cast
+from typing import Final, TypeVar, cast
 
 from actorkit.errors import (
     CallError,
@@ -15,6 +15,8 @@ from actorkit.errors import (
     SubjectErased,
     ValueTooLarge,
 )
+
+E = TypeVar("E", bound=BaseException)
 
 KEEPS_INTERRUPTING: Final = "a step keeps stalling or killing its node"
 """The prefix of the reason for holding a run, if one of its steps keeps crashing or stalling its node.
@@ -40,12 +42,13 @@ _MARK: Final = "_actorkit_is_permanent"
 _CAUSES_MAX: Final = 1_000
 
 
-def mark_permanent(error: BaseException) -> None:
-    """Mark this error object as not worth a retry, whatever its class.
+def mark_permanent(error: E) -> E:
+    """Mark this error object as not worth a retry, whatever its class, and return it.
 
     An example is the ``TypeError`` for an oversized part.
     """
     setattr(error, _MARK, True)
+    return error
 
 
 def permanent_cause(error: BaseException) -> BaseException | None:

@@ -1,8 +1,11 @@
 """An error that no retry can cure holds the run at once."""
 
 import asyncio
+from contextvars import Context
+from io import BytesIO, TextIOWrapper
 
 import pytest
+import structlog
 
 from actorkit import (
     ActorSystem,
@@ -15,13 +18,18 @@ from actorkit import (
     State,
     StepFailed,
     Vault,
+    Worker,
+    Workers,
     applies,
     command,
     dependency,
     inject,
+    progress,
     publish,
     query,
     step,
+    step_attempt,
+    step_hook,
     workflow,
 )
 from actorkit.errors import InvalidId, SubjectErased, ValueTooLarge, VaultError
@@ -35,6 +43,11 @@ __all__ = ["no_effects"]
 
 async def raises(error):
     raise error
+
+
+@dependency
+def never_yields():
+    yield from ()
 
 
 async def go_wrong(how):
@@ -53,6 +66,18 @@ async def go_wrong(how):
                 group.create_task(raises(InvalidId("empty")))
         case "large part":
             publish(bytes(100_000))
+        case "huge number":
+            publish(1 << 70)
+        case "latin-1 progress":
+            progress(b"caf\xe9.jpg".decode(errors="surrogateescape"))
+        case "circular progress":
+            circle = []
+            circle.append(circle)
+            progress(circle)
+        case "no context":
+            Context().run(step_attempt)
+        case "no yield":
+            await never_yields.get()
         case "bad channel":
             publish(1, channel="\n")
         case "many parts":
@@ -81,6 +106,11 @@ INCURABLE = {
     "group": "InvalidId: empty",
     "wrong url": "ConfigurationError",
     "large part": "Split it",
+    "huge number": "64 bits",
+    "latin-1 progress": "os.fsencode",
+    "circular progress": "progress of step wrong",
+    "no context": "step_attempt",
+    "no yield": "dependency never_yields must yield",
     "bad channel": "cannot name a channel",
     "many parts": "split the step",
 }
@@ -123,6 +153,61 @@ async def test_hold_run_overrides_attempts_and_the_run_can_be_cancelled(actor_sy
 async def test_other_errors_are_retried(actor_system, how):
     with pytest.raises(StepFailed, match="failed 3 times"):
         await (await actor_system()).get(going_wrong, "r")(how, 3)
+
+
+@step(name="incurable-pooled", on=Workers("incurable"))
+async def pooled(how: str) -> None:
+    await go_wrong(how)
+
+
+@pytest.mark.parametrize(("how", "text"), INCURABLE.items())
+async def test_a_step_on_a_worker_is_held_alike(actor_system, how, text):
+    system = await actor_system()
+    async with Worker(system, {"incurable": 1}, grace_s=0):
+        await system.get(pooled, "r").start(how)
+        status = await reaches(system.get(pooled, "r"), "held")
+    assert text.replace("step wrong", "step incurable-pooled") in status.why
+    assert effects == [how]
+
+
+@step(name="incurable-unprintable", on=Workers("incurable-unprintable"), attempts=2)
+async def unprintable() -> None:
+    raise OSError(b"caf\xe9.jpg".decode(errors="surrogateescape"))
+
+
+async def test_a_worker_reports_an_error_that_its_log_cannot_encode(actor_system):
+    system, before = await actor_system(), structlog.get_config()
+    stream = TextIOWrapper(BytesIO(), encoding="utf-8")
+    structlog.configure(
+        processors=[structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback)],
+        logger_factory=structlog.PrintLoggerFactory(stream),
+    )
+    try:
+        async with Worker(system, {"incurable-unprintable": 1}, grace_s=0), asyncio.timeout(100):
+            with pytest.raises(StepFailed, match="OSError: caf"):
+                await system.get(unprintable, "r")()
+    finally:
+        structlog.configure(**before)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("yields", [0, 2])
+async def test_a_hook_that_does_not_yield_once_holds_the_run(actor_system, is_async, yields):
+    def plain_hook(attempt):
+        for _ in range(yields):
+            yield
+
+    async def async_hook(attempt):
+        for _ in range(yields):
+            yield
+
+    run, hook = (await actor_system()).get(act, "r"), step_hook(async_hook if is_async else plain_hook)
+    try:
+        await run.start("once")
+        assert "_hook must yield exactly once" in (await reaches(run, "held")).why
+    finally:
+        hook.remove()
+    assert effects == ["once"] * bool(yields)
 
 
 class Padded(Event):
