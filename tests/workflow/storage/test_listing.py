@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from actorkit import ActorSystem, Rejected, Run, step, workflow
 from actorkit.cli.main import main
+from tests.support.waiting import until
 
 
 @dataclass
@@ -61,7 +62,7 @@ async def ids(listing):
     return [run.id async for run in listing]
 
 
-async def test_runs_are_listed_by_phase_step_and_age(system):
+async def test_runs_are_listed_oldest_first(system):
     waiting = [run async for run in system.runs(listed, phase="waiting")]
     assert [(run.workflow, run.id, run.phase) for run in waiting] == [
         ("listed", id, "waiting") for id in ("w0", "w1", "w/2 é")
@@ -91,6 +92,32 @@ async def test_a_run_that_ends_between_two_pages_hides_no_other(system):
     assert [run.id for run in (await waiting.page(after=first.next)).runs] == ["w1", "w/2 é"]
 
 
+@workflow(name="listed-moving")
+async def moving(run: Run) -> None:
+    await run.wait(str)
+    await run.wait(Approval)
+
+
+@pytest.mark.parametrize("limit", [1, 2, 3])
+async def test_runs_that_change_their_step_and_phase_between_pages_are_listed_once(system, limit):
+    names = [f"m{number}" for number in range(7)]
+    for name in names:
+        await system.get(moving, name).start()
+    pages = [await system.runs(moving).page(limit)]
+    for name in "m0", "m6":
+        await system.get(moving, name).signal("next")
+        await until(lambda name=name: has_id(system.runs(moving, step="signal Approval"), name))
+    for name in "m1", "m5":
+        await system.get(moving, name).terminate()
+    while pages[-1].next is not None:
+        pages.append(await system.runs(moving).page(limit, after=pages[-1].next))
+    assert [run.id for page in pages for run in page.runs] == names
+
+
+async def has_id(listing, id):
+    return id in await ids(listing)
+
+
 async def test_a_wrong_filter_or_cursor_is_named(actor_system):
     system = await actor_system()
     await fill(system)
@@ -106,7 +133,7 @@ async def test_a_wrong_filter_or_cursor_is_named(actor_system):
     for listing, after in [
         *((system.runs(listed), after) for after in ("", "x", "é", "W10", cursor[:-3])),
         (system.runs(listed_too), cursor),
-        (system.runs(listed, phase="done"), cursor),
+        (system.runs(listed, phase="stuck"), cursor),
     ]:
         with pytest.raises(ValueError, match=r"after=.*cursor"):
             await listing.page(after=after)
