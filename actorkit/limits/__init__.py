@@ -3,7 +3,7 @@
 ``rules`` declares limits, ``permit`` is the workflow's side of a limit, and ``entity`` grants the permits.
 ``tickets`` has that entity's events and state, and ``turns`` decides which ticket is next. ``listing`` reads limits
 from the journal. ``control`` changes the rules at run time, with ``overrides``.
-``debounce`` is independent of the rest.
+``watcher`` looks at pauses while runs wait. ``debounce`` is independent of the rest.
 """
 
 from actorkit.limits.debounce import Debounce

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from datetime import timedelta
+from functools import cached_property
 from itertools import islice, takewhile
 from typing import Final, Literal, TypeAlias, TypeVar
 
@@ -43,10 +44,13 @@ from actorkit.limits.tickets import (
     signal_name,
 )
 from actorkit.limits.turns import Turns
+from actorkit.limits.watcher import Watcher
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.entity import entity_of
+from actorkit.workflow.per_node.pauses import Pauses
+from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.steering import require_steering
@@ -118,7 +122,8 @@ class LimitEntity(
             return "full"
         total, of_key = state.rule(), state.rule(key)
         is_free = (
-            has_room(total, len(state.holders))
+            run.partition("/")[0] not in self._pauses.paused
+            and has_room(total, len(state.holders))
             and has_room(of_key, used.holding)
             and max(token_at_us(total, state.full_us), token_at_us(of_key, used.full_us)) <= now_us
             and turns.next(now_us) is None
@@ -195,7 +200,7 @@ class LimitEntity(
             for ticket in due:
                 self._observe(ticket)
             self.emit(Observed(tuple(ticket.id for ticket in due)))
-        if state.waiting and now_us - state.active_us >= _POLL_MAX_US:
+        if state.waiting and now_us - state.active_us >= _POLL_MAX_US and not turns.has_paused:
             # A node of release 0.1.1 ends a run without notifying its observers.
             first = now_us // _POLL_MAX_US * _POLLED_MAX % max(len(state.holders), 1)
             for ticket in islice(state.holders.values(), first, first + _POLLED_MAX):
@@ -290,13 +295,23 @@ class LimitEntity(
         if rules != state.rules:
             self.emit(Configured(rules, self.context.now_us))
             self._turns = None
-        if self._turns is not None and not self._turns.fits(state):
+        if self._turns is not None and not self._turns.fits(state, self._pauses.paused):
             self._turns = None
         if self._turns is None or (self._override_ends_us and self._override_ends_us <= self.context.now_us):
             self._end_overrides()
         if self._turns is None:
-            self._turns = Turns(state)
+            self._turns = Turns(state, self._pauses.paused)
         return rules, self._turns
+
+    @cached_property
+    def _pauses(self) -> Pauses:
+        return entity_of(self).services.provided(Pauses)
+
+    @cached_property
+    def _watcher(self) -> Watcher:
+        services = entity_of(self).services
+        services.extensions.setdefault(Watcher, Watcher(services.provided(WorkerLinks), self._pauses))
+        return services.provided(Watcher)
 
     def _release(self, ticket: Ticket, turns: Turns, *, expired_us: int = 0) -> None:
         self.emit(Released(ticket.id, expired_us))
@@ -307,8 +322,10 @@ class LimitEntity(
         state, now_us = self.state, self.context.now_us
         times = [self._override_ends_us] if self._override_ends_us else []
         if state.waiting:
-            # The poll applies changed rules when nothing else happens.
-            times.append(now_us + min(max((now_us - state.active_us) // 2, _POLL_MIN_US), _POLL_MAX_US))
+            # The poll applies changed rules when nothing else happens. On a new node, it starts the watcher.
+            idle_us = 0 if turns.has_paused else now_us - state.active_us
+            times.append(now_us + min(max(idle_us // 2, _POLL_MIN_US), _POLL_MAX_US))
+            self._watcher.watch(self.entity_id, state)
             if (again_us := self._grant(turns)) is not None:
                 times.append(again_us)
         if state.unobserved:

@@ -8,7 +8,7 @@ This is an index over a state, and is never stored. Outdated heap entries are dr
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -110,8 +110,11 @@ class Order(Generic[T]):
 class Turns(Order[Ticket]):
     """The order of one limit's waiting tickets. ``LimitEntity`` reports each change of a ticket."""
 
-    def __init__(self, state: LimitState) -> None:
-        super().__init__(state, state.rule, state.waiting.values())
+    def __init__(self, state: LimitState, paused: Container[str]) -> None:
+        """The tickets of the ``paused`` workflows keep their places, but are left out of the order."""
+        self._paused = paused
+        self.has_paused = False
+        super().__init__(state, state.rule, filter(self._admits, state.waiting.values()))
         self._further: dict[int, set[int]] = {}
         """The ids of tickets by seed, except those whose id is the seed. Most executions have only that one."""
         self._changes = 0
@@ -120,13 +123,13 @@ class Turns(Order[Ticket]):
         for ticket in state.waiting.values():
             self._note(ticket)
 
-    def fits(self, state: LimitState) -> bool:
-        """False if the index must be rebuilt: the state is another object, or outdated entries may have piled up."""
-        return state is self._state and self._changes < _SLACK + 2 * state.size
+    def fits(self, state: LimitState, paused: Container[str]) -> bool:
+        """False if the index must be rebuilt: an argument is another object, or outdated entries may have piled up."""
+        return state is self._state and paused is self._paused and self._changes < _SLACK + 2 * state.size
 
     def added(self, ticket: Ticket) -> None:
         self._note(ticket)
-        if ticket.place:
+        if ticket.place and self._admits(ticket):
             self._changes += 1
             self.queued(ticket)
 
@@ -149,6 +152,11 @@ class Turns(Order[Ticket]):
     def ids_of(self, seed: int) -> list[int]:
         """The ids that the tickets of one history of a run may have."""
         return [seed, *sorted(self._further.get(seed, ()))]
+
+    def _admits(self, ticket: Ticket) -> bool:
+        is_paused = ticket.run.partition("/")[0] in self._paused
+        self.has_paused |= is_paused
+        return not is_paused
 
     def _note(self, ticket: Ticket) -> None:
         if ticket.id != ticket.seed:

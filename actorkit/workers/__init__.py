@@ -10,6 +10,7 @@ A pool's entity decides where a step runs. The run's node then sends the step st
    and end. A new owner of the run repeats steps 1 and 3, and so finds the same attempt.
 4. The commit that stores the attempt's end also sends ``leave`` to the pool.
 5. The worker calls ``sync`` every second. It keeps the attempts and results that the pool lists, and stops the others.
+   If a run gives up a running attempt, as by ``terminate``, the pool counts it until a ``sync`` says that it has ended.
 
 The run's side is ``workflow.runner.pooled_step``, and the messages are in ``workflow.attempt.pools``. Here are:
 

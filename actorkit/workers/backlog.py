@@ -20,10 +20,12 @@ class Need(NamedTuple):
     """True if the step has lost several workers. A worker runs one such step at a time, so that only the step that
     kills workers keeps losing them.
     """
+    workflow: str
+    """The tickets of a paused workflow keep their places, and no worker may run them."""
 
 
 def need_of(ticket: StepTicket) -> Need:
-    return Need(ticket.step, ticket.lost >= _SUSPECT_LOSSES)
+    return Need(ticket.step, ticket.lost >= _SUSPECT_LOSSES, ticket.run.partition("/")[0])
 
 
 class Backlog:
@@ -32,11 +34,11 @@ class Backlog:
     def __init__(self, state: PoolState) -> None:
         self._state = state
         self._changes = 0
-        by_need: dict[Need, list[StepTicket]] = {}
+        self.tickets: dict[Need, dict[int, StepTicket]] = {}
+        """The waiting tickets by their id, the longest waiting first."""
         for ticket in state.waiting.values():
-            by_need.setdefault(need_of(ticket), []).append(ticket)
-        self._orders = {need: Order(state, state.rule, tickets) for need, tickets in by_need.items()}
-        self.counts = {need: len(tickets) for need, tickets in by_need.items()}
+            self.tickets.setdefault(need_of(ticket), {})[ticket.id] = ticket
+        self._orders = {need: Order(state, state.rule, tickets.values()) for need, tickets in self.tickets.items()}
 
     def fits(self, state: PoolState) -> bool:
         """Return False if the index must be rebuilt, because the state is another or outdated entries have piled up."""
@@ -45,16 +47,16 @@ class Backlog:
     def added(self, ticket: StepTicket) -> None:
         need = need_of(ticket)
         if need not in self._orders:
-            self._orders[need], self.counts[need] = Order(self._state, self._state.rule, ()), 0
+            self._orders[need] = Order(self._state, self._state.rule, ())
         self._orders[need].queued(ticket)
-        self.counts[need] += 1
+        self.tickets.setdefault(need, {})[ticket.id] = ticket
 
     def removed(self, ticket: StepTicket) -> None:
         """Note that a waiting ticket was placed or dropped."""
         need = need_of(ticket)
-        self.counts[need] -= 1
-        if not self.counts[need]:
-            del self.counts[need], self._orders[need]
+        del self.tickets[need][ticket.id]
+        if not self.tickets[need]:
+            del self.tickets[need], self._orders[need]
         self.key_changed(ticket.key)
 
     def key_changed(self, key: str) -> None:

@@ -2,12 +2,13 @@
 
 A placement is stored before the run or the worker learns of it, so every later owner of the run finds the same attempt.
 A ticket ends when its run sends ``leave``. If the pool drops a ticket for any other reason, it sends the run a message
-in the same commit, so that no run waits for a ticket that is gone.
+in the same commit, so that no run waits for a ticket that is gone. A placed ticket whose attempt may be running is
+dropped only when its worker has stopped the attempt, or is lost.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from datetime import timedelta
 from functools import cached_property, partial
 from itertools import islice, takewhile
@@ -39,7 +40,8 @@ from actorkit.workers.state import (
     WorkerLeft,
     WorkerOffer,
 )
-from actorkit.workflow.attempt.pools import POOL_TYPE, Place
+from actorkit.workflow.attempt.pools import MAY_RUN, POOL_TYPE, Place
+from actorkit.workflow.per_node.pauses import Pauses
 from actorkit.workflow.per_node.worker_links import PoolFigures, WorkerLinks
 from actorkit.workflow.storage.calls import run_message
 from actorkit.workflow.storage.entity import RunEntity
@@ -80,11 +82,7 @@ class PoolEntity(
     def enter(self, id: int, run: str, step: str, key: str, priority: int, turn: int, lost: int, avoid: str) -> Place:
         """Queue a ticket unless the pool has it, and return its place. A retry passes its earlier ``turn``."""
         state = self.state
-        if (
-            id not in state.placed
-            and id not in state.waiting
-            and (turn or not is_full(state.size, state.keys.get(key)))
-        ):
+        if id not in state.placed and id not in state.waiting and (turn or not self._is_full_for(run, key)):
             backlog, place = self._prepare(), turn or state.places + 1
             self.emit(Queued(StepTicket(-priority, place, id, run, step, key, self.context.now_us, lost, avoid)))
             backlog.added(state.waiting[id])
@@ -108,8 +106,9 @@ class PoolEntity(
     def leave(self, ids: tuple[int, ...]) -> None:
         """Remove tickets whose attempts have ended, or whose run has."""
         backlog = self._prepare()
-        for id in ids:
-            self._release(backlog, id)
+        for id in self._stop(ids) if MAY_RUN in ids else ids:
+            if not self._is_stopping(id):
+                self._release(backlog, id)
         self._conclude(backlog)
 
     # ----------------------------------------------------------------------------------------------- called by workers
@@ -122,16 +121,20 @@ class PoolEntity(
 
         The ``idle`` placements use no slot. The worker will never start the ``returned`` ones, and has given up waiting
         for the runs of the ``expired`` ones.
+
+        A negated token in the reply asks the worker to stop that attempt. The worker confirms by listing it as idle,
+        which a worker of 0.3.0 does after a fixed time.
         """
-        state, heard = self.state, self._monitor.heard
+        state, heard, stopping = self.state, self._monitor.heard, self._monitor.stopping
         if offer.id not in heard or round >= heard[offer.id].round:
             backlog, heard[offer.id] = self._prepare(), Heard(round, frozenset(idle))
             if state.workers.get(offer.id) != offer:
                 self.emit(WorkerChanged(offer))
             tokens = state.tokens[offer.id]
-            self._drop(backlog, [tokens[token] for token in expired if token in tokens])
+            stopped = [-token for token in idle if -token in stopping]
+            self._drop(backlog, [tokens[token] for token in (*expired, *stopped) if token in tokens])
             self._conclude(backlog, self._requeue(backlog, offer.id, returned, is_lost=False))
-        return list(state.tokens.get(offer.id, ()))
+        return [-token if token in stopping else token for token in state.tokens.get(offer.id, ())]
 
     @command
     def retire(self, worker: str) -> None:
@@ -151,7 +154,9 @@ class PoolEntity(
     def tick(self, unwanted: tuple[int, ...]) -> None:
         """Do the work that depends on time. The runs of the ``unwanted`` tickets have said that they lack them."""
         state, monitor, backlog, now_us = self.state, self._monitor, self._prepare(), self.context.now_us
-        self._drop(backlog, unwanted)
+        self._drop(backlog, self._stop(unwanted))
+        if monitor.stopping:
+            monitor.stopping.intersection_update(each.token for each in state.placed.values())
         news: list[int] = []
         for worker in monitor.lost_workers(state):
             self.context.log.warning(
@@ -159,15 +164,15 @@ class PoolEntity(
             )
             news += self._remove(backlog, worker, is_lost=True)
         active = [offer for offer in state.workers.values() if offer.slots]
-        unserved = {
-            need: count for need, count in backlog.counts.items() if all(need.step not in each.steps for each in active)
-        }
+        unserved = {need for need in self._unpaused(backlog) if all(need.step not in each.steps for each in active)}
         steps = sorted({need.step for need in unserved})
         self._drop_undeclared(backlog, steps)
         news += monitor.due([*state.placed, *islice(state.waiting, _AUDITED if steps else 0)])
         self._conclude(backlog, news)
-        oldest_us = next((ticket.since_us for ticket in state.waiting.values()), now_us)
-        counts = len(state.placed), len(state.waiting), sum(unserved.values())
+        waiting = self._unpaused(backlog)
+        oldest_us = min((next(iter(tickets.values())).since_us for tickets in waiting.values()), default=now_us)
+        unserved_count = sum(len(tickets) for need, tickets in waiting.items() if need in unserved)
+        counts = len(state.placed), sum(map(len, waiting.values())), unserved_count
         slots = sum(offer.slots for offer in active)
         monitor.show(PoolFigures(len(state.workers), slots, *counts, (now_us - oldest_us) / 1e6), steps)
 
@@ -178,16 +183,42 @@ class PoolEntity(
         """
         declared = POOLS.get(self.entity_id) if self._links.uses_workers(self.entity_id) else None
         if steps := set(unserved).difference(() if declared is None else declared.steps):
-            old = takewhile(
-                lambda each: each.since_us < self.context.now_us - _UNDECLARED_US, self.state.waiting.values()
-            )
-            self._drop(backlog, list(islice((each.id for each in old if each.step in steps), _AT_ONCE // 5)))
+            before_us = self.context.now_us - _UNDECLARED_US
+            lines = (tickets.values() for need, tickets in self._unpaused(backlog).items() if need.step in steps)
+            old = (ticket.id for line in lines for ticket in takewhile(lambda each: each.since_us < before_us, line))
+            self._drop(backlog, list(islice(old, _AT_ONCE // 5)))
 
     # --------------------------------------------------------------------------------------------------------- tickets
+
+    def _unpaused(self, backlog: Backlog) -> dict[Need, dict[int, StepTicket]]:
+        paused = self._paused
+        return {need: tickets for need, tickets in backlog.tickets.items() if need.workflow not in paused}
+
+    def _is_full_for(self, run: str, key: str) -> bool:
+        """Return True if the queue takes no ticket of this run. A paused backlog does not shut out other workflows."""
+        state = self.state
+        if not is_full(state.size, state.keys.get(key)):
+            return False
+        unpaused = sum(map(len, self._unpaused(self._prepare()).values()))
+        size = state.size - len(state.waiting) + unpaused
+        return run.partition("/")[0] in self._paused or is_full(size, state.keys.get(key))
+
+    def _stop(self, ids: tuple[int, ...]) -> list[int]:
+        """Have the workers stop the attempts of the placed tickets among these. Return the other tickets."""
+        placed = self.state.placed
+        self._monitor.stopping.update(placed[id].token for id in ids if id in placed)
+        return [id for id in ids if id not in placed]
+
+    def _is_stopping(self, id: int) -> bool:
+        placement = self.state.placed.get(id)
+        return placement is not None and placement.token in self._monitor.stopping
 
     def _place_of(self, id: int) -> Place:
         state = self.state
         if (placement := state.placed.get(id)) is not None:
+            if placement.token in self._monitor.stopping:
+                # A run that still wants this ticket enters it again when the pool has dropped it.
+                return Place("near", placement.ticket.place, placement.ticket.lost)
             ticket, worker, heard = placement.ticket, placement.worker, self._monitor.heard.get(placement.worker)
             where = worker, state.workers[worker].address, placement.token, 0 if heard is None else heard.round
             return Place("placed", ticket.place, ticket.lost, *where, self.context.now_us - placement.at_us)
@@ -220,6 +251,7 @@ class PoolEntity(
         """Return those of a worker's placements to the queue. Return the ids of their tickets."""
         state, heard = self.state, self._monitor.heard.get(worker) or Heard()
         ids = {token: state.tokens[worker][token] for token in tokens if token in state.tokens[worker]}
+        self._drop(backlog, [ids.pop(token) for token in list(ids) if token in self._monitor.stopping])
         for token, id in ids.items():
             self.emit(Requeued(id, is_lost and token not in heard.idle, self.context.now_us))
             backlog.added(state.waiting[id])
@@ -236,6 +268,10 @@ class PoolEntity(
     @property
     def _links(self) -> WorkerLinks:
         return entity_of(self).services.provided(WorkerLinks)
+
+    @property
+    def _paused(self) -> Container[str]:
+        return entity_of(self).services.provided(Pauses).paused
 
     @cached_property
     def _monitor(self) -> PoolMonitor:
@@ -320,6 +356,8 @@ class PoolEntity(
 
     def _can_run(self, worker: str, need: Need) -> bool:
         state = self.state
+        if need.workflow in self._paused:
+            return False
         if need.is_suspect:
             idle = self._monitor.heard[worker].idle
             running = (state.placed[id].ticket for token, id in state.tokens[worker].items() if token not in idle)

@@ -68,6 +68,8 @@ class PoolMonitor:
         self._tenure = self._shard.tenure
         self._lease_s = links.cluster.settings.lease_s
         self.heard: dict[str, Heard] = {}
+        self.stopping: set[int] = set()
+        """The tokens of the placements that no run wants. They count until their worker has stopped the attempt."""
         self._steady_s = 0.0
         """The time for which the pool has answered without a break. Silence during a break proves nothing."""
         self._tell_at_s: dict[int, float] = {}

@@ -34,7 +34,7 @@ class _Attempt:
 
     def __init__(self, links: WorkerLinks, token: int, on_end: Callable[[_Attempt], None]) -> None:
         self._links = links
-        self._token = token
+        self.token = token
         self._on_end = on_end
         self.readers: dict[str, int] = {}
         """The nodes that have attached, each with the number of parts that it has. One of them owns the run."""
@@ -94,7 +94,7 @@ class _Attempt:
                 size_bytes, last = size_bytes + 4 * len(channel) + len(part) + _PART_EXTRA_BYTES, last + 1
             # A result may fill a message by itself.
             end = self.end if first == last else None
-            report = Report(self._token, True, first, tuple(self._parts[first:last]), self._progress, end)
+            report = Report(self.token, True, first, tuple(self._parts[first:last]), self._progress, end)
             if not self._links.send(address, report):
                 return False
             self.readers[address] = last
@@ -115,6 +115,8 @@ class Placements:
         """The attempts that wait for a slot. The pool reuses the slot of an attempt that is late, or being stopped."""
         self.running: dict[_Attempt, RunningAttempt] = {}
         self.listed: set[int] = set()
+        self.unwanted: list[int] = []
+        """The tokens whose attempts the pool has asked to stop. It counts them until they are reported as idle."""
         self._round = 0
         """The number of the ``sync`` that returned ``listed``."""
         self._forgotten: set[int] = set()
@@ -126,13 +128,19 @@ class Placements:
     @property
     def idle(self) -> tuple[int, ...]:
         before_s = self._links.loop.time() - _IDLE_S
-        return tuple(token for token, since_s in self._idle_since_s.items() if since_s <= before_s)
+        running = {attempt.token for attempt in self.running}
+        stopped = (-token for token in self.unwanted if token not in running)
+        return (*(token for token, since_s in self._idle_since_s.items() if since_s <= before_s), *stopped)
 
     def attach(self, sender: str, message: Attach) -> None:
         token = message.token
+        # The ticket of a paused run goes back to its place in the queue.
+        must_wait = message.is_paused and message.call is not None
+        if must_wait and self.attempts.get(token) in self._ready:
+            self._forget(token)
         attempt = self.attempts.get(token)
         if attempt is None:
-            if self._is_draining:
+            if self._is_draining or must_wait:
                 self.returned.add(token)
             if self._has_ended(message):
                 self._links.send(sender, Report(token, is_known=False))
@@ -142,7 +150,7 @@ class Placements:
             if message.call is not None:
                 self._ready[attempt] = message.call
         attempt.add_reader(sender, message.parts)
-        if message.call is None or (message.is_paused and attempt in self._ready):
+        if message.call is None:
             self._stop(attempt)
         self._start_ready()
         for channel in message.rejected if attempt in self.running else ():
@@ -157,11 +165,14 @@ class Placements:
 
     def synced(self, round: int, known: Iterable[int], listed: list[int]) -> None:
         """Apply the pool's answer. It may lack a new placement, so only those ``known`` before the call can end."""
+        self.unwanted = [-token for token in listed if token < 0]
+        listed = [token for token in listed if token > 0]
         self._round, self.listed, now_s = round, set(listed), self._links.loop.time()
-        ended = [token for token in known if token not in self.listed]
+        ended = [token for token in (*known, *self.unwanted) if token not in self.listed]
         self._forgotten = set(ended)
         for token in ended:
-            self._forget(token)
+            if token in self.attempts:
+                self._forget(token)
         self.returned &= self.listed
         self.expired &= self.listed
         idle = [token for token in listed if token not in self.attempts or self.attempts[token].end is not None]

@@ -20,7 +20,7 @@ from actorkit.workflow.per_node.worker_links import WorkerLinks
 _log = get_logger("actorkit.workers")
 
 _HURRIED_S: Final = 0.1
-"""The interval between calls of ``sync`` while the worker stops, and after a call has failed."""
+"""The interval between calls of ``sync`` while the worker or an unwanted attempt stops, and after a failed call."""
 _RETIRE_S: Final = 2.0
 _LOG_EVERY_S: Final = 60.0
 
@@ -90,8 +90,9 @@ class PoolService:
                 self._logged_s = self._links.loop.time()
                 _log.warning("worker.pool_unavailable", pool=self._pool, why=why_not, hint="Running steps continue.")
             if self._offered or self._placements.attempts:
+                is_stopping = not self._offered or self._placements.unwanted
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(pause_s if self._offered else _HURRIED_S):
+                    async with asyncio.timeout(_HURRIED_S if is_stopping else pause_s):
                         await self._hurried.wait()
 
     async def _sync(self) -> None:

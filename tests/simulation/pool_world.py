@@ -78,7 +78,7 @@ class PoolWorld(World):
         start = InlineSlots.start
 
         def starting(slots, call, listener):
-            self._tokens[listener._token] += 1
+            self._tokens[listener.token] += 1
             return start(slots, call, listener)
 
         async def story(_):

@@ -16,6 +16,8 @@ from actorkit.workflow.attempt.scope import Claim
 POOL_TYPE: Final = "actorkit.pool"
 UNREACHABLE_LEASES: Final = 5
 """A worker that is a member of the cluster loses a step when it has been out of reach for this many leases."""
+MAY_RUN: Final = 0
+"""Among the ids of a ``leave``, says that their attempts may still be running. A pool of 0.3.0 ignores it."""
 _IDS_PER_MESSAGE: Final = 1_000
 
 
@@ -159,11 +161,13 @@ class _Pool(Protocol):
 _LEAVE: Final = Handler(COMMAND, Signature(POOL_TYPE, _Pool.leave, {}), "leave", _Pool.leave)
 
 
-def leave_messages(tickets: Iterable[tuple[str, int]]) -> Iterator[Call[Any]]:
+def leave_messages(tickets: Iterable[tuple[str, int]], *, may_run: bool = False) -> Iterator[Call[Any]]:
     """Yield the messages that return these tickets. Each ticket is a pool's name and an id."""
     by_pool: dict[str, list[int]] = {}
     for pool, id in dict.fromkeys(tickets):
         by_pool.setdefault(pool, []).append(id)
+    mark = (MAY_RUN,) if may_run else ()
     for pool, ids in by_pool.items():
         for first in range(0, len(ids), _IDS_PER_MESSAGE):
-            yield Call(NOWHERE, PersistenceId(POOL_TYPE, pool), _LEAVE, (tuple(ids[first : first + _IDS_PER_MESSAGE]),))
+            batch = (*mark, *ids[first : first + _IDS_PER_MESSAGE])
+            yield Call(NOWHERE, PersistenceId(POOL_TYPE, pool), _LEAVE, (batch,))

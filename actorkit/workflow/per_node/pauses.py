@@ -31,6 +31,7 @@ from actorkit.workflow.storage.stored_state import stored_state
 _log = structlog.get_logger("actorkit.workflow")
 
 _FACT: Final = "pauses"
+_QUEUES_FACT: Final = "paused-queues"
 _NAMES_FACT: Final = "paused"
 _UNKNOWN_REASON: Final = "The reason cannot be read at present."
 _OUTAGE_RETRY_S: Final = 1.0
@@ -55,7 +56,8 @@ class Pauses:
         self._changed = changed
         self._outages = Outages(region.services.store)
         self.paused: dict[str, str] = {}
-        """The reason for each paused workflow."""
+        """The reason for each paused workflow. Each change makes a new dict."""
+        self._has_changed = asyncio.Event()
         self.is_known = True
         """False until a node that has just started or rejoined has read the list. No run may execute meanwhile."""
         self._changes = -1
@@ -63,6 +65,17 @@ class Pauses:
         self._is_reading = self._is_outdated = self._has_served = self._has_lost_all = False
         if cluster.myself.owns:
             cluster.on_heartbeat.append(self._compare)
+
+    def keeps_places(self, workflow: str) -> bool:
+        """Return True if the workflow is paused, and pools and limits pass over its tickets, unlike in 0.3.0."""
+        facts = self._cluster.facts_of_owners
+        return workflow in self.paused and len(facts(_QUEUES_FACT)) >= len(facts(_FACT))
+
+    async def wait_for_change(self, paused: dict[str, str]) -> None:
+        """Wait until ``paused`` is outdated."""
+        while paused is self.paused:
+            self._has_changed.clear()
+            await self._has_changed.wait()
 
     def served(self) -> None:
         """Take note that this node has acquired a shard."""
@@ -95,7 +108,9 @@ class Pauses:
             self._changed(True)
 
     def _share(self) -> None:
+        self._has_changed.set()
         self._cluster.share(_FACT, str(self._changes))
+        self._cluster.share(_QUEUES_FACT, "kept")
         if self._outages.are_possible and self.is_known and not self._has_lost_all:
             self._cluster.share(_NAMES_FACT, msgspec.json.encode((self._changes, list(self.paused))).decode())
         self._cluster.look()

@@ -156,6 +156,7 @@ class RunHost:
             )
         )
         region.provide(workers)
+        region.provide(self.pauses)
         region.subscribe(
             served=self._served,
             evicted=self.evicted,
