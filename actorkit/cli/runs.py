@@ -250,7 +250,7 @@ def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str, descend
 @_names
 @click.option("--id", help="The id of the fork, if you name one run.")
 @click.option("--from-step", "step", metavar="STEP", help="The first step to run again. By default, all run again.")
-@click.option("--force", is_flag=True, help="Also fork an open run, and copy steps that were compensated.")
+@click.option("--force", is_flag=True, help="Also fork an open run, and copy steps that were reversed or handed over.")
 @_key
 @click.pass_obj
 def fork_runs(
@@ -274,7 +274,7 @@ def fork_runs(
     metavar="STEP",
     help="The step to go back to, such as charge, charge#2 or Wallet.hold.",
 )
-@click.option("--force", is_flag=True, help="Also drop entity commands and steps that have a compensation.")
+@click.option("--force", is_flag=True, help="Also drop commands, SQL steps, cleanups and steps with a compensation.")
 @_key
 @click.pass_obj
 def rewind_runs(wanted: _Filter, names: tuple[str, ...], step: str, force: bool, key: str | None) -> None:

@@ -30,7 +30,7 @@ from actorkit.workflow.run_context import Run
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_PREFIX: Final = "job."
+JOB_PREFIX: Final = "job."
 _DELAY_MAX_S: Final = timedelta(days=3653).total_seconds()
 
 
@@ -72,7 +72,7 @@ def register(step: JobStep) -> None:
     if "<locals>" not in function.__qualname__:
         code = getattr(inspect.unwrap(function), "__code__", None)
         source = function.__module__ if code is None else code.co_filename, function.__qualname__
-        JOB_STEPS.setdefault(_PREFIX + step.name, {})[source] = step
+        JOB_STEPS.setdefault(JOB_PREFIX + step.name, {})[source] = step
 
 
 def job_named(name: str) -> Workflow[..., Any]:
@@ -82,7 +82,7 @@ def job_named(name: str) -> Workflow[..., Any]:
 
 def declare_job(step: JobStep) -> Workflow[..., Any]:
     """Declare the workflow of a step's jobs."""
-    name = _PREFIX + step.name
+    name = JOB_PREFIX + step.name
     namesakes = JOB_STEPS.get(name, {}).values()
     if len(namesakes) > 1 or (namesakes and "<locals>" in step.declared.__qualname__):
         places = sorted({f"{each.declared.__module__}.{each.declared.__qualname__}" for each in (step, *namesakes)})

@@ -119,6 +119,10 @@ class Began(_SparseEvent):
     """The attributes with which the history begins. ``None`` keeps those that the run has."""
     segments: tuple[Segment, ...] | None = None
     """In a fork, the runs that produced the copied outcomes, oldest first."""
+    restarts: dict[str, int] | None = None
+    """In a fork, the failed children of the original that run again, each with the ``at`` of the failed history."""
+    id_check: str = ""
+    """``hold``, ``warn`` or "": what a fork does if a step function gets its id, and a copied one the original's."""
 
 
 class Progressed(_SparseEvent, name="Told"):
@@ -197,6 +201,8 @@ class SignalConsumed(_SparseEvent, name="Heard"):
     """The stream of a schedule or a limit that is to be notified of the run's end."""
     seed: int = 0
     """The seed of one history, or 0. If it is set, ``observer`` is also notified when a restart ends that history."""
+    heir: str = ""
+    """The stream of a fork that takes over the finished steps of this failed run. See ``forking``."""
 
 
 class Waits(_SparseEvent):
@@ -297,3 +303,5 @@ class Ended(_SparseEvent):
     refusal: bytes
     """The encoded rejection, or empty if the run has returned. The name is fixed, because journals store it."""
     terminated: bool = False
+    lacks_outcomes: bool = False
+    """True if a terminated run may have sent commands that its history does not show."""

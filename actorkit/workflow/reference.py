@@ -365,13 +365,14 @@ class RunReference(Generic[P, R]):
     async def fork(
         self, id: str | None = None, *, step: str | None = None, force: bool = False, idempotency_key: str | None = None
     ) -> RunReference[P, R]:
-        """Run this run again under a new id, with the same arguments. This run stays as it is.
+        """Run this run again under a new id, with the same arguments. This run keeps its history and its result.
 
         Args:
             id: The id of the fork. If this run already has a fork with that id, the call returns it.
             step: The first step to run again, named as for `rewind`, or the step at which the run has stopped. The
                 fork copies the outcomes before it, at most 1 MB. By default it copies none.
-            force: Fork although this run is still open, or has compensated steps that the fork copies.
+            force: Fork although this run is still open, may have reversed steps that the fork copies, or has handed
+                them to another fork. Also let later steps use the fork's `run.id` without a check.
             idempotency_key: Determines the id if none is given, so a repeated call makes no second fork.
 
         Returns:
@@ -398,7 +399,7 @@ class RunReference(Generic[P, R]):
         Args:
             step: A numbered step such as `charge#2`, or a name such as `charge` or `Wallet.hold` for the last step with
                 that name.
-            force: Also drop entity commands and steps that have a compensation.
+            force: Also drop entity commands, SQL steps, steps that have a compensation, and cleanups.
 
         Returns:
             The dropped steps.

@@ -17,6 +17,7 @@ from actorkit.serialization.signatures import Signature
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.model.answers import Receipt
+from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.outcomes import Request, StepOutcome, decode_rejection
 from actorkit.workflow.model.step_names import transaction_label
 
@@ -95,6 +96,8 @@ class ChildWait(msgspec.Struct, frozen=True):
     pid: PersistenceId
     has_ended: bool
     """True if the run has probably ended already."""
+    restart: tuple[int, Beginning] | None = None
+    """In a fork, the ``began_at`` of the run's failed history, and the arguments with which to run it again first."""
 
 
 class AnswerWait(msgspec.Struct, frozen=True):
@@ -126,6 +129,7 @@ class Step(Generic[T]):
         "digest",
         "earlier_digests",
         "future",
+        "in_finally",
         "in_handler",
         "is_command",
         "is_idempotent",
@@ -133,6 +137,7 @@ class Step(Generic[T]):
         "key",
         "name",
         "number",
+        "objection",
         "outcome",
         "outcome_future",
         "reason",
@@ -189,6 +194,10 @@ class Step(Generic[T]):
         """The encoded result of ``compensation_reason()`` in this step, or empty for ``None``."""
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
+        self.in_finally = False
+        """True if a step function was requested in a ``finally`` block, even without an error."""
+        self.objection = ""
+        """The reason that the step holds its run instead of starting, if any."""
         self.suspect: object = None
         """Set if the step was requested while handling an error that may be a bug, and otherwise ``None``.
 

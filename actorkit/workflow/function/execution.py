@@ -38,6 +38,7 @@ from actorkit.workflow.function.children import Child
 from actorkit.workflow.function.compensations import Compensation, Compensations
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop, function_loop
 from actorkit.workflow.function.endings import Ending, Failed, function_ended, leaves
+from actorkit.workflow.function.finally_blocks import in_finally
 from actorkit.workflow.function.permits import Permits
 from actorkit.workflow.function.step_inputs import Matcher
 from actorkit.workflow.function.variables import Memory
@@ -110,6 +111,7 @@ class FunctionExecution(Follower):
         "rules",
         "seed",
         "started",
+        "step_checks",
         "trace",
         "waits",
         "waits_changes",
@@ -178,6 +180,8 @@ class FunctionExecution(Follower):
         """All that the function has passed to ``run.set_attributes``. Each change makes a new dict."""
         self.fork_points: dict[int, Callable[[], None]] | None = None
         """In a fork, the callbacks that change the run's identity, by the number of outcomes. See ``fork_points``."""
+        self.step_checks: tuple[Callable[[Step[Any]], None], ...] = ()
+        """In a fork, the callbacks that inspect each requested step. See ``fork_points``."""
         self.is_forked = False
         """True while the function has the identity of a fork, which may share children with its original."""
         self.is_closed = False
@@ -321,6 +325,7 @@ class FunctionExecution(Follower):
         self.loop.drop()
         self.compensations.drop()
         self._awaiting.clear()
+        self.step_checks = ()
         for collection in (self.open, self.waits, self.started, self.attached, self.newly_asked, self.newly_abandoned):
             collection.clear()
         if self.permits is not None:
@@ -473,6 +478,10 @@ class FunctionExecution(Follower):
             self.waits.setdefault((work.signal, work.about), {})[step] = self.waits_changes
         elif (error := loop.handled_error()) is not None:
             self._asked_in_handler(step, error)
+        elif self.outcome_count and isinstance(work, FunctionCall):
+            step.in_finally = in_finally()
+        for check in self.step_checks:
+            check(step)
         if self._claim is not None:
             self.compensations.begun(self._claim, step)
             self._claim = None

@@ -101,6 +101,8 @@ class ForkPlan(msgspec.Struct, frozen=True):
     outcomes: bytes = b""
     rules: int = RULES
     committed_after: int | None = None
+    restarts: dict[str, int] = {}
+    id_check: str = ""
 
 
 class HistorySummary(msgspec.Struct, frozen=True):
@@ -136,6 +138,7 @@ class HistorySummary(msgspec.Struct, frozen=True):
     has_own_pause: bool = False
     is_stored_as_paused: bool = False
     resumes: int = 0
+    heir: str = ""
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -202,4 +205,5 @@ def summary_of(state: RunState, version: int) -> HistorySummary:
         state.pause is not None,
         state.phase == Phase.PAUSED,
         state.resumes,
+        state.heir,
     )

@@ -77,6 +77,10 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of failed attempts."""
     compensates: str = ""
     """If this step is part of a compensation, the key of the step that is being compensated."""
+    is_cleanup: bool = False
+    """True if the step was requested in an ``except`` or ``finally`` block. Only forks and rewinds read this."""
+    is_sql: bool | None = None
+    """True if the step has a transaction in the user's database, or ``None`` if 0.3.0 or earlier has stored it."""
 
     @property
     def is_time(self) -> bool:

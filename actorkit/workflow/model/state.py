@@ -128,6 +128,8 @@ class RunState(State):
     began_attributes: dict[str, str] | None = None
     set_attributes: dict[str, str | None] | None = None
     """The function's changes to ``began_attributes``. A replay computes them again, so a rewind takes them back."""
+    heir: str = ""
+    """The stream of the fork that has taken over the finished steps of the current history."""
     failing_us: int = 0
     """As ``Activity.failing_us``."""
 
@@ -148,6 +150,7 @@ class RunState(State):
         if event.attributes is not None or self.set_attributes:
             self.began_attributes = self.attributes if event.attributes is None else event.attributes
         self.set_attributes, self.answered_after = None, 0
+        self.heir = ""
 
     @applies(Progressed)
     def progress(self, event: Progressed) -> None:
@@ -212,6 +215,8 @@ class RunState(State):
 
     @applies(SignalConsumed)
     def consume(self, event: SignalConsumed) -> None:
+        if event.heir:
+            self.heir = event.heir
         if event.watcher:
             self.watchers.append(event.watcher)
         if event.observer:

@@ -53,6 +53,11 @@ def called(outcome: StepOutcome) -> tuple[str, ...]:
     return (entity_type, rest.rpartition(".")[2]) if is_call else ()
 
 
+def called_stream(outcome: StepOutcome) -> str:
+    """Return the ``type/id`` of the entity if the step is one call to an entity, or else ""."""
+    return outcome.name.rpartition(".")[0] if called(outcome) else ""
+
+
 def is_transaction(outcome: StepOutcome) -> bool:
     """Return True if the step is a transaction that has a command."""
     return outcome.name.startswith(_TRANSACTION) and _OF in outcome.name

@@ -1,4 +1,4 @@
-"""Replays the copied outcomes of a fork under the id, the seed and the clock of the run that produced them. No I/O.
+"""Replays the copied outcomes of a fork under the id, the seed and the clock of the run that produced them.
 
 The identity changes just before the function reacts to a segment's last outcome. So the step that it requests next,
 which is the one to run again, already has the fork's id in its arguments.
@@ -6,30 +6,101 @@ which is the one to run again, already has the fork's id in its arguments.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from functools import partial
 from itertools import pairwise
 from typing import Any, cast
 
+from msgspec.structs import replace
+
 from actorkit.ids import PersistenceId
+from actorkit.persistence.calls import Call
+from actorkit.workflow.attempt.work import ChildWait, FunctionCall, Step, Wait
 from actorkit.workflow.events import Began, Segment
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.attributes import FORK_OF
+from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.run_context import Run
+
+
+class _ForkRun(Run):
+    """The ``Run`` of a fork. It holds a step that has the fork's ``run.id`` if an earlier step had another one."""
+
+    __slots__ = ("_current_id", "_own_id", "_read_ids", "_user")
+
+    def __init__(self, execution: FunctionExecution, first: Segment, version: int, own_id: str) -> None:
+        super().__init__(execution, first.id, version, first.seed)
+        self._own_id = own_id
+        self._read_ids: set[str] = set()
+        self._user = ""
+        """The first step that had an earlier id."""
+
+    @property
+    def id(self) -> str:  # type: ignore[misc]
+        self._read_ids.add(self._current_id)
+        return self._current_id
+
+    @id.setter
+    def id(self, id: str) -> None:  # type: ignore[misc]
+        self._current_id = id
+
+    def __check_id__(self, only_warns: bool, step: Step[Any]) -> None:
+        id, started = self._current_id, self._execution.started
+        if id not in self._read_ids or step.name.startswith("actorkit."):
+            return
+        text = ascii(_inputs(step, started))
+        has_id = ascii(id)[1:-1] in text or ascii(id.encode())[2:-1] in text
+        if id != self._own_id:
+            self._user = self._user or (step.key if has_id else "")
+            return
+        user, pid = self._user if has_id else "", getattr(step.work, "pid", None)
+        if pid is not None and pid not in started:
+            namesake = started.get(PersistenceId(pid.type, pid.id.replace(id, self.original_id)))
+            user = user if namesake is None else namesake.key
+        if user and not (only_warns and isinstance(step.work, FunctionCall)):
+            step.objection = (
+                f"{step.key} would get the fork's run.id {id!r}, but {user} got the original's. If they belong "
+                "together, deploy code that uses run.original_id. Otherwise terminate the fork, and fork it with force."
+            )
+
+
+def _inputs(step: Step[Any], children: Container[PersistenceId]) -> object:
+    """Return the step's arguments, and the ids of the entities that it calls. A child's own id is left out."""
+    work = step.work
+    if isinstance(work, FunctionCall):
+        return work.given and work.given[1]
+    if not isinstance(work, Call):
+        return None if isinstance(work, Wait) or work.pid in children else work.pid.id
+    if work.pid in children or any(isinstance(each, Beginning) for each in work.args):
+        return work.args
+    return [(call.pid.id, call.args) for call in (work.args if work.handler.kind.is_transaction else (work,))]
 
 
 def new_run(execution: FunctionExecution, pid: PersistenceId, began: Began) -> Run:
     """Return the ``Run`` for an execution that has not started."""
+    if began.restarts:
+        execution.step_checks += (partial(_restart_child, execution, began.restarts),)
     if not began.segments:
         execution.is_forked = began.attributes is not None and FORK_OF in began.attributes
         return Run(execution, pid.id, began.version, began.seed)
     first, own = began.segments[0], Segment(pid.id, began.seed, began.now_us, 0, False, True)
     execution.loop.begin_as(f"{pid.type}/{first.id}", first.began_us)
     execution.is_forked = first.is_fork
-    run = Run(execution, first.id, began.version, first.seed)
+    run = _ForkRun(execution, first, began.version, pid.id)
+    if began.id_check:
+        execution.step_checks += (partial(run.__check_id__, began.id_check == "warn"),)
     execution.fork_points = {
         old.until: partial(_cross, execution, run, old, new) for old, new in pairwise((*began.segments, own))
     }
     return run
+
+
+def _restart_child(execution: FunctionExecution, restarts: dict[str, int], step: Step[Any]) -> None:
+    """Have the wait for a child that failed in the original restart that child."""
+    work = step.work
+    if isinstance(work, ChildWait) and str(work.pid) in restarts and work.pid in execution.started:
+        beginning = cast("Call[Any]", execution.started[work.pid].work).args[0]
+        step.work = replace(work, has_ended=True, restart=(restarts[str(work.pid)], beginning))
 
 
 def _cross(execution: FunctionExecution, run: Run, old: Segment, new: Segment) -> None:

@@ -1,35 +1,46 @@
 """Plans a fork from the stored history of a run, and creates it with one command. Needs no workflow code.
 
 A fork's history begins with a copy of the original's first outcomes. The module ``fork_points`` replays them.
+
+The effects of a failed run's steps have one owner. A fork that copies such steps becomes the *heir* of the last owner,
+in a command that also sends the fork its plan. So the owners form a chain, which a crash or a race cannot split.
 """
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
+from actorkit._util.unix_time import from_unix_us
 from actorkit.call_context import capture
-from actorkit.errors import Rejected, RunCancelled
+from actorkit.errors import ConfigurationError, Rejected, RunCancelled
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.sharding.region import Region
+from actorkit.workflow.background_jobs import JOB_PREFIX
 from actorkit.workflow.events import Began, Ended, Paused, RunHeld, Segment, Waits
 from actorkit.workflow.model.attributes import FORK_OF, without_links
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.causes import trace_of_run
-from actorkit.workflow.model.messages import ForkPlan
+from actorkit.workflow.model.messages import ForkPlan, HistorySummary
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, StepOutcome, decode_rejection, encode_outcomes
 from actorkit.workflow.model.state import Phase
-from actorkit.workflow.model.step_names import called, stored_label
+from actorkit.workflow.model.step_names import called, called_stream, stored_label
+from actorkit.workflow.replaying.effects import has_effect, is_failure, reversals
 from actorkit.workflow.replaying.replay import HistoryReader
 from actorkit.workflow.replaying.rewinding import is_step, listed, place_of
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
+from actorkit.workflow.storage.listing import RunFilter, RunListing
 
 _PREFIX_MAX_BYTES: Final = 160
 _STARTS: Final = ("start", "start_with", "replace")
+_HEIR_POLLS: Final = 30
 
 
 class _Original(HistoryReader):
@@ -38,13 +49,25 @@ class _Original(HistoryReader):
     ended: Ended | None = None
     open_step = ""
 
-    async def read(self) -> list[StepOutcome]:
-        outcomes: list[StepOutcome] = []
+    def __init__(self, journal: Journal, pid: PersistenceId, summary: HistorySummary) -> None:
+        super().__init__(journal, str(pid), summary)
+        self.pid = pid
+        self.summary = summary
+        self.steps: list[StepOutcome] = []
+
+    async def read(self) -> None:
         async for outcome in self.outcomes():
-            outcomes.append(outcome)
+            self.steps.append(outcome)
             if stored_label(outcome) == self.open_step:
                 self.open_step = ""
-        return outcomes
+
+    @property
+    def has_failed(self) -> bool:
+        return self.ended is not None and bool(self.ended.refusal)
+
+    @property
+    def is_terminated(self) -> bool:
+        return self.ended is not None and self.ended.terminated
 
     def _note(self, event: object) -> None:
         super()._note(event)
@@ -69,11 +92,24 @@ async def fork(
 ) -> PersistenceId:
     """Create a fork of the run ``pid`` unless that fork exists, and return its id. Raises ``Rejected``."""
     new = PersistenceId.checked(pid.type, derived_id(pid, key or region.services.new_id()) if id is None else id)
+    status = await run_call(region, new, RunEntity.status)
     # A repeated call succeeds even if the original has changed or is gone.
-    if (await run_call(region, new, RunEntity.status)).fork_of != str(pid):
-        call = run_call(region, new, RunEntity.fork, await _plan(region, journal, pid, step, force=force))
-        call.trace = capture.trace()
-        await call
+    if status.fork_of == str(pid):
+        return new
+    try:
+        plan, owner = await _plan(region, journal, pid, step, force=force)
+    except Rejected:
+        # The fork itself may be the obstacle, if an interrupted or concurrent call has made it.
+        if (await run_call(region, new, RunEntity.status)).fork_of == str(pid):
+            return new
+        raise
+    if owner is not None and not status.phase:
+        handing = run_call(region, owner.pid, RunEntity.hand_over, owner.summary.began_at, str(new), plan)
+        handing.trace = capture.trace()
+        await handing
+    call = run_call(region, new, RunEntity.fork, plan)
+    call.trace = capture.trace()
+    await call
     return new
 
 
@@ -83,7 +119,10 @@ def derived_id(pid: PersistenceId, key: str) -> str:
     return f"{pid.id.encode()[:_PREFIX_MAX_BYTES].decode(errors='ignore')}-fork-{unique}"
 
 
-async def _plan(region: Region, journal: Journal, pid: PersistenceId, step: str | None, *, force: bool) -> ForkPlan:
+async def _plan(
+    region: Region, journal: Journal, pid: PersistenceId, step: str | None, *, force: bool
+) -> tuple[ForkPlan, _Original | None]:
+    """Return the plan, and the run whose heir the fork must become, if any."""
     status = await run_call(region, pid, RunEntity.status)
     summary = await run_call(region, pid, RunEntity.summary)
     if not summary.began_at:
@@ -93,15 +132,22 @@ async def _plan(region: Region, journal: Journal, pid: PersistenceId, step: str 
             f"Run {pid} is still {status.phase}, so it could repeat or compensate the steps of its fork. Terminate it "
             "first, or use force."
         )
-    original = _Original(journal, str(pid), replace(summary, version=summary.began_at) if step is None else summary)
-    outcomes, began = await original.read(), original.began
+    original = _Original(journal, pid, replace(summary, version=summary.began_at) if step is None else summary)
+    await original.read()
+    outcomes, began = original.steps, original.began
     if status.phase == Phase.RUNNING:
         original.open_step = status.step
     attributes = without_links(began.attributes or {}) | {FORK_OF: str(pid)}
     context = trace_of_run(str(pid), began.cause).context
-    plan = ForkPlan(Beginning(began.version, began.arguments, began.digest), began.sent_digest, attributes, context)
-    if step is None or not (keep := _fork_point(pid, step, original, outcomes)):
-        return plan
+    keep = 0 if step is None else _fork_point(pid, step, original, outcomes)
+    arguments = began.arguments
+    if pid.type.startswith(JOB_PREFIX) and not keep:
+        arguments = _with_remaining_delay(began, region.services.clock.wall_us())
+    restarts = await _failed_children(region, original, keep, force=force)
+    beginning = Beginning(began.version, arguments, began.digest)
+    plan = ForkPlan(beginning, began.sent_digest, attributes, context, restarts=restarts)
+    if not keep:
+        return plan, None
     # The plan must fit into one message between nodes.
     if len(copy := encode_outcomes(outcomes[:keep])) + len(began.arguments) > GIVEN_MAX_BYTES:
         raise Rejected(
@@ -114,15 +160,129 @@ async def _plan(region: Region, journal: Journal, pid: PersistenceId, step: str 
             "from an earlier step or the start, or use force."
         )
     await _check_children(region, pid, outcomes, keep)
-    hands_over = original.ended is not None and original.ended.terminated and not compensated
+    owner = None
+    if any(has_effect(region, each) for each in outcomes[:keep]):
+        if (reversing := _reversing(region, original, keep, restarts)) and not force:
+            raise Rejected(
+                f"Run {pid} may have reversed steps that its fork would take as done ({listed(reversing)}). Fork from "
+                "a later step or the start. Use force if you have checked that their effects remain."
+            )
+        try:
+            owner = await _last_owner(region, journal, original) if original.has_failed else None
+        except Rejected:
+            if not force:
+                raise
+    hands_over = original.is_terminated and owner is not None and not compensated
     commit = original.committed_after
-    return replace(
+    plan = replace(
         plan,
         segments=_segments(pid.id, began, keep, hands_over=hands_over),
         outcomes=copy,
         rules=summary.rules,
         committed_after=commit if commit is not None and 0 <= commit <= keep else None,
+        id_check="" if force else "hold" if original.has_failed else "warn",
     )
+    return plan, owner
+
+
+def _with_remaining_delay(began: Began, now_us: int) -> bytes:
+    """Return the arguments of a job, with the part of its delay that has not passed."""
+    arguments = msgspec.msgpack.decode(began.arguments, type=dict[str, msgspec.Raw])
+    if "job_delay_s" in arguments:
+        delay_s = msgspec.msgpack.decode(arguments["job_delay_s"], type=float)
+        passed_s = min(max(now_us - began.now_us, 0) / 1e6, delay_s)
+        arguments["job_delay_s"] = msgspec.Raw(msgspec.msgpack.encode(delay_s - passed_s))
+    return msgspec.msgpack.encode(arguments)
+
+
+def _reversing(region: Region, run: _Original, keep: int, restarts: dict[str, int]) -> list[str]:
+    """Describe the steps of ``run`` that may have reversed one of its first ``keep`` outcomes."""
+    keys = reversals(region, run.steps, keep, has_succeeded=not run.has_failed, restarted=restarts)
+    may_react = any(is_failure(each) or each.is_time for each in run.steps[keep:])
+    if run.is_terminated and may_react and run.open_step and not run.open_step.startswith("signal "):
+        keys.append(f"the unfinished {run.open_step}")
+    if run.ended is not None and run.ended.lacks_outcomes:
+        keys.append("commands that it had not stored when it was terminated")
+    return [f"in {key}" for key in keys]
+
+
+async def _last_owner(region: Region, journal: Journal, original: _Original) -> _Original:
+    """Return the end of the original's chain of heirs. Raises ``Rejected`` if a fork has used the steps, or may."""
+    owner = original
+    while owner.summary.heir:
+        heir = await _read_fork(region, journal, PersistenceId.parse(owner.summary.heir))
+        if heir is None or _root(heir.began) != _root(original.began) or not await _has_done_nothing(region, heir):
+            raise _taken_over(original.pid, owner.summary.heir)
+        owner = heir
+    # Neither release 0.3.0 nor the use of force always leaves an heir.
+    wanted = RunFilter(fork_of=str(owner.pid), started_since=from_unix_us(owner.began.now_us))
+    with suppress(ConfigurationError):
+        async for each in RunListing(region.services.store, wanted, newest_first=True):
+            other = await _read_fork(region, journal, PersistenceId(each.workflow, each.id))
+            if other is None or not other.began.segments:
+                continue
+            if other.is_terminated or not await _has_done_nothing(region, other):
+                raise _taken_over(original.pid, str(other.pid))
+    return owner
+
+
+async def _read_fork(region: Region, journal: Journal, pid: PersistenceId) -> _Original | None:
+    """Read a fork, or return ``None`` if it is removed. After a crash, its plan may still be on the way."""
+    for _ in range(_HEIR_POLLS):
+        summary = await run_call(region, pid, RunEntity.summary)
+        if summary.began_at:
+            run = _Original(journal, pid, summary)
+            await run.read()
+            return run
+        await asyncio.sleep(0.1)
+    return None
+
+
+def _root(began: Began) -> tuple[int, int]:
+    """Identify the history in which the first outcome of this one was produced."""
+    return (began.segments[0].seed, began.segments[0].began_us) if began.segments else (began.seed, began.now_us)
+
+
+async def _has_done_nothing(region: Region, fork: _Original) -> bool:
+    """Return True if a fork has failed, and has neither built on its copied steps nor reversed them."""
+    keep = fork.began.segments[-1].until if fork.began.segments else 0
+    failed = await _failed_children(region, fork, keep, force=True)
+    own = [each for each in fork.steps[keep:] if called_stream(each) not in failed]
+    has_acted = any(each.compensates or (has_effect(region, each) and not each.rejection) for each in own)
+    return fork.has_failed and not has_acted and not _reversing(region, fork, keep, failed)
+
+
+def _taken_over(pid: PersistenceId, fork: str) -> Rejected:
+    return Rejected(
+        f"The fork {fork} has taken over the finished steps of run {pid}, and may have used or compensated them. Fork "
+        "that run instead, or fork from the start. With force, both forks rely on the same effects."
+    )
+
+
+async def _failed_children(region: Region, original: _Original, keep: int, *, force: bool) -> dict[str, int]:
+    """Return the failed child runs whose end the fork does not copy, each with the ``began_at`` of its history."""
+    started = dict.fromkeys(called_stream(each) for each in original.steps if _is_start(each) and not each.rejection)
+    awaited = {each.name for each in original.steps[keep:] if is_failure(each)}
+    settled = {each.name for each in original.steps[:keep] if not each.rejection}
+    settled.update(each.name for each in original.steps[keep:] if not is_failure(each))
+    failed: dict[str, int] = {}
+    for child in started:
+        if f"{child} ends" in settled or not (f"{child} ends" in awaited or original.is_terminated):
+            continue
+        phase = (await run_call(region, PersistenceId.parse(child), RunEntity.status)).phase
+        summary = await run_call(region, PersistenceId.parse(child), RunEntity.summary)
+        if (phase == Phase.STUCK or summary.heir) and not force:
+            raise Rejected(
+                f"A fork of {original.pid} would run its child {child} again, whose steps were not all compensated. "
+                "Reverse them, and then use force."
+            )
+        if phase in (Phase.REFUSED, Phase.STUCK):
+            failed[child] = summary.began_at
+    return failed
+
+
+def _is_start(outcome: StepOutcome) -> bool:
+    return bool(called(outcome)) and called(outcome)[1] in _STARTS
 
 
 def _fork_point(pid: PersistenceId, step: str, original: _Original, outcomes: list[StepOutcome]) -> int:
@@ -135,9 +295,12 @@ def _fork_point(pid: PersistenceId, step: str, original: _Original, outcomes: li
         name = outcomes[keep].name
         if outcomes[keep].compensates:
             raise Rejected(f"{step} is a compensation in run {pid}. Fork from one of the steps before it.")
-    # To run a child again, the fork must start it again.
-    starts = {f"{name.removesuffix(' ends')}.{start}" for start in _STARTS}
-    keep = max((place for place, each in enumerate(outcomes[:keep]) if each.name in starts), default=keep)
+    # A child that is started again can get a new id. In a fan-out it would not, and the others must not run again.
+    starts = [place for place, each in enumerate(outcomes[:keep]) if _is_start(each)]
+    own = max((place for place in starts if f"{called_stream(outcomes[place])} ends" == name), default=keep)
+    has_returned = keep < len(outcomes) and not is_failure(outcomes[keep])
+    if has_returned or own in starts[-1:]:
+        keep = own
     keep = _before_winding_up(original.ended, outcomes, keep)
     # The function requested the step before these outcomes, and must do so under the fork's id.
     while keep and outcomes[keep - 1].is_rewind:

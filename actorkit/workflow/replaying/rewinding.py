@@ -5,15 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from actorkit.call_context import capture
-from actorkit.errors import ConfigurationError, Rejected
+from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
+from actorkit.persistence.stream_starts import DELETED
 from actorkit.sharding.region import Region
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.model.answers import REQUEST
 from actorkit.workflow.model.outcomes import StepOutcome
 from actorkit.workflow.model.state import Phase
-from actorkit.workflow.model.step_names import called, is_transaction, stored_label
+from actorkit.workflow.model.step_names import called, called_stream, stored_label
+from actorkit.workflow.replaying.effects import OF_LIMITS, has_effect, is_command
 from actorkit.workflow.replaying.replay import HistoryReader
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
@@ -21,8 +23,6 @@ from actorkit.workflow.storage.stored_output import planned_cuts
 
 _SHOWN_MAX: Final = 10
 _SIGNAL: Final = "signal "
-_OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
-"""The prefixes that identify the steps with which ``limits.permit`` requests and returns permits."""
 _RELAYED: Final = " relayed"
 
 
@@ -49,11 +49,20 @@ async def rewind(
             f"The run has committed, so it cannot go back to {outcomes[keep].key}. Fix its code, or terminate it."
         )
     dropped = list(filter(is_step, outcomes[keep:]))
-    acted = [each.key for each in dropped if each.key in reader.compensations or _is_command(region, each)]
+    await _check_removals(region, dropped)
+    acted = [each.key for each in dropped if each.key in reader.compensations or is_command(region, each)]
     if acted and not force:
         raise Rejected(
-            f"Rewinding would drop entity commands or steps with a compensation ({listed(acted)}), whose effects "
-            "would remain. Rewind to a later step, or use force."
+            f"Rewinding would drop entity commands, SQL steps or steps with a compensation ({listed(acted)}), whose "
+            "effects would remain. Rewind to a later step, or use force."
+        )
+    kept = {each.key for each in outcomes[:keep] if has_effect(region, each)}
+    cleanups = [each for each in dropped[1:] if each.is_cleanup or each.compensates in kept]
+    reversing = [each.key for each in cleanups if has_effect(region, each)]
+    if kept and reversing and not force:
+        raise Rejected(
+            f"Rewinding would keep steps that the run may have reversed since ({listed(reversing)}). Rewind to a later "
+            "step, or use force."
         )
     if summary.answered_after > keep and not force:
         raise Rejected(
@@ -65,7 +74,7 @@ async def rewind(
     signals = tuple(filter(None, map(_signal_of, outcomes[keep:])))
     cuts = await planned_cuts(journal, str(pid), summary, keep)
     # An earlier rewind that has returned permits counts too: the history must not go back to a seed that is void.
-    returns_permits = any(outcome.is_rewind or outcome.name.startswith(_OF_LIMITS) for outcome in outcomes)
+    returns_permits = any(outcome.is_rewind or outcome.name.startswith(OF_LIMITS) for outcome in outcomes)
     plan = summary.began_at, summary.chain, keep, signals, cuts, returns_permits
     call = run_call(region, pid, RunEntity.rewind, *plan)
     call.key, call.trace = key, capture.trace()
@@ -75,7 +84,7 @@ async def rewind(
 
 def is_step(outcome: StepOutcome) -> bool:
     """Return True for the outcome of a user's step, and False for a timer, a cancellation, a rewind or a permit."""
-    return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(_OF_LIMITS))
+    return not (outcome.is_time or outcome.is_cancel or outcome.is_rewind or outcome.name.startswith(OF_LIMITS))
 
 
 async def _check_forwarding(region: Region, dropped: list[StepOutcome]) -> None:
@@ -104,13 +113,16 @@ def place_of(step: str, outcomes: list[StepOutcome]) -> int:
     raise Rejected(f"The run has no finished step {step!r}. Its newest steps are: {newest}")
 
 
-def _is_command(region: Region, outcome: StepOutcome) -> bool:
-    names = called(outcome)
-    try:
-        return region.handler(*names).kind.writes if names else is_transaction(outcome)
-    except ConfigurationError:
-        # This program does not know the class, so the call may have been a command.
-        return True
+async def _check_removals(region: Region, dropped: list[StepOutcome]) -> None:
+    """Raise ``Rejected`` if a dropped command would act again, because retention has removed its first reply."""
+    commands = {called_stream(each): each for each in reversed(dropped) if called(each) and is_command(region, each)}
+    for stream, command in commands.items():
+        for first in await region.services.store.read_stream(stream, after=0, limit=1):
+            if first.type == DELETED.type and first.sequence > 1 and first.time_us > command.at_us:
+                raise Rejected(
+                    f"Rewinding would run {command.key} a second time, because {stream} was deleted and its events "
+                    "are removed. Rewind to a later step, or terminate the run."
+                )
 
 
 def _signal_of(outcome: StepOutcome) -> PendingSignal | None:

@@ -458,6 +458,9 @@ class RunCoordinator:
             return msgspec.structs.replace(activity, waiting_for=self._steps.waiting.describe(execution))
         return activity
 
+    def unsaved_outcomes(self, chain: bytes) -> list[StepOutcome] | None:
+        return self._saver.outcomes_after(chain)
+
     def compensations(self) -> dict[str, str]:
         """Return the names of the pending compensations, by the key of their step."""
         return {} if self._execution is None else self._execution.compensations.pending

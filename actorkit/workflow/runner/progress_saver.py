@@ -161,6 +161,10 @@ class ProgressSaver:
         own = self.began_at, self._chain, self._commit_is_sent
         return own == (summary.began_at, summary.chain, summary.committed)
 
+    def outcomes_after(self, chain: bytes) -> list[StepOutcome] | None:
+        """Return the unsent outcomes, or ``None`` unless ``chain`` is the hash of all sent ones."""
+        return self._outcomes if chain == self._chain else None
+
     def compare_compensations(self, execution: FunctionExecution, stored: dict[str, str]) -> None:
         """Compare the ``stored`` compensations with those of a replayed execution.
 

@@ -6,6 +6,8 @@ from actorkit.errors import StepFailed
 from actorkit.workflow.attempt.work import AnswerWait, ChildWait, PartForwarding
 from actorkit.workflow.output import TooManyParts
 from actorkit.workflow.runner.task_step import TaskStep
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
 
 
 class RunWait(TaskStep):
@@ -51,6 +53,10 @@ class RunWait(TaskStep):
 
     async def _follow(self, work: ChildWait) -> tuple[bytes, bytes]:
         dispatcher, ends = self.dispatcher, self.dispatcher.services.ends
+        if work.restart is not None:
+            call = run_call(dispatcher.services.region, work.pid, RunEntity.restart, *work.restart, dispatcher.stream)
+            call.trace, call.fence = self.step.trace, dispatcher.fence
+            await call
         if self.step not in dispatcher.children:
             # A run may be passivated only if it knows that its child has not ended. Otherwise the end would wake it at
             # once.

@@ -413,6 +413,10 @@ class StepDispatcher:
         pending.timer = None
         if pending.is_stopped or self.is_halted or self.why_held:
             return
+        if pending.step.objection:
+            self.hold(pending, pending.step.objection, "")
+            self.services.loop.call_soon(self.changed)
+            return
         if pending.limit is not None and pending.spent >= pending.limit:
             self.give_up(pending)
             return
@@ -540,6 +544,8 @@ class StepDispatcher:
                 took_us,
                 pending.failed,
                 step.compensates,
+                step.in_handler or step.in_finally,
+                isinstance(step.work, FunctionCall) and step.work.transaction is not None,
             )
         )
 

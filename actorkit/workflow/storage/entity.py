@@ -71,6 +71,7 @@ from actorkit.workflow.model.messages import (
 from actorkit.workflow.model.observing import run_continues, run_ended
 from actorkit.workflow.model.outcomes import (
     FORKED,
+    encode_outcomes,
     rejection_as_stored,
 )
 from actorkit.workflow.model.replay_rules import RULES
@@ -268,6 +269,12 @@ class RunEntity(
         self._check_under_way()
         live = self._live()
         pending = list((self.state.compensations if live is None else live.compensations()).items())[::-1]
+        # A fork must see the commands with which the run was ahead of its history.
+        unsaved = None if live is None else live.unsaved_outcomes(self.state.chain)
+        lacks_outcomes = unsaved is None and (live is not None or self.state.phase == Phase.RUNNING)
+        if unsaved:
+            rest = RunProgress(0, b"", Phase.RUNNING, Activity(), len(unsaved), encode_outcomes(unsaved))
+            store_progress(self.state, rest, self.emit)
         if step := "" if live is None else live.activity().step[:_STEP_MAX_CHARS]:
             # A fork can then name the step.
             self.emit(Waits((), False, (), step))
@@ -279,7 +286,7 @@ class RunEntity(
         self._close_requests((), "was terminated")
         if self.state.failing_us:
             self._index(failing_us=0)
-        self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True))
+        self.emit(Ended(b"", rejection_as_stored(RunTerminated(why)), terminated=True, lacks_outcomes=lacks_outcomes))
         current_decision().attach(RunRow(RunNote(self.state.phase, False, step, 0, storable(self.state.why))))
         listed = [f"{compensation} for {step}" for step, compensation in pending[:_LISTED_MAX]]
         return listed if len(pending) <= _LISTED_MAX else [*listed, f"and {len(pending) - _LISTED_MAX} more"]
@@ -326,6 +333,23 @@ class RunEntity(
             copy = RunProgress(0, b"", Phase.RUNNING, Activity(), count, plan.outcomes, committed_after=commit)
             store_progress(self.state, copy, self.emit)
             self._add_seed(self.state.seed, FORKED)
+
+    @command
+    def hand_over(self, began_at: int, heir: str, plan: ForkPlan) -> None:
+        """Create the fork ``heir``, as the one run that takes over this failed run's finished steps."""
+        state = self.state
+        if not state.is_over or state.began_at != began_at or state.heir not in ("", heir):
+            raise Rejected(f"Run {self._entity.pid} was forked, restarted or removed meanwhile. Check its forks.")
+        if not state.heir:
+            require_steering(self)
+            self.emit(SignalConsumed(0, heir=heir))
+            self._send(heir, RunEntity.fork, plan)
+
+    @command
+    def restart(self, began_at: int, beginning: Beginning, parent: str) -> None:
+        """Run again as a child of the fork ``parent``, unless the run has restarted since it failed."""
+        if self.state.is_over and self.state.began_at == began_at:
+            self._begin(beginning, attributes={PARENT: parent})
 
     @command
     def cancel_child(self) -> bool:

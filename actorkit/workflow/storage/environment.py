@@ -16,6 +16,7 @@ from actorkit.persistence.attachments import Attachment
 from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.model.messages import Activity
+from actorkit.workflow.model.outcomes import StepOutcome
 
 _NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
 _KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement RemovedIds."
@@ -58,6 +59,10 @@ class LiveRun(Protocol):
 
     def tickets(self) -> tuple[tuple[str, int], ...]:
         """Return the pool and the id of each ticket that the run may have."""
+        ...
+
+    def unsaved_outcomes(self, chain: bytes) -> list[StepOutcome] | None:
+        """Return the outcomes that follow the history with this hash, or ``None`` if some are being saved."""
         ...
 
     def activity(self) -> Activity: ...

@@ -126,7 +126,7 @@ async def test_only_a_terminated_original_hands_over_its_compensations(actor_sys
     await stopped.terminate()
     await fails((await done.fork("bad1", step="forks-ship")).result())
     assert effects == ["a", "slow"]
-    await fails((await stopped.fork("bad2", step="forks-ship")).result())
+    await fails((await stopped.fork("bad2", step="forks-ship", force=True)).result())
     assert effects[2:] == ["not slow"]
 
 
@@ -237,7 +237,7 @@ async def test_a_fork_never_cancels_a_child_of_its_original_and_gets_its_late_re
     await fork.cancel()
     await reaches(fork, "refused")
     await system.get(child, "shared").signal(Approval("ann"))
-    assert await (await run.fork(step=name)).result() == "ann"
+    assert await (await fork.fork(step=name)).result() == "ann"
 
 
 async def test_a_fork_starts_and_cancels_its_own_child_and_a_parent_ignores_forks(actor_system):

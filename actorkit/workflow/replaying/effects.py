@@ -1,0 +1,68 @@
+"""Judges from a run's outcomes which steps had an effect, and which may have reversed an earlier one. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final
+
+import msgspec
+
+from actorkit.errors import ConfigurationError, StepFailed
+from actorkit.sharding.region import Region
+from actorkit.workflow.model.outcomes import StepOutcome, decode_rejection
+from actorkit.workflow.model.step_names import called, called_stream, is_transaction, stored_label
+
+OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
+"""The prefixes that identify the steps with which ``limits.permit`` requests and returns permits."""
+
+
+def is_command(region: Region, outcome: StepOutcome) -> bool:
+    names = called(outcome)
+    try:
+        return region.handler(*names).kind.writes if names else is_transaction(outcome)
+    except ConfigurationError:
+        # This program does not know the class, so the call may have been a command.
+        return True
+
+
+def has_effect(region: Region, outcome: StepOutcome) -> bool:
+    """Return True for a command or a step function, unless it surely had no effect."""
+    name = outcome.name
+    if not outcome.digest or name.startswith(("signal ", "snapshot(", *OF_LIMITS)) or name.endswith(" relayed"):
+        return False
+    if outcome.rejection:
+        rejection = decode_rejection(outcome.rejection)
+        return isinstance(rejection, StepFailed) and not rejection.rolled_back
+    if name.endswith(".cancel_child"):
+        return bool(msgspec.msgpack.decode(outcome.reply))
+    return not called(outcome) or is_command(region, outcome)
+
+
+def is_failure(outcome: StepOutcome) -> bool:
+    """Return True for a cancellation, a rejected or failed step, and the end of a child run without a result."""
+    if outcome.name.endswith(" ends") and not outcome.digest and not outcome.rejection:
+        return bool(msgspec.msgpack.decode(outcome.reply, type=tuple[bytes, bytes])[1])
+    return outcome.is_cancel or bool(outcome.rejection)
+
+
+def reversals(
+    region: Region, outcomes: list[StepOutcome], keep: int, *, has_succeeded: bool, restarted: Container[str] = ()
+) -> list[str]:
+    """Return the steps that may have reversed one of the first ``keep`` outcomes, other than compensations.
+
+    The step at ``keep`` runs again, and so do the ``restarted`` child runs.
+    """
+    entities = {called_stream(each) for each in outcomes[:keep] if called(each) and has_effect(region, each)}
+    dropped = [each for each in outcomes[keep:] if not each.is_rewind]
+    # More steps of the same kind, as in a loop, continue the work.
+    labels = set(map(stored_label, outcomes[:keep] + dropped[:1]))
+    found: list[str] = []
+    has_failed = any(map(is_failure, dropped[:1]))
+    for each in dropped[1:]:
+        if has_effect(region, each) and not each.compensates and called_stream(each) not in restarted:
+            # A step without a duration was abandoned, and so is older than the failure.
+            reacts = has_failed and each.took_us is not None if each.rejection else has_failed or not has_succeeded
+            if each.is_cleanup or called_stream(each) in entities or (reacts and stored_label(each) not in labels):
+                found.append(each.key)
+        has_failed |= is_failure(each)
+    return found
