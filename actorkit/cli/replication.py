@@ -78,7 +78,8 @@ def lag(primary: str, replica: str, max_s: float | None, as_json: bool) -> None:
     """Show how far a REPLICA is behind its PRIMARY.
 
     Both are journal URLs. The lag is the number of records that a fail-over would lose now, and the age of the oldest.
-    For a partitioned journal, give two servers of one partition.
+    A command that only sets or cancels reminders has no record. For a partitioned journal, give two servers of one
+    partition.
     """
 
     async def work(leading: Store, following: Store) -> None:
@@ -142,6 +143,7 @@ def diff(old: str, new: str, home: str | None) -> None:
             click.echo(f"No record was lost{' of those that can be compared' if any(removed) else ''}.", err=True)
         if any(removed):
             click.echo(f"not compared, because retention has removed them from NEW: {sum(removed):,}", err=True)
+        click.echo("not compared, because they leave no record: commands that only set or cancel reminders", err=True)
 
     _with_both(old, new, work)
 

@@ -43,8 +43,8 @@ def trace(id: str, limit: int, is_request: bool, as_json: bool, journal: str) ->
         if lineage is None:
             problem = (
                 f"Found no event, entity, run or request {id!r}. An event is TYPE/ID/VERSION. A request is found if a "
-                "command has stored something inside actorkit.context(request=...). A transaction is found through one "
-                "of its events."
+                "command has stored something inside an actorkit.context(request=...) that was entered outside of "
+                "handlers, workflows and steps. Other requests, and transactions, are found through an event."
             )
             raise click.ClickException(" ".join([problem, *await why_not_found(store)]))
         click.echo(printable_json(lineage) if as_json else "\n".join(map(printable, _lines(lineage))))

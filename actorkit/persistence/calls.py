@@ -24,6 +24,7 @@ from actorkit.logs import here
 from actorkit.persistence.kinds import Kind
 from actorkit.persistence.records import CommandOutcome
 from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import EXACT
 
 R = TypeVar("R")
 
@@ -213,7 +214,7 @@ class Call(CoroutineLike[R]):
     @property
     def digest(self) -> bytes:
         """A hash of the handler and the arguments, which detects a reused idempotency key. Empty without a key."""
-        return b"" if self.key is None else self.handler.signature.digest(self.args)
+        return b"" if self.key is None else self.handler.signature.digest(self.args, EXACT)
 
     # ---------------------------------------------------------------------------------------------------- how it ends
 

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from actorkit.journal.protocols import Reminder
+from actorkit.logs import get_logger
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.records import decode_stored_reminder, encode_stored_call
 
@@ -21,6 +22,9 @@ MARK_US: Final = 617
 """The last digits of ``context.now_us`` while the entity is ahead. This mark outlasts serialization."""
 
 _SPREAD_US: Final = 1_000
+_MANY: Final = 10_000
+
+_log = get_logger("actorkit.persistence")
 
 
 def set_reminder(decision: Decision, name: str, at_us: int, call: bytes, *, is_wall_time: bool = False) -> None:
@@ -43,4 +47,7 @@ def set_reminder(decision: Decision, name: str, at_us: int, call: bytes, *, is_w
         due_us += decision.entity.sequence % _SPREAD_US
         if decision.settles is not None and decision.settles.number == due_us:
             due_us += 1
+    if len(decision.reminders) == _MANY and name not in decision.reminders:
+        why = f"over {_MANY:,} reminders in one command block the node, and can cost it its lease. Split the work"
+        _log.warning("entity.many_reminders", entity=decision.entity.stream, why=why)
     decision.reminders[name] = Reminder(name, due_us, call)

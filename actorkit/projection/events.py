@@ -55,8 +55,13 @@ class Cause(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def id(self) -> str:
-        """A unique id for the event. It is the same on every redelivery, so use it for deduplication."""
+        """The event's ``type/id/version``. A restore takes versions back, so deduplicate by ``unique_id``."""
         return f"{self.type}/{self.entity}/{self.version}"
+
+    @property
+    def unique_id(self) -> str:
+        """An id that is the same on every redelivery, and that no other event gets, even after a restore."""
+        return f"{self.id}@{self.time:%Y%m%dT%H%M%S.%f}"
 
     @property
     def transaction(self) -> str | None:

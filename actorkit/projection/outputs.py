@@ -251,11 +251,10 @@ class _Statements(Output):
         if not records:
             return {}
         await db.execution_options(**{RUNNING: self.name})
-        if is_shown:
-            return await self._take(db, records, None)
-        isolation = await db.run_sync(Isolation, self.name, self.version, self.tables)
+        isolation = None if is_shown else await db.run_sync(Isolation, self.name, self.version, self.tables)
         failures = await self._take(db, records, isolation)
-        await db.run_sync(isolation.end)
+        if isolation is not None:
+            await db.run_sync(isolation.end)
         return failures
 
     async def _take(

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import sqlalchemy as sa
+from sqlalchemy import event
 from sqlalchemy.dialects import postgresql
 
 from actorkit.projection.names import own_name, own_suffix, quoted
@@ -100,7 +101,7 @@ def translate(engine: sa.Engine, tables: Collection[sa.Table], name: str, names:
             statement = pattern.sub(replaced, statement)
         return statement, parameters
 
-    sa.event.listen(engine, "before_cursor_execute", translated, retval=True)
+    event.listen(engine, "before_cursor_execute", translated, retval=True)
 
 
 def _objects(db: sa.Connection, tables: Collection[sa.Table]) -> set[_Object]:
@@ -123,7 +124,7 @@ def _objects_of(dialect: sa.Dialect, table: sa.Table) -> Iterator[_Object]:
         if isinstance(column.default, sa.Sequence):
             yield named("SEQUENCE", column.default)
         type: Any = column.type.dialect_impl(dialect)
-        while isinstance(type, sa.ARRAY | sa.TypeDecorator):
-            type = (type.item_type if isinstance(type, sa.ARRAY) else type.impl_instance).dialect_impl(dialect)
+        while isinstance(inner := getattr(type, "impl", getattr(type, "item_type", None)), sa.types.TypeEngine):
+            type = cast("Any", inner).dialect_impl(dialect)  # The type inside a TypeDecorator or an ARRAY.
         if isinstance(type, postgresql.ENUM | postgresql.DOMAIN) and type.create_type:
             yield named("TYPE", type)

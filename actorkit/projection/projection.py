@@ -99,12 +99,12 @@ class AtLeastOnce:
 
             @on(Paid)
             async def paid(self, event: Paid, cause: Cause) -> None:
-                notice = {"id": cause.id, "customer": cause.entity, "euros": event.euros}
+                notice = {"id": cause.unique_id, "customer": cause.entity, "euros": event.euros}
                 async with self.http.post("https://...", json=notice, raise_for_status=True):
                     pass
 
-    Each event is delivered at least once, and may be repeated after a crash. Deduplicate by `cause.id`. Events of one
-    entity are delivered in order, each after the previous one has succeeded.
+    Each event is delivered at least once, and may be repeated after a crash. Deduplicate by `cause.unique_id`. Events
+    of one entity are delivered in order, each after the previous one has succeeded.
 
     The class definition takes these keywords:
 

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from math import inf
 from typing import Final, Protocol
 
 import structlog
@@ -81,8 +82,9 @@ class Projector:
         self._own: set[int] = set()
         """The shards that this process read last."""
         self._mark: object = None
-        has_keep = any(type.cls.__keep__ is not None for type in output.sources.types.values())
-        self._may_miss_events = has_keep and not output.deletes_rows
+        keeps = [type.cls.__keep__ for type in output.sources.types.values() if type.cls.__keep__ is not None]
+        self._may_miss_events = bool(keeps) and not output.deletes_rows
+        self._risky_lag_s = min(keeps).total_seconds() / 2 if self._may_miss_events else inf
         self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
         self._has_moved = asyncio.Event()
         """Set, and replaced, by each transaction of this process."""
@@ -150,6 +152,10 @@ class Projector:
             with suppress(JournalError):
                 heads = await heads_of(store, list(positions)) if positions else {}
                 self.health.gauges.set_oldest(await oldest_unread(store, positions, heads))
+        if (lag_s := self.health.gauges.lag_s()) > self._risky_lag_s:
+            why = "it lags by half of keep_deleted or more. Let it catch up, or lengthen keep_deleted"
+            _log.warning("projection.nears_retention", projection=self._output.name, why=why)
+            self._risky_lag_s = 2 * lag_s
 
     async def _retry_letters(self) -> None:
         if self.health.is_active:

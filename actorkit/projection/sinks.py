@@ -25,7 +25,7 @@ from actorkit.projection.reading import heads_of
 async def deliver_since(store: Store, engine: AsyncEngine, name: str, version: int, time_us: int) -> int:
     """Moves a sink back to a time, which also clears a stop. Returns the number of records that then lie ahead.
 
-    No cursor moves forward, so no undelivered event is skipped. Raises ``ConfigurationError``.
+    No cursor stays beyond an event that the sink has not seen, however late the time is. Raises ``ConfigurationError``.
     """
     heads = await heads_of(store)
     goals = {shard: await _last_before(store, shard, head, time_us) for shard, head in heads.items()}
@@ -40,8 +40,8 @@ async def deliver_since(store: Store, engine: AsyncEngine, name: str, version: i
             await db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state)))
             positions = goals
         else:
-            stored = await db.execute(sa.select(CURSOR.c.shard, CURSOR.c.position).where(*rows_of(CURSOR, state)))
-            positions = {row.shard: min(row.position, goals.get(row.shard, 0)) for row in stored}
+            stored = (await db.execute(sa.select(CURSOR).where(*rows_of(CURSOR, state)))).all()
+            positions = {row.shard: await _last_seen(store, row, goals.get(row.shard, 0)) for row in stored}
             await _delete_letters_ahead(store, db, state, positions)
         await db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
         for shard, position in positions.items():
@@ -61,6 +61,20 @@ async def _last_before(store: Store, shard: int, head: int, time_us: int) -> int
         return (stamp_of(record.metadata) or record.time_us) < time_us
 
     return await last_position_where(partial(store.read_log, shard), 0, head, is_before)
+
+
+async def _last_seen(store: Store, row: sa.Row[Any], goal: int) -> int:
+    """Finds the last position up to a cursor and a goal whose record was not stored after a restore."""
+    cursor = Cursor.parse(row.position, row.digest, row.mover)
+
+    def is_seen(record: Recorded) -> bool:
+        return not (0 < cursor.epoch < record.epoch or 0 < cursor.stamp < stamp_of(record.metadata))
+
+    end = min(cursor.position, goal)
+    found = await store.read_logs({row.shard: (end - 1, end)}) if end else []
+    if found and is_seen(found[0]):
+        return end
+    return await last_position_where(partial(store.read_log, row.shard), 0, end, is_seen)
 
 
 async def _delete_letters_ahead(

@@ -16,15 +16,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import is_dataclass
+from enum import Enum
+from functools import cache
 from itertools import chain, repeat
 from math import inf, nan
-from typing import Any, Final, NamedTuple, TypeAlias, get_origin
+from typing import Any, Final, NamedTuple, TypeAlias, get_args, get_origin
 
 import msgspec
 from msgspec import NODEFAULT, inspect, structs
 
+from actorkit.errors import DeclarationError
 from actorkit.serialization.model_types import Foreign, is_field_info, is_model
-from actorkit.serialization.models import CLASS_KEY, described, dumped, layout_of, type_info
+from actorkit.serialization.models import CLASS_KEY, described, dumped, layout_of, parts_of_type, type_info
 
 
 class Added:
@@ -157,7 +162,7 @@ class _SchemaBuilder:
     def _shapes(self, info: inspect.Type) -> Iterator[Shape]:
         match info := described(info):
             case inspect.CustomType(cls=cls) if issubclass(cls, Foreign):
-                yield Shape(cls.__name__)
+                yield Shape(cls.__name__, parts=tuple(map(self._type, _described_in(cls))))
             case inspect.Metadata():
                 yield from self._shapes(info.type)
             case inspect.UnionType():
@@ -224,6 +229,19 @@ class _SchemaBuilder:
             tuple_like or (struct is not None and struct.forbid_unknown_fields),
         )
         return number
+
+
+@cache  # ``_SchemaBuilder`` knows a record by the identity of its description.
+def _described_in(foreign: type[Foreign]) -> list[inspect.Type]:
+    """Describe the records and enums in a type that only Pydantic can serialize, such as ``deque[Offer]``."""
+    left, found = [foreign.declared], dict[str, inspect.Type]()
+    while left:
+        each = left.pop()
+        left += get_args(each)
+        if isinstance(each, type) and (is_model(each) or is_dataclass(each) or issubclass(each, Enum)):
+            with suppress(TypeError, NameError, DeclarationError):  # Pydantic can store more than we can describe.
+                found[each.__name__], *_ = parts_of_type(type_info(each))
+    return [found[name] for name in sorted(found)]
 
 
 def _last_none(shape: Shape) -> tuple[bool, str]:

@@ -24,7 +24,7 @@ from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
-from actorkit.serialization.values import NO_DEFAULT, canonical, fields_of
+from actorkit.serialization.values import EXACT, NO_DEFAULT, canonical, fields_of
 from actorkit.serialization.varying_defaults import earlier_defaults
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
@@ -234,7 +234,9 @@ class Signature:
 
         ``stored`` was saved with an idempotency key, possibly by another release that computed digests differently.
         """
-        if stored == self.digest(bound) or stored in self.earlier_digests(bound, entity_type):
+        if stored == self.digest(bound, EXACT) or stored == self.digest(bound):
+            return True
+        if stored in self.earlier_digests(bound, entity_type):
             return True
         # Journal schema 1 digested the arguments by position. Parameters with defaults may have been added since.
         while stored != blake2b(self.name.encode() + b"\0" + _encode(bound), digest_size=16).digest():

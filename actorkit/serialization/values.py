@@ -28,6 +28,8 @@ from actorkit.serialization.models import info_of, layout_of
 
 NO_DEFAULT: Final = object()
 """The placeholder that ``fields_of`` gives as the default of a required field."""
+EXACT: Final[Mapping[int, Any]] = {}
+"""Pass this as ``defaults`` to keep the fields whose default can vary, such as ``date.today``."""
 
 _EQUAL_IS_ENOUGH: Final = frozenset({str, int, float, bool, bytes, type(None)})
 """The classes for which an equal decoded value counts as unchanged, even if the original had another class.
@@ -291,7 +293,8 @@ def canonical(value: Any, defaults: Mapping[int, Any] | None = None) -> Any:
         for name, default in sorted(fields):
             each = canonical(getattr(value, name), defaults)
             default_value = defaults[id(default)] if defaults and id(default) in defaults else canonical(default())
-            if each is not msgspec.UNSET and each != default_value:
+            is_kept = defaults is EXACT and name in _varying_defaults(cls)
+            if each is not msgspec.UNSET and (is_kept or each != default_value):
                 explicit[name] = each
         # Two record classes in a union may have equal fields. Their tags distinguish them.
         tag = cls.__struct_config__.tag if issubclass(cls, msgspec.Struct) else None
@@ -320,10 +323,13 @@ def _canonical_model(model: Any, defaults: Mapping[int, Any] | None) -> dict[Any
 
 
 @cache
-def _varying_defaults(model: Any) -> frozenset[str]:
-    """Return a model's fields whose default can vary, as with ``date.today``. Hashes of calls always include them."""
-    generated = layout_of(model).generated
-    return frozenset(name for name, default in fields_of(model) if name in generated and _may_vary(default()))
+def _varying_defaults(cls: Any) -> frozenset[str]:
+    """Return a record's fields whose default can vary, as with ``date.today``. A model's are in all hashes of calls."""
+    if not is_model(cls):
+        made = {name: factory() for name, factory in factories_of(cls) if not isinstance(factory, type)}
+        return frozenset(name for name, value in made.items() if values_in(value) is None)
+    generated = layout_of(cls).generated
+    return frozenset(name for name, default in fields_of(cls) if name in generated and _may_vary(default()))
 
 
 def _may_vary(generated: Any) -> bool:

@@ -1,9 +1,9 @@
 """Guesses at the earlier results of a ``default_factory`` such as ``date.today``, to recognize repeated calls.
 
 Calls are compared by a hash of their arguments, the *digest*, which omits the fields of dataclasses and structs that
-have their default. So if the default changes at midnight, the digest of the same value changes too. New digests cannot
-simply include such fields, because nodes of release 0.1.1 compare them. Instead, a digest that does not match is
-compared with the digests that the same value had under earlier defaults.
+have their default. So if the default changes at midnight, the digest of the same value changes too. The digest that is
+stored with an idempotency key or a run's start therefore includes such fields (``values.EXACT``). Those of steps and
+messages, and those that 0.3.0 stored, do not. They are compared with the digests under earlier defaults.
 
 A digest does not show which value it omitted. So only dates and datetimes before the current default count as earlier
 defaults. Guessing for other types would hide real differences, as with ``default_factory=Decimal``.

@@ -27,6 +27,7 @@ from actorkit.journal.partitioned.bulkheads import Outages
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.services import EntityServices
+from actorkit.serialization.values import EXACT
 from actorkit.transactions.admission import Admission, Bottleneck
 from actorkit.transactions.api import Item, digest_of, size_of
 from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict
@@ -120,10 +121,11 @@ class _Transaction:
         self._unstored = 0
         """The number of entities whose appends the reply still waits for."""
         self._digest = b"" if call.key is None else digest_of(self._items)
+        defaults = EXACT if self._digest else None
         requests: dict[str, list[Request]] = {}
         for index, item in enumerate(self._items):
             signature = item.handler.signature
-            digest = signature.digest(item.args) if self._digest or signature.has_optional_parts else b""
+            digest = signature.digest(item.args, defaults) if self._digest or signature.has_optional_parts else b""
             requests.setdefault(str(item.pid), []).append(Request(index, item.handler.name, item.encoded_args, digest))
         self._requests = requests
         call.command_id = ID_PREFIX + call.command_id

@@ -1,5 +1,6 @@
 """A deleted entity leaves the old versions of a table and the dead letters too. A rollback gives right rows."""
 
+import asyncio
 from datetime import timedelta
 
 import pytest
@@ -126,6 +127,24 @@ class Slip(PersistentActor[Blank, Jotted], name="deletions.slip", keep_deleted=t
     @command
     def close(self) -> None:
         self.delete()
+
+
+async def test_a_sink_that_lags_warns_before_retention_removes_its_events(tmp_path):
+    class Hook(AtLeastOnce, name="deletions_lagging", everything=True):
+        @on(Jotted)
+        async def jotted(self, event: Jotted) -> None:
+            await asyncio.Event().wait()
+
+    async def has_warned():
+        return any(each["event"] == "projection.nears_retention" for each in logs)
+
+    clock = MovableClock()
+    clock.skip(days=-0.6 * Slip.__keep__.days)
+    async with ActorSystem("memory://", shards=1, entities=[Slip], clock=clock) as system:
+        await system.get(Slip, "a").jot()
+        with capture_logs() as logs:
+            async with Projections(system, f"sqlite:///{tmp_path}/reports.db", [Hook()]):
+                await until(has_warned)
 
 
 async def test_a_sink_reports_events_that_retention_has_removed_before_they_were_delivered(tmp_path):

@@ -28,12 +28,14 @@ from tests.support.waiting import until
 class Hook(AtLeastOnce, name="history_hook", entities=[Notebook], everything=True):
     def __init__(self):
         self.sent, self.failing = [], set()
+        self.unique_ids = set()
 
     @on(Noted)
     async def noted(self, event: Noted, cause: Cause) -> None:
         if event.text in self.failing:
             raise ConnectionError
         self.sent.append((cause.id.partition("/")[2], event.text))
+        self.unique_ids.add(cause.unique_id)
 
 
 @pytest.fixture
@@ -231,6 +233,26 @@ async def test_after_a_restore_a_sink_delivers_only_the_events_since_the_backup(
         await sinks.caught_up(hook)
         assert await sinks.problem(hook, deadline_s=30) == ""
     assert sorted(hook.sent) == [("a/2", "A"), ("b/2", "B"), ("c/1", "c")]
+
+
+@pytest.mark.parametrize("how", ["command", "snapshot"])
+async def test_a_late_time_skips_no_event_that_was_stored_after_a_restore(shop, how):
+    hook = Hook()
+    await live(shop, "a")
+    shop.back_up()
+    await live(shop, "aa")
+    await follow(shop, hook)
+    await restore(shop, how)
+    await live(shop, "AAA")
+    rebuild = "projection", "rebuild", "history_hook", "--yes", "--database", shop.tables, "--journal", shop.url
+    assert (await cli(*rebuild, "--since", "2999-01-01T00:00Z")).exit_code == 0
+    await follow(shop, hook)
+    assert hook.sent[3:] == [("a/2", "A"), ("a/3", "A"), ("a/4", "A")]
+    assert len(hook.unique_ids) == 6
+    assert (await cli(*rebuild)).exit_code == 0
+    await follow(shop, hook)
+    assert len(hook.sent) == 10
+    assert len(hook.unique_ids) == 6
 
 
 @slow

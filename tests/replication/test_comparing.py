@@ -22,6 +22,8 @@ from actorkit.testing.contract.kit import take_shards
 from examples.wallet.domain import NotEnoughMoney, Wallet
 from tests.replication.kit import cli
 
+REMINDERS = "not compared, because they leave no record: commands that only set or cancel reminders\n"
+
 
 async def deposit(url, **cents):
     async with ActorSystem(url, shards=4, entities=[Wallet]) as system:
@@ -57,7 +59,7 @@ async def test_lag_counts_the_records_that_the_replica_lacks(urls):
 
 async def test_diff_exports_the_lost_events_and_rejections(urls):
     old, new = urls
-    assert (await cli("journal", "diff", old, new)).output == "No record was lost.\n"
+    assert (await cli("journal", "diff", old, new)).output == "No record was lost.\n" + REMINDERS
     await deposit(old, ann=3)
     async with ActorSystem(old) as system:
         with pytest.raises(NotEnoughMoney):
@@ -69,7 +71,7 @@ async def test_diff_exports_the_lost_events_and_rejections(urls):
     assert event.items() >= expected.items()
     assert msgspec.msgpack.decode(b64decode(event["payload"])) == {"cents": 3}
     assert rejection.items() >= {"event": None, "fields": None, "by": "move", "key": "too-much"}.items()
-    assert (result.exit_code, result.stderr) == (0, "lost records: 2 (events: 1)\n")
+    assert (result.exit_code, result.stderr) == (0, "lost records: 2 (events: 1)\n" + REMINDERS)
 
 
 async def test_diff_exports_a_forwarded_reminder_that_0_1_1_stored_without_metadata(urls):
@@ -83,7 +85,7 @@ async def test_diff_exports_a_forwarded_reminder_that_0_1_1_stored_without_metad
         await store.close()
     result = await cli("journal", "diff", *urls)
     assert json.loads(result.stdout).items() >= {"entity": "wallet/ann", "event": None, "by": "", "command": ""}.items()
-    assert (result.exit_code, result.stderr) == (0, "lost records: 1 (events: 0)\n")
+    assert (result.exit_code, result.stderr) == (0, "lost records: 1 (events: 0)\n" + REMINDERS)
 
 
 @pytest.mark.parametrize("command", ["lag", "diff"])

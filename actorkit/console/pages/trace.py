@@ -18,7 +18,7 @@ async def trace(page: Page) -> web.Response:
     if lineage is None:
         detail = (
             "Give an event as type/id/version, or the request of actorkit.context(request=...). A transaction is found "
-            "through one of its events."
+            "through one of its events, and so is a request that was set in a handler, a workflow or a step."
         )
         raise PageError(404, f"Found no event or request {id}", " ".join([detail, *await why_not_found(store)]))
     nodes = [node for _, node in lineage.walk() if not node.transaction]

@@ -24,6 +24,7 @@ from actorkit import (
     workflow,
 )
 from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import EXACT
 from tests.workflow.kit import Approval, effects, no_effects, reaches, restarted  # noqa: F401
 
 MONDAY, TUESDAY, WEDNESDAY = (date(2026, 1, 5) + timedelta(days) for days in range(3))
@@ -109,6 +110,39 @@ async def test_a_retry_after_midnight_gets_the_first_reply(actor_system, name, c
             await place(cls("coffee", day))
 
 
+@pytest.mark.parametrize("how", ["command", "transaction"])
+@pytest.mark.parametrize("other", [date(2020, 1, 1), TUESDAY])
+async def test_a_key_is_refused_for_another_date_than_the_default(actor_system, how, other):
+    system = await actor_system(DatedDesk)
+
+    def place(order):
+        desk = system.get(DatedDesk, "d")
+        if how == "command":
+            return desk.place.options(idempotency_key="k")(order)
+        return system.atomically(desk.place(order), system.get(DatedDesk, "e").place(order), idempotency_key="k")
+
+    first = await place(DatedOrder("tea"))
+    for _ in range(2):
+        with pytest.raises(IdempotencyKeyReused):
+            await place(DatedOrder("tea", other))
+        assert await place(DatedOrder("tea", MONDAY)) == first
+        midnight()
+
+
+def test_the_digest_of_a_key_outlasts_any_default_and_is_among_the_guesses_of_0_3_0():
+    @dataclasses.dataclass
+    class Note:
+        day: str = dataclasses.field(default_factory=lambda: today().isoformat())
+
+    for args, declared in (([Note()], list[Note]), (DatedInvoice(), DatedInvoice)):
+        signature = signature_of(declared)
+        stored = signature.digest((args,), EXACT)
+        for _ in range(2):
+            assert signature.is_digest_of(stored, (args,))
+            assert stored in [signature.digest((args,)), *signature.earlier_digests((args,))]
+            midnight()
+
+
 @pytest.mark.parametrize(
     ("declared", "make"),
     [
@@ -156,7 +190,7 @@ def test_datetimes_with_and_without_a_time_zone_can_be_mixed():
     assert signature.is_digest_of(stored, args)
 
 
-def test_new_digests_are_those_of_release_0_1_1():
+def test_the_digests_of_steps_and_messages_are_those_of_release_0_1_1():
     """A node of that release may have to compare them."""
     signature = signature_of(DatedOrder)
     assert signature.digest((DatedOrder("tea"),)).hex() == "bb4fd739af8ce6672d587af22a96f01a"
