@@ -7,6 +7,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import Context
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 import msgspec
@@ -14,10 +15,11 @@ from msgspec.structs import replace
 
 from actorkit.errors import CallError, EventError, JournalError
 from actorkit.ids import PersistenceId
+from actorkit.journal.protocols import Store
 from actorkit.persistence.calls import CallTarget
-from actorkit.queries.run_timeline import RunTimeline
+from actorkit.queries.run_timeline import RunTimeline, TimelineEntry
 from actorkit.queries.values import decoded
-from actorkit.workers import PoolStatus
+from actorkit.workers import PoolStatus, PoolStep, read_pool
 from actorkit.workflow.attempt.pools import slot_wanted
 from actorkit.workflow.model.messages import RunStatus
 from actorkit.workflow.model.state import Phase
@@ -63,6 +65,31 @@ async def stored_activity(
             why = f"The pools cannot be read: {error}"
     progress = {} if state.is_over else {step: decoded(value) for step, value in timeline.progress.items()}
     return RunActivity(state.phase, state.step, state.attempt, state.waiting_for, why, progress, names)
+
+
+async def placed_steps(store: Store, run: str, pools: Iterable[PoolStatus]) -> list[tuple[str, PoolStep]]:
+    """Return the steps of a run that are on a worker, each with its pool's name."""
+    placed: list[tuple[str, PoolStep]] = []
+    for pool in pools:
+        whole = pool
+        if len(pool.running_steps) < pool.running:
+            whole = await read_pool(store, pool.name, limit=2 * pool.running) or pool
+        placed += ((pool.name, step) for step in whole.running_steps if step.run == run)
+    return placed
+
+
+def running_entries(
+    activity: RunActivity, keys: Iterable[str], placed: list[tuple[str, PoolStep]], last: datetime, now: datetime
+) -> list[TimelineEntry]:
+    """Describe the steps in progress. ``keys`` have no outcome yet, and ``last`` is the newest entry's time."""
+    begun = [(step.step, step.since, f"On worker {step.worker} of pool {pool}.") for pool, step in placed]
+    names = [key.rpartition("#")[0] for key in keys] or [activity.step] * bool(activity.attempt)
+    elsewhere = {step.step for _, step in placed}.union(*(each.split() for each in activity.waiting_for))
+    begun += [(name, last, "The bar starts at the last stored entry.") for name in names if name not in elsewhere]
+    return [
+        TimelineEntry("step", name, since, "running", "info", since, max(now - since, timedelta()), note=note)
+        for name, since, note in begun
+    ]
 
 
 async def live_activity(node: CallTarget, run: PersistenceId, stored: RunActivity) -> RunActivity:

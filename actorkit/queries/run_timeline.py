@@ -44,7 +44,7 @@ _ANSWERS: Final = " answers"
 _decode_request: Final = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw]).decode
 
 Kind = Literal["run", "step", "compensation", "child", "signal", "request", "timer", "attempt", "wait", "output"]
-Tone = Literal["", "ok", "warning", "error"]
+Tone = Literal["", "ok", "info", "warning", "error"]
 
 
 class TransactionStep(NamedTuple):

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from actorkit import ActorSystem, Worker, Workers, progress, step
+from actorkit.console import source
 from actorkit.console.rendering import url
 from actorkit.queries.run_timeline import read_run
 from actorkit.workers import read_pool
@@ -87,6 +88,19 @@ async def test_the_console_leads_from_a_pool_to_its_runs_and_back(journal, monke
         await until(shows_unsaved_progress)
         for path in url("/pool"), url("/pool", name="unknown"):
             assert (await visitor.get(path)).status == 404
+
+
+@pytest.mark.parametrize("listed", [50, 0])
+async def test_a_running_step_has_a_bar_that_names_its_pool_and_worker(journal, monkeypatch, listed):
+    monkeypatch.setattr(source, "POOL_ROWS", listed)
+    async with busy(journal) as system:
+        page = await Visitor(system).get(url("/run", id=RUNNING))
+        (worker,) = (await read_pool(system.store, "con-gpu")).workers
+        assert page.text.count("con_render running") == 1
+        assert f"On worker {worker.id} of pool con-gpu" in page.text
+        assert url("/pool", name="con-gpu") in links(page)
+        assert 'x2="100.0%"' in page.html
+        assert "con_print running" not in (await Visitor(system).get(url("/run", id=UNSERVED))).text
 
 
 async def test_the_command_line_shows_pools_progress_and_why_a_run_waits(journal, monkeypatch):

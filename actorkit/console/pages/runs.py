@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -12,14 +13,15 @@ from aiohttp import web
 
 from actorkit.console.page import Page, PageError, Route, json_response, redirect
 from actorkit.console.rendering import url
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, EventError, JournalError
 from actorkit.journal.protocols import Store
 from actorkit.queries.messages import pending_calls
-from actorkit.queries.run_activity import live_activity, stored_activity
+from actorkit.queries.run_activity import live_activity, placed_steps, running_entries, stored_activity
 from actorkit.queries.run_timeline import TimelineEntry, find_transaction, read_run
 from actorkit.queries.step_arguments import StepArguments, step_arguments
 from actorkit.queries.values import decoded, microseconds_of
 from actorkit.transactions.history import read_transaction
+from actorkit.workers import PoolStep
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.failures import EXHAUSTED
 from actorkit.workflow.model.state import OPEN_PHASES, Phase, RunState
@@ -131,16 +133,21 @@ async def run(page: Page) -> web.Response:
     started, is_open = first.time, not timeline.state.is_over and until is None
     ended = max(datetime.now(UTC), entries[-1].time) if is_open else entries[-1].time
     shown = entries[offset : offset + _ENTRIES]
-    left = min(entry.since or entry.time for entry in shown)
-    right = max((entry.since or entry.time) + (entry.took or timedelta()) for entry in shown)
     activity = await stored_activity(timeline, page.source.pools.get if is_open else None)
     if is_open and (node := page.source.host.node) is not None:
         activity = await live_activity(node, pid, activity)
+    with_open = is_open and offset + _ENTRIES >= len(entries)
     if (workflow := page.source.host.workflow(pid.type)) is None:
         arguments = StepArguments(problem=_NO_CODE)
     else:
-        with_open = is_open and offset + _ENTRIES >= len(entries)
         arguments = await step_arguments(store, workflow, pid, timeline, shown, with_open=with_open)
+    placed: list[tuple[str, PoolStep]] = []
+    if with_open and activity.phase == Phase.RUNNING:
+        with suppress(JournalError, EventError):  # The overview reports pools that cannot be read.
+            placed = await placed_steps(store, str(pid), await page.source.pools.get())
+        shown += running_entries(activity, arguments.open, placed, entries[-1].time, ended)[:_PENDING_MAX]
+    left = min(entry.since or entry.time for entry in shown)
+    right = max((entry.since or entry.time) + (entry.took or timedelta()) for entry in shown)
     attributes = timeline.state.attributes
     return page.render(
         "run.html",
@@ -158,6 +165,7 @@ async def run(page: Page) -> web.Response:
         last_version=timeline.version,
         state=timeline.state,
         activity=activity,
+        pools=sorted({*activity.pools, *(pool for pool, _ in placed)}),
         is_open=is_open,
         entries=shown,
         values=_values(shown),
