@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from actorkit import Workers, last_progress, progress, step
+from actorkit import Rejected, Workers, last_progress, progress, step
 
 images = Workers("images")
 
@@ -19,3 +19,6 @@ def make_thumbnails(folder: str, uploads: list[str], samples: int) -> None:
             picture = pictures.sample(number, seed=folder)
         pictures.save_thumbnail(picture, Path(folder, f"{number}.png"))
         progress(number + 1)
+    problems = [each.read_text(encoding="utf-8") for each in Path(folder).glob("*.problem")]
+    if len(problems) == len(uploads) + samples:
+        raise Rejected(" ".join(problems))

@@ -6,24 +6,35 @@ from zlib import crc32
 
 from PIL import Image, ImageOps
 
-from actorkit import Rejected
-
 PIXELS_MAX = 50_000_000
 THUMBNAIL_SIZE = (240, 160)
 
 
 def read(file: Path, name: str) -> Image.Image:
-    """Decode an upload. A bad picture is rejected, because no retry can fix it. A missing file is retried."""
+    """Decode an upload. No retry can fix a bad picture, so it becomes a gray tile and a file with the problem.
+
+    A missing file raises an error, and is retried.
+    """
     with file.open("rb") as content:
         try:
-            picture = Image.open(content, formats=("JPEG", "PNG", "WEBP", "GIF"))
+            picture = Image.open(content, formats=("JPEG", "PNG", "WEBP", "GIF", "BMP"))
             if picture.width * picture.height > PIXELS_MAX:
                 raise Image.DecompressionBombError
-            return ImageOps.exif_transpose(picture).convert("RGBA")
+            return _as_rgba(ImageOps.exif_transpose(picture))
         except Image.DecompressionBombError:
-            raise Rejected(f"{name} has more than {PIXELS_MAX:,} pixels.") from None
+            problem = f"{name} has more than {PIXELS_MAX:,} pixels."
         except (OSError, SyntaxError, ValueError):
-            raise Rejected(f"{name} is damaged, or is not a JPEG, PNG, WebP or GIF picture.") from None
+            problem = f"{name} is damaged, or is not a JPEG, PNG, WebP, GIF or BMP picture."
+    file.with_suffix(".problem").write_text(problem, encoding="utf-8")
+    return Image.new("RGB", THUMBNAIL_SIZE, "gray")
+
+
+def _as_rgba(picture: Image.Image) -> Image.Image:
+    if picture.mode.startswith("I"):
+        # Pillow would cut 16-bit shades off at 255, which is almost black, and show all others as white.
+        picture = picture.convert("I").point(lambda shade: shade / 257)
+        picture.info.pop("transparency", None)
+    return picture.convert("RGBA")
 
 
 def sample(number: int, seed: str) -> Image.Image:

@@ -24,7 +24,7 @@ def application(system: ActorSystem, directory: Path) -> web.Application:
 
     async def create(request: web.Request) -> web.Response:
         customer, files, samples = await _read_form(request)
-        id = f"{customer}-{uuid4().hex[:12]}"
+        id = re.sub(r"\W", "_", customer) + f"-{uuid4().hex[:12]}"  # The id is also a folder's name.
         await asyncio.to_thread(_store, directory / id, files, samples)
         job = system.get(make_thumbnails.options(key=customer), id)
         await job.start(str(directory / id), [f"{file.filename!r:.100}" for file in files], samples)
@@ -32,10 +32,10 @@ def application(system: ActorSystem, directory: Path) -> web.Application:
 
     async def describe(id: str) -> dict[str, object]:
         status = await system.get(make_thumbnails, id).status()
-        written, total = await asyncio.to_thread(_counts, directory / id)
+        written, total, problems = await asyncio.to_thread(_contents, directory / id)
         why = status.why or "".join(f"waiting for {each}" for each in status.waiting_for)
         done = status.progress or written  # Only a running step has progress.
-        return {"id": id, "phase": status.phase, "why": why, "done": done, "total": total}
+        return {"id": id, "phase": status.phase, "why": why, "done": done, "total": total, "problems": problems}
 
     async def albums(_: web.Request) -> web.Response:
         runs = sorted([(run.started_at, run.id) async for run in system.runs(make_thumbnails.job)])
@@ -67,16 +67,17 @@ async def _read_form(request: web.Request) -> tuple[str, list[web.FileField], in
     except ValueError:
         raise web.HTTPBadRequest(text="Send a form with a customer, and pictures or a number of samples.") from None
     files = [each for each in form.values() if isinstance(each, web.FileField)]
-    if not re.fullmatch(r"\w{1,32}", customer, re.ASCII):
-        raise web.HTTPBadRequest(text="A customer's name has 1 to 32 ASCII letters or digits.")
+    if not (re.fullmatch(r"[^/]{1,32}", customer) and customer.isprintable()):
+        raise web.HTTPBadRequest(text="A customer's name has 1 to 32 printable characters, and no slash.")
     if samples < 0 or not 1 <= len(files) + samples <= PICTURES_MAX:
         raise web.HTTPBadRequest(text=f"An album has 1 to {PICTURES_MAX} pictures.")
     return customer, files, samples
 
 
-def _counts(folder: Path) -> tuple[int, int]:
+def _contents(folder: Path) -> tuple[int, int, list[str]]:
     total = folder / "total"
-    return len([*folder.glob("*.png")]), int(total.read_text()) if total.exists() else 0
+    problems = [each.read_text(encoding="utf-8") for each in sorted(folder.glob("*.problem"))]
+    return len([*folder.glob("*.png")]), int(total.read_text()) if total.exists() else 0, problems
 
 
 def _store(folder: Path, files: list[web.FileField], samples: int) -> None:

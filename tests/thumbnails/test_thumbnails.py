@@ -78,6 +78,33 @@ async def test_bad_forms_and_files_are_rejected(http, monkeypatch):
         assert f"'{name}' {'has more' if name == 'huge' else 'is damaged'}" in ended["why"]
 
 
+async def thumbnail(http, id, number):
+    return Image.open(BytesIO((await http.get(f"/albums/{id}/{number}.png")).raise_for_status().content))
+
+
+@pytest.mark.parametrize("customer", ["Jürgen", "Ju\u0308rgen", "Mary O'Neil", "李", ".."])
+async def test_a_customer_may_have_any_name(http, customer):
+    id = await create(http, customer, **{"grün.jpg": photo()})
+    assert (await album(http, id))["phase"] == "done"
+    assert (await thumbnail(http, id, 0)).size == (240, 160)
+
+
+async def test_one_bad_file_spoils_no_other(http):
+    id = await create(http, bitmap=photo((400, 800), "BMP"), text=b"meow", last=photo((400, 400)))
+    ended = await album(http, id)
+    assert (ended["phase"], ended["done"]) == ("done", 3)
+    (problem,) = ended["problems"]
+    assert "'text' is damaged" in problem
+    assert [(await thumbnail(http, id, number)).size for number in (0, 2)] == [(80, 160), (160, 160)]
+
+
+async def test_a_picture_with_16_bits_keeps_its_shades(http):
+    Image.new("I;16", (60, 40), 100 * 257).save(content := BytesIO(), "PNG")
+    id = await create(http, scan=content.getvalue())
+    await album(http, id)
+    assert (await thumbnail(http, id, 0)).getpixel((5, 5)) == (100, 100, 100, 255)
+
+
 async def test_customers_take_turns(http):
     started, may_end = [], asyncio.Event()
 
