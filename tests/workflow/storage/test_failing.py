@@ -136,6 +136,18 @@ async def test_a_step_is_reported_while_its_retry_waits_in_a_queue(actor_system)
     assert (await failing(system))["fa_flow/r"].phase == "waiting"
 
 
+async def test_a_step_that_no_worker_accepts_is_reported(actor_system, monkeypatch):
+    def mismatch(*_):
+        raise TypeError("other parameters")
+
+    monkeypatch.setattr(type(STEPS["pooled"]), "work", mismatch)
+    system = await actor_system()
+    async with Worker(system, {"fa-pool": 1}, grace_s=0):
+        await system.get(fa_flow, "r").start("pooled")
+        await asyncio.sleep(65)
+        assert "other parameters" in (await failing(system))["fa_flow/r"].why
+
+
 @pytest.mark.parametrize("kind", ["plain", "rare"])
 async def test_a_paused_or_terminated_run_is_not_reported(actor_system, kind):
     system = await actor_system()
