@@ -119,6 +119,8 @@ class Began(_SparseEvent):
     """The attributes with which the history begins. ``None`` keeps those that the run has."""
     segments: tuple[Segment, ...] | None = None
     """In a fork, the runs that produced the copied outcomes, oldest first."""
+    started_by: tuple[int, int] | None = None
+    """As ``Lineage.started_by``, if a parent begins this history."""
     restarts: dict[str, int] | None = None
     """In a fork, the failed children of the original that run again, each with the ``at`` of the failed history."""
     id_check: str = ""

@@ -1,11 +1,14 @@
 """Pauses and terminations in pools and limits: who spends a rate, who keeps a place, and when a slot is free."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
-from actorkit import Limit, Rule, Run, Worker, Workers, step, workflow
+from actorkit import Limit, Rule, Run, SystemSettings, Worker, Workers, step, workflow
+from actorkit.cluster.cluster import Cluster
 from actorkit.limits import entity as limits
+from actorkit.workers import read_pool
 from tests.workflow.kit import assert_names, effects, no_effects, reaches, restarted, settings  # noqa: F401
 
 mail = Workers("owned-mail", total=Rule(per_second=0.2))
@@ -115,3 +118,155 @@ async def test_a_waiter_names_the_stopped_run_that_keeps_the_permit(actor_system
     await asyncio.sleep(60)
     await system.get(locked, "later").start(1)
     assert (await reaches(system.get(locked, "later"), "waiting")).why == ""
+
+
+@workflow(name="owned-update")
+async def update(run: Run, through: str) -> None:
+    await local("prepared", 3)
+    if through == "pool":
+        await push(run.id)
+    else:
+        async with lock(run):
+            await local(run.id, 10)
+
+
+@pytest.mark.parametrize("through", ["pool", "limit"])
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_resumed_workflow_keeps_the_order_of_arrival(actor_system, through, restarts):
+    """The pause finds runs that are passivated, queued in memory, and in the step before the queue."""
+    system, ids = await actor_system(settings=settings(pools="workers")), [f"u{20 - n}" for n in range(14)]
+    async with Worker(system, {serial.name: 2}):
+        for id in ids:
+            await system.get(update, id).start(through)
+            await asyncio.sleep(1.1)
+        await system.pause(update, "audit")
+        await asyncio.sleep(60)
+        for id in ids[2:]:
+            assert "audit" in (await system.get(update, id).status()).why
+    if restarts:
+        system = await restarted(actor_system, system, settings=settings(pools="workers"))
+    async with Worker(system, {serial.name: 2}):
+        await asyncio.sleep(60)
+        assert [each for each in effects if each != "prepared"] == ids[:2]
+        await system.resume(update)
+        async with asyncio.timeout(12 * 10 + 5):
+            await system.get(update, ids[-1]).result()
+    assert [each for each in effects if each != "prepared"] == ids
+
+
+async def test_jobs_that_start_during_a_pause_keep_their_order_and_leave_when_they_are_stopped(actor_system):
+    system = await actor_system()
+    async with Worker(system, {serial.name: 2}):
+        await system.pause(push.job)
+        for id in "edcba":
+            await system.get(push.options(key="acme"), id).start(id)
+            await reaches(system.get(push, id), "paused")
+        await system.get(push, "d").terminate()
+        await system.get(push, "c").pause()
+        await asyncio.sleep(1)
+        assert (await read_pool(system.store, serial.name)).waiting == 3
+        await system.resume(push.job)
+        await asyncio.sleep(5)
+        await system.get(push, "c").resume()
+        async with asyncio.timeout(40):
+            await system.get(push, "a").result()
+    assert effects == list("ecba")
+
+
+async def test_a_placement_that_crosses_the_pause_returns_to_its_place(actor_system, monkeypatch):
+    system = await actor_system()
+    async with Worker(system, {serial.name: 2}):
+        await system.pause(push.job)
+        with monkeypatch.context() as patch:
+            patch.setattr("actorkit.workers.entity.PoolEntity._paused", ())
+            for id in "cba":
+                await system.get(push.options(key="acme"), id).start(id)
+                await asyncio.sleep(2)
+        await reaches(system.get(push, "c"), "paused")
+        assert effects == []
+        await system.resume(push.job)
+        await system.get(push, "a").result()
+    assert effects == list("cba")
+
+
+async def test_queued_steps_leave_if_a_node_does_not_pass_over_them(actor_system, monkeypatch):
+    system = await actor_system(settings=settings(pools="workers"))
+    await system.get(push, "a").start("a")
+    facts = Cluster.facts_of_owners
+    monkeypatch.setattr(Cluster, "facts_of_owners", lambda own, name: ["1"] if name == "pauses" else facts(own, name))
+    await system.pause(push.job)
+    await system.get(push, "b").start("b")
+    await reaches(system.get(push, "b"), "paused")
+    assert "job.owned-push/b" not in [each.run for each in (await read_pool(system.store, serial.name)).queue]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_the_next_job_of_a_key_waits_until_a_terminated_one_has_stopped(actor_system, restarts):
+    system = await actor_system()
+    async with Worker(system, {serial.name: 2}):
+        job = system.get(push.options(key="acme"), "a")
+        await job.start("a", 1000)
+        await asyncio.sleep(5.5)
+        await system.get(push.options(key="acme"), "b").start("b")
+        await job.terminate("hangs")
+        if restarts:
+            await job.replace("again")
+        await asyncio.sleep(2.5)
+        assert effects == ["a", "a stopped", "b"]
+        await asyncio.sleep(30)
+        assert (await read_pool(system.store, serial.name)).running == 0
+
+
+async def test_a_terminated_job_frees_its_key_when_its_worker_is_lost(actor_system, monkeypatch):
+    system = await actor_system(settings=SystemSettings())
+    async with Worker(system, {serial.name: 1}) as frozen:
+        await system.get(push, "a").start("a", 100_000)
+        await asyncio.sleep(5)
+        monkeypatch.setattr(frozen._services[0], "_sync", lambda: asyncio.sleep(0))
+        async with Worker(system, {serial.name: 1}), asyncio.timeout(60):
+            await system.get(push, "a").terminate()
+            await system.get(push, "b")("b")
+        assert effects == ["a", "b"]
+
+
+@pytest.mark.parametrize("on_pool", [False, True])
+@pytest.mark.parametrize("after_s", [0.5, 5.5], ids=["unobserved", "observed"])
+async def test_a_terminated_run_keeps_its_permit_until_its_step_has_stopped(actor_system, on_pool, after_s):
+    system = await actor_system()
+    async with Worker(system, {serial.name: 2}):
+        await asyncio.sleep(1)
+        await system.get(locked, "a").start(1000, on_pool)
+        await asyncio.sleep(after_s)
+        await system.get(locked, "b").start(10)
+        await system.get(locked, "a").terminate()
+        await asyncio.sleep(3)
+        assert effects == ["a", "a stopped", "b"]
+
+
+async def test_the_permit_of_a_terminated_run_does_not_outlast_its_node(actor_system):
+    system = await actor_system(settings=settings(stop_timeout_s=0))
+    await system.get(locked, "a").start(1000)
+    await asyncio.sleep(5)
+    await system.get(locked, "a").terminate()
+    system = await restarted(actor_system, system)
+    async with asyncio.timeout(15):
+        await system.get(locked, "b")(0)
+
+
+@pytest.mark.parametrize(
+    ("again", "expected"),
+    [(push, ("acme", 3)), (push.options(priority=5), ("acme", 5)), (push.options(key="other"), ("other", 3))],
+    ids=["no options", "a priority", "a key"],
+)
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_a_job_that_runs_again_keeps_its_key_and_priority(actor_system, again, expected, has_ended):
+    system = await actor_system(settings=settings(pools="workers"))
+    await system.get(push.options(key="acme", priority=3).delayed(timedelta(days=1)), "j").start("first")
+    if has_ended:
+        await system.get(push, "j").terminate()
+    system = await restarted(actor_system, system, settings=settings(pools="workers"))
+    for job in (again, push):
+        await system.get(job, "j").replace("second")
+    await asyncio.sleep(1)
+    assert [(each.key, each.priority) for each in (await read_pool(system.store, serial.name)).queue] == [expected]
+    assert not await system.get(push, "j").start("second")

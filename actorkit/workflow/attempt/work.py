@@ -138,6 +138,7 @@ class Step(Generic[T]):
         "name",
         "number",
         "objection",
+        "only_if_own",
         "outcome",
         "outcome_future",
         "reason",
@@ -192,6 +193,8 @@ class Step(Generic[T]):
         self.compensates = compensating.get()
         self.reason = run_rejection.get() if self.compensates else b""
         """The encoded result of ``compensation_reason()`` in this step, or empty for ``None``."""
+        self.only_if_own = False
+        """True if the step cancels a child run only if this run has started it."""
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
         self.in_finally = False

@@ -5,6 +5,8 @@ its end. So the work outlasts both the caller and the node.
 
 The call that starts a child may still be in flight when its parent is terminated. A sweep therefore searches again,
 until it has found no open run for as long as such a call can take.
+
+The index finds a run's children by its id alone. ``lineage`` tells which of them belong to the terminated life.
 """
 
 from __future__ import annotations
@@ -12,14 +14,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from math import inf
 from typing import Any, Final
 
 import structlog
 
-from actorkit._util.unix_time import from_unix_us
+from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import ActorkitError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.sharding.region import Region
+from actorkit.workflow.model.lineage import Lineage
 from actorkit.workflow.model.state import OPEN_PHASES
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
@@ -77,20 +81,27 @@ class Sweeper:
             # Another node has finished the sweep, so the id may belong to a new run by now.
             return None
         # ``replace`` may have restarted the run. Its new children stay.
-        before = from_unix_us(state.began_us) if state.began_at > number else None
-        parents, seen, ended = [str(root)], {str(root)}, list[bool]()
+        before_us = state.began_us if state.began_at > number else inf
+        seen = {str(root): state.swept_lineages.get(number, Lineage(last=(1 << 62, number)))}
+        parents, ended = [str(root)], list[bool]()
         while parents:
-            listing = RunListing(store, RunFilter(parent=parents.pop(), started_before=before), newest_first=True)
-            before = after = None
+            parent, after = parents.pop(), None
+            listing = RunListing(store, RunFilter(parent=parent), newest_first=True)
             while True:
                 page = await listing.page(after=after)
-                children = {name: run for run in page.runs if (name := f"{run.workflow}/{run.id}") not in seen}
-                seen.update(children)
+                listed = {name: run for run in page.runs if (name := f"{run.workflow}/{run.id}") not in seen}
+                states = await asyncio.gather(*(stored_state(store, RunEntity, name) for name in listed))
+                children: dict[str, ListedRun] = {}
+                for (name, run), child in zip(listed.items(), states, strict=True):
+                    if _is_child(seen[parent], child.lineage, to_unix_us(run.started_at), before_us):
+                        children[name] = run
+                        seen[name] = child.lineage.under_parent
                 parents += children
                 open_runs = [run for run in children.values() if run.phase in OPEN_PHASES]
                 ended += await asyncio.gather(*(self._terminate(run, reason) for run in open_runs))
                 if (after := page.next) is None:
                     break
+            before_us = inf
         return ended
 
     async def _terminate(self, run: ListedRun, reason: str) -> bool:
@@ -102,3 +113,10 @@ class Sweeper:
             _log.warning("workflow.not_terminated", run=str(pid), why=str(error))
             return False
         return True
+
+
+def _is_child(parent: Lineage, child: Lineage, started_us: int, before_us: float) -> bool:
+    if child.started_by is None:
+        # Release 0.3.0 has stored the child, so only the times can tell.
+        return parent.first[0] <= started_us < before_us
+    return parent.has(child.started_by)

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from asyncio import CancelledError
-from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from actorkit.errors import Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.serialization.encoding import Encoding
-from actorkit.workflow.attempt.work import Step
+from actorkit.workflow.attempt.work import Step, Work
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.model.outcomes import decode_rejection
 from actorkit.workflow.storage.calls import run_call, run_entity
+
+
+class NotOwnChild(Rejected, code="actorkit.run-not-own-child", remembered=False):
+    """The outcome of a cancellation that was not sent, because another caller has started the child."""
 
 
 class Parent(CallTarget, Protocol):
@@ -23,6 +26,8 @@ class Parent(CallTarget, Protocol):
     started: dict[PersistenceId, Step[Any]]
     is_closed: bool
     is_forked: bool
+
+    def begin_step(self, name: str, digest: bytes, work: Work, reply: Encoding) -> Step[Any]: ...
 
     async def follow(self, pid: PersistenceId, *, has_ended: bool) -> tuple[bytes, bytes]: ...
 
@@ -70,11 +75,23 @@ class Child:
         if started is not None:
             if (await started.wait_for_outcome()).rejection:
                 return
-            # A child that has ended or has called ``run.commit()`` rejects the cancellation.
-            with suppress(Rejected):
+            try:
                 if not self._execution.is_forked:
-                    await run_call(self._execution, self._pid, run_entity().cancel)
+                    await self._cancel(started).future
                 elif not await run_call(self._execution, self._pid, run_entity().cancel_child):
                     # The child belongs to the fork's original.
                     return
+            except Rejected as rejection:
+                # A child that has ended or has called ``run.commit()`` rejects the cancellation too.
+                if isinstance(rejection, NotOwnChild) and not self._is_compensated:
+                    return
         self._ending = await self._execution.follow(self._pid, has_ended=False)
+
+    def _cancel(self, started: Step[Any]) -> Step[None]:
+        call = run_call(self._execution, self._pid, run_entity().cancel)
+        call.close()
+        signature = call.handler.signature
+        step = self._execution.begin_step(f"{self._pid}.cancel", signature.digest(()), call, signature.reply)
+        # A ``replace`` never finds the run of another caller.
+        step.only_if_own = cast("Call[Any]", started.work).handler.name != "replace"
+        return step

@@ -88,6 +88,8 @@ class RunProgress(msgspec.Struct, frozen=True):
     """True if a run that is being paused holds no permit, and so can give up its places in the queues of limits."""
     resumes: int = 0
     """The number of resumes that a run has acted on when it is passivated."""
+    keeps_places: bool = False
+    """True if a run of a paused workflow stays in the queues of its pools and limits."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True):

@@ -1,14 +1,19 @@
-"""Checks the names, keys and priorities that limits and pools take."""
+"""Checks the names, keys and priorities that limits and pools take, and keeps those of a job that runs again."""
 
 from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
 from actorkit.errors import ConfigurationError
+from actorkit.workflow.model.beginnings import Beginning
 
 _NAME_MAX_CHARS: Final = 100
 _KEY_MAX_CHARS: Final = 256
 _PRIORITY_MAX: Final = 1_000_000
+_JOB_TURN: Final = "job_key", "job_priority"
+_decode_arguments: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
 def check_name(kind: str, name: object) -> None:
@@ -29,3 +34,23 @@ def check_turn(owner: str, key: object, priority: object) -> None:
         raise ValueError(f"A key of {owner} must be valid text of at most {_KEY_MAX_CHARS} characters. Use a hash.")
     if abs(priority) > _PRIORITY_MAX:
         raise ValueError(f"A priority of {owner} must be from -{_PRIORITY_MAX:,} to {_PRIORITY_MAX:,}.")
+
+
+def is_permit(signal: str) -> bool:
+    """Return True if the signal with this name grants a permit. No class has brackets in its name."""
+    return "(" in signal
+
+
+def job_turn(arguments: bytes) -> bytes:
+    """Return the key and the priority among a job's encoded arguments, in that form, or nothing without options."""
+    if b"job_" not in arguments[:8]:  # The options come first.
+        return b""
+    return msgspec.msgpack.encode(
+        {name: raw for name, raw in _decode_arguments(arguments).items() if name in _JOB_TURN}
+    )
+
+
+def with_job_turn(beginning: Beginning, turn: bytes) -> Beginning:
+    """Give a job an earlier ``job_turn``, unless it has a key or a priority of its own. The digest omits both."""
+    arguments = msgspec.msgpack.encode(_decode_arguments(turn) | _decode_arguments(beginning.arguments))
+    return msgspec.structs.replace(beginning, arguments=arguments)

@@ -34,9 +34,11 @@ from actorkit.workflow.events import (
     Waits,
 )
 from actorkit.workflow.model.answers import request_id
-from actorkit.workflow.model.attributes import FAILING, FAILING_SINCE, merged
+from actorkit.workflow.model.attributes import FAILING, FAILING_SINCE, PARENT, merged
 from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.lineage import Lineage
 from actorkit.workflow.model.outcomes import decode_rejection
+from actorkit.workflow.model.queueing import is_permit, job_turn
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.output import Cut, with_cut
 
@@ -132,9 +134,20 @@ class RunState(State):
     """The stream of the fork that has taken over the finished steps of the current history."""
     failing_us: int = 0
     """As ``Activity.failing_us``."""
+    lineage: Lineage = Lineage()
+    swept_lineages: dict[int, Lineage] = field(default_factory=dict[int, Lineage])
+    """For each of the ``sweeps``, the lineage when the run was terminated."""
+    job_turn: bytes = b""
 
     @applies(Began)
     def begin(self, event: Began) -> None:
+        self.lineage = self.lineage.after(
+            event,
+            is_first=not self.phase,
+            is_new_life=not self.phase or (self.is_over and self.next is None),
+            is_adopted=event.attributes is not None and event.attributes.get(PARENT) != self.attributes.get(PARENT),
+        )
+        self.job_turn = job_turn(event.arguments)
         self._run()
         self.began_at, self.rules, self.outcome_count, self.chain = event.at, event.rules, 0, b""
         self.committed, self.waits, self.from_function, self.tickets = False, (), 0, ()
@@ -276,6 +289,7 @@ class RunState(State):
     def sweep(self, event: Sweeping) -> None:
         others = tuple(each for each in self.sweeps if each != event.number)
         self.sweeps = others if event.is_over else (*others, event.number)
+        self.swept_lineages = {number: self.swept_lineages.get(number, self.lineage) for number in self.sweeps}
 
     @applies(Answered)
     def answer(self, event: Answered) -> None:
@@ -320,6 +334,11 @@ class RunState(State):
     @property
     def indexed_attributes(self) -> dict[str, str]:
         return self.attributes | ({FAILING: FAILING, FAILING_SINCE: str(self.failing_us)} if self.failing_us else {})
+
+    @property
+    def is_queued(self) -> bool:
+        """True if the run may have a place in the queue of a pool or a limit."""
+        return bool(self.tickets) or any(is_permit(name) for name, _ in self.waits)
 
     @property
     def is_over(self) -> bool:

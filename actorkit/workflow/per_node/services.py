@@ -22,6 +22,7 @@ from actorkit.workflow.per_node.grace import Grace
 from actorkit.workflow.per_node.parking import Parking
 from actorkit.workflow.per_node.pauses import Pauses
 from actorkit.workflow.per_node.quarantine import Quarantine
+from actorkit.workflow.per_node.stopping import Stopping
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.replaying.history_reads import HistoryReads
 from actorkit.workflow.settings import WorkflowSettings
@@ -76,6 +77,7 @@ class RunServices:
     cohorts: Cohorts
     grace: Grace
     quarantine: Quarantine
+    stopping: Stopping
     workers: WorkerLinks
     begin_function: Callable[[str, FunctionCall], Coroutine[Any, Any, Any]]
     """Creates the coroutine of one attempt, given the step's name and its ``FunctionCall``.

@@ -27,7 +27,6 @@ from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.attempt.work import Step, Wait
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.events import Attempts, Began, PendingSignal
-from actorkit.workflow.function.deterministic_loop import NEVER_US
 from actorkit.workflow.function.endings import Ending, Failed, FunctionRejected, Replaced, Returned, encode_ending
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.function.rewound import AfterRewind
@@ -44,7 +43,7 @@ from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
 from actorkit.workflow.runner.delivery import NEVER, Delivery
 from actorkit.workflow.runner.progress_saver import ProgressFields, ProgressSaver
 from actorkit.workflow.runner.step_dispatcher import StepDispatcher
-from actorkit.workflow.runner.waiting import Hold, Stay, plan_wait
+from actorkit.workflow.runner.waiting import Hold, Stay, plan_pause, plan_wait
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.status import paused_text
@@ -126,7 +125,7 @@ class RunCoordinator:
         self._resumes = 0
         self._may_park = True
         """False if a step waits for a retry. Its attempts can change without an outcome, so it needs a replay."""
-        self._steps.is_paused = pid.type in services.pauses.paused
+        self._steps.set_paused(pid.type, False)
         self._closed = False
 
     # ---------------------------------------------------------------------------------------------------- begin and end
@@ -364,10 +363,8 @@ class RunCoordinator:
 
     def apply_pauses(self) -> None:
         """Stop or continue the run's steps, if its own pause or that of its workflow has changed."""
-        is_paused = self._has_own_pause or self._pid.type in self._services.pauses.paused
-        if is_paused != self._steps.is_paused:
-            self._steps.set_paused(is_paused)
-            self._is_woken |= not is_paused
+        if self._steps.set_paused(self._pid.type, self._has_own_pause):
+            self._is_woken |= not self._steps.is_paused
             self._services.loop.call_soon(self._proceed)
 
     def placed(self, id: int, place: Place | None) -> bool:
@@ -385,6 +382,10 @@ class RunCoordinator:
         """Return the pool and the id of each ticket that the run may have."""
         current = (step.ticket for step in self._steps.pooled.values())
         return (*filter(None, current), *((pool, id) for id, pool in self._saver.returning.items()))
+
+    def track_attempts(self) -> None:
+        if self._execution is not None and self._execution.permits is not None:
+            self._steps.track_attempts()
 
     def verify_history(self) -> None:
         """Replay the run if this node may have missed a commit that ended, restarted, paused or resumed it."""
@@ -575,17 +576,17 @@ class RunCoordinator:
 
     def _pause(self, execution: FunctionExecution) -> None:
         """Store the run as paused, now that no attempt is in flight."""
-        reason, timer_us = self._services.pauses.paused.get(self._pid.type), execution.loop.next_due_us
+        steps, reason = self._steps, self._services.pauses.paused.get(self._pid.type)
+        if steps.keeps_places and any(pending.only_queues for pending in steps.blocked):
+            # The step takes its place in the queue once the outcomes before it are stored.
+            if self._saver.has_unsaved(execution):
+                self._save()
+            return
         why = "" if reason is None else paused_text(f"workflow {self._pid.type}", reason)
-        self._steps.halt(records_all=True)
-        # The previous owner may have got a permit and sent commands under it. Catching up needs the same permit.
-        may_be_ahead = execution.depends_on <= self._replayed_count and self._delivery.is_catching_up(execution)
-        self._save(
-            Phase.PAUSED,
-            msgspec.structs.replace(self.activity(), why=why),
-            wake_us=0 if timer_us is None or timer_us >= NEVER_US else timer_us,
-            leaves_limits=execution.permits is not None and not execution.permits.held and not may_be_ahead,
-        )
+        steps.halt(records_all=True)
+        is_ahead = execution.depends_on <= self._replayed_count and self._delivery.is_catching_up(execution)
+        more = plan_pause(execution, steps, steps.queued, self._signals, is_ahead=is_ahead)
+        self._save(Phase.PAUSED, msgspec.structs.replace(self.activity(), why=why), **more)
 
     def _set_timer(self, at_us: int | None) -> None:
         if self._timer is not None:
@@ -687,5 +688,6 @@ class RunCoordinator:
         _log.error("workflow.held", run=self._stream, why=why)
         now = self.activity()
         self._steps.halt()
+        self.track_attempts()
         step = now.step or ("" if self._execution is None else self._execution.last_label)
         self._save(Phase.HELD, Activity(step, now.attempt, now.error, why, (), now.failures))

@@ -24,6 +24,11 @@ class EntityStep(OpenStep):
         assert isinstance(asked, Call)
         return [str(each.pid) for each in asked.args] if asked.handler.kind.is_transaction else [str(asked.pid)]
 
+    @property
+    def only_queues(self) -> bool:
+        # Only the calls of a limit are idempotent.
+        return self.step.is_idempotent and self.step.name.endswith(".enter")
+
     def start(self) -> None:
         dispatcher, step = self.dispatcher, self.step
         services, asked = dispatcher.services, step.work

@@ -41,6 +41,7 @@ from actorkit.workflow.per_node.output_streamer import PartStreamer
 from actorkit.workflow.per_node.pauses import Pauses
 from actorkit.workflow.per_node.quarantine import Quarantine
 from actorkit.workflow.per_node.services import RunServices, Slots
+from actorkit.workflow.per_node.stopping import Stopping
 from actorkit.workflow.per_node.versions import Versions
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.replaying.history_reads import HistoryReads
@@ -120,6 +121,7 @@ class RunHost:
             cohorts=Cohorts(self.loop),
             grace=Grace(self.loop, settings.stop_timeout_s),
             quarantine=Quarantine(self.loop),
+            stopping=Stopping(region, self._tasks.begin),
             workers=workers,
             begin_function=lambda _, call: call.begin(),
             begin_task=self._tasks.begin,
@@ -150,6 +152,8 @@ class RunHost:
                 versions.has_old_owners,
                 workers.problem,
                 self.pauses.read,
+                lambda workflow: self.pauses.paused.get(workflow),
+                self.services.stopping.defer,
                 settings.requests_max,
                 Sweeper(region, self._tasks.begin, settings.call_deadline_s).begin,
                 journal_id(store),

@@ -44,6 +44,7 @@ class Dispatcher(Protocol):
     has_followed: bool
     has_results: bool
     is_paused: bool
+    keeps_places: bool
     is_halted: bool
     is_leaving: bool
 
@@ -136,6 +137,15 @@ class OpenStep:
     def called_streams(self) -> list[str]:
         """Return the streams of the entities whose reply the step may be waiting for."""
         return []
+
+    def attempt_in_flight(self) -> asyncio.Task[None] | None:
+        """Return a task that ends when the step function has stopped, if it may be running."""
+        return None
+
+    @property
+    def only_queues(self) -> bool:
+        """True if starting the step only takes a place in a queue, for as long as its workflow is paused."""
+        return False
 
     @property
     def may_run_elsewhere(self) -> bool:

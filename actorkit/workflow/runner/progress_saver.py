@@ -37,7 +37,7 @@ Saved: TypeAlias = Callable[[str, BaseException | None, bool], None]
 
 
 class ProgressFields(TypedDict, total=False):
-    """The optional fields of ``RunProgress``. The first nine are set only when a run begins to wait, or ends."""
+    """The optional fields of ``RunProgress``. The first ten are set only when a run begins to wait, or ends."""
 
     wake_us: int
     children: tuple[str, ...]
@@ -47,6 +47,7 @@ class ProgressFields(TypedDict, total=False):
     not_compensated: tuple[tuple[str, str], ...]
     again: Beginning
     leaves_limits: bool
+    keeps_places: bool
     resumes: int
     waits: tuple[tuple[str, bytes], ...]
     answers: tuple[Answered, ...]

@@ -23,6 +23,7 @@ from actorkit.workflow.model.outcomes import StepOutcome, rejection_as_stored
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.output import Channels
 from actorkit.workflow.per_node.services import RunServices
+from actorkit.workflow.runner.child_cancel import ChildCancel
 from actorkit.workflow.runner.entity_step import EntityStep
 from actorkit.workflow.runner.local_step import LocalStep
 from actorkit.workflow.runner.open_step import ABANDONED, OpenStep
@@ -69,6 +70,7 @@ class StepDispatcher:
         "is_halted",
         "is_leaving",
         "is_paused",
+        "keeps_places",
         "notable",
         "open",
         "outcomes",
@@ -143,6 +145,8 @@ class StepDispatcher:
         self.deferred: list[OpenStep] = []
         """The steps that do not start because the run is paused, or its shard is leaving this node."""
         self.is_paused = False
+        self.keeps_places = False
+        """True if only the run's workflow is paused. Pools and limits then pass over its steps, which stay queued."""
         self.remote = 0
         """The number of steps that wait for an entity's reply, or that are followed on a pool."""
         self._exhausted: dict[OpenStep, None] = {}
@@ -162,7 +166,7 @@ class StepDispatcher:
     @property
     def has_attempts(self) -> bool:
         """True if an attempt may be in flight."""
-        return bool(self.running or self.remote)
+        return bool(self.running) or self.remote > (len(self.queued) if self.keeps_places else 0)
 
     @property
     def why_exhausted(self) -> str:
@@ -255,7 +259,9 @@ class StepDispatcher:
         """Choose the class that carries out the step, and queue the step."""
         work = step.work
         pending: OpenStep
-        if not isinstance(work, FunctionCall):
+        if step.only_if_own:
+            pending = ChildCancel(self, step)
+        elif not isinstance(work, FunctionCall):
             pending = EntityStep(self, step) if isinstance(work, Call) else RunWait(self, step)
         elif work.on is None or not self.services.workers.uses_workers(work.on.pool):
             pending = LocalStep(self, step, work.attempts, work=work)
@@ -323,14 +329,24 @@ class StepDispatcher:
     def _local_steps(self) -> list[LocalStep]:
         return [pending for pending in self.open.values() if isinstance(pending, LocalStep)]
 
-    def set_paused(self, is_paused: bool) -> None:
-        """Stop or continue starting attempts. Those in flight go on, but queued steps leave their pools."""
+    def track_attempts(self) -> None:
+        attempts = [pending.attempt_in_flight() for pending in self.open.values()]
+        self.services.stopping.add(self.stream, list(filter(None, attempts)))
+
+    def set_paused(self, workflow: str, has_own_pause: bool) -> bool:
+        """Stop or continue starting attempts, and return True if that is a change. Those in flight go on."""
+        is_paused = has_own_pause or workflow in self.services.pauses.paused
+        keeps_places = is_paused and not has_own_pause and self.services.pauses.keeps_places(workflow)
+        if (is_paused, keeps_places) == (self.is_paused, self.keeps_places):
+            return False
         self.is_paused = is_paused
+        self.keeps_places = keeps_places
         if is_paused:
             for pending in self.pooled.values():
                 pending.reconsider()
         else:
             self.services.loop.call_soon(self.start_deferred)
+        return True
 
     def renew(self) -> None:
         """Give the steps that hold the run their attempts again, and end the delays of the others."""
@@ -424,7 +440,7 @@ class StepDispatcher:
             self.delayed[pending] = None
             return
         pending.attempt, pending.is_exhausted = pending.spent + 1, False
-        if self.is_paused and not pending.may_run_elsewhere:
+        if self.is_paused and not pending.may_run_elsewhere and not (self.keeps_places and pending.only_queues):
             self.deferred.append(pending)
         else:
             pending.start()

@@ -8,10 +8,12 @@ from typing import Final, NamedTuple
 
 from actorkit.workflow.function.deterministic_loop import NEVER_US
 from actorkit.workflow.function.execution import FunctionExecution
-from actorkit.workflow.function.signals import waiting_for
+from actorkit.workflow.function.signals import Signals, waiting_for
+from actorkit.workflow.model.queueing import is_permit
 from actorkit.workflow.model.state import Phase
-from actorkit.workflow.runner.open_step import OpenStep
+from actorkit.workflow.runner.open_step import Dispatcher, OpenStep
 from actorkit.workflow.runner.pooled_step import ASK_AGAIN_S, PooledStep
+from actorkit.workflow.runner.progress_saver import ProgressFields
 from actorkit.workflow.runner.retry_delays import describe_delays
 
 _ASKED_LINGER_S: Final = 1.0
@@ -95,6 +97,26 @@ def plan_wait(
     wake_us = _wake_us(steps, timer_us, now_us, waited_us=now_us - execution.loop.now_us)
     tickets = tuple(filter(None, (step.ticket for step in queued)))
     return Passivate(wake_us, tuple(dict.fromkeys(steps.children)), tickets, why_held)
+
+
+def plan_pause(
+    execution: FunctionExecution, steps: Dispatcher, queued: Collection[PooledStep], signals: Signals, *, is_ahead: bool
+) -> ProgressFields:
+    """Return what a paused run stores. With ``is_ahead``, its previous owner may have sent commands under a permit."""
+    timer_us = execution.loop.next_due_us
+    # A permit that is granted, or whose return is deferred, would block others during the pause.
+    stays_queued = (
+        steps.keeps_places
+        and any(is_permit(name) for name, _ in execution.waits)
+        and not any(is_permit(signal.name) for signal in signals.pending)
+        and not any(pending.step.is_idempotent for pending in steps.deferred)
+    )
+    return {
+        "wake_us": 0 if timer_us is None or timer_us >= NEVER_US else timer_us,
+        "tickets": tuple(filter(None, (step.ticket for step in queued))),
+        "leaves_limits": execution.permits is not None and not (execution.permits.held or is_ahead or stays_queued),
+        "keeps_places": steps.keeps_places,
+    }
 
 
 def _wake_us(steps: WaitingSteps, timer_us: int | None, now_us: int, *, waited_us: int) -> int:

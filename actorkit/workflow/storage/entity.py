@@ -68,12 +68,13 @@ from actorkit.workflow.model.messages import (
     StaleExecution,
     summary_of,
 )
-from actorkit.workflow.model.observing import run_continues, run_ended
+from actorkit.workflow.model.observing import run_continues
 from actorkit.workflow.model.outcomes import (
     FORKED,
     encode_outcomes,
     rejection_as_stored,
 )
+from actorkit.workflow.model.queueing import job_turn, with_job_turn
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.model.texts import storable
@@ -195,9 +196,10 @@ class RunEntity(
             return
         require_steering(self)
         self.emit(PauseRequested(storable(reason)))
-        # Only the coordinator can leave the queue of a pool or a limit. A permit's signal has brackets in its name.
-        is_queued = state.tickets or any("(" in name for name, _ in state.waits)
-        is_resting = state.phase == Phase.PAUSED or (state.phase == Phase.WAITING and not is_queued)
+        # Only the coordinator can leave the queue of a pool or a limit.
+        if state.phase == Phase.PAUSED and state.is_queued:
+            self.emit(Waits(state.waits, False))
+        is_resting = state.phase in (Phase.PAUSED, Phase.WAITING) and not state.is_queued
         if is_resting and self._coordinator() is None:
             self._store_pause("", state.step)
         elif state.phase != Phase.HELD or self._coordinator() is not None:
@@ -216,6 +218,9 @@ class RunEntity(
     def replace(self, beginning: Beginning) -> None:
         """Restart the run. A run in progress is cancelled first, or finishes first if it called ``run.commit()``."""
         state = self.state
+        turn = state.job_turn if state.next is None else job_turn(state.next.arguments)
+        if turn and not self.workflow.has_versions:
+            beginning = with_job_turn(beginning, turn)
         if not state.phase or state.is_over:
             self._begin(beginning)
             return
@@ -281,8 +286,10 @@ class RunEntity(
         for key, compensation in pending[:_LISTED_MAX]:
             self.emit(NotCompensated(key, f"{compensation} did not run"))
         why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
+        if live is not None:
+            live.track_attempts()
         self._wake_watchers()
-        self._return_tickets(self.state.tickets + (() if live is None else live.tickets()))
+        self._return_tickets(self.state.tickets + (() if live is None else live.tickets()), may_run=True)
         self._close_requests((), "was terminated")
         if self.state.failing_us:
             self._index(failing_us=0)
@@ -474,7 +481,7 @@ class RunEntity(
 
     @query
     def status(self) -> RunStatus:
-        return status_of(self.state, self._live(), self._environment.pool_problem)
+        return status_of(self.state, self._live(), self._environment, self._entity.pid.type)
 
     @query
     def is_asked(self, id: str) -> bool:
@@ -560,16 +567,17 @@ class RunEntity(
         return phase != progress.phase and phase == Phase.RUNNING
 
     def _end_pausing(self, progress: RunProgress) -> bool:
-        """Store that no attempt is in flight. Return True instead if the run was resumed meanwhile.
+        """Store that no attempt is in flight. Return True instead if the run's own pause has changed meanwhile.
 
         The activity has a reason only if the run's workflow is paused.
         """
         now, step = progress.activity, progress.activity.step[:_STEP_MAX_CHARS]
-        is_paused = self.state.pause is not None or bool(now.why)
+        is_paused = bool(now.why) if self.state.pause is None else not progress.keeps_places
         seed = self._leave_limits() if is_paused and progress.leaves_limits else 0
         if seed:
             self._add_seed(seed)
-        self.emit(Waits(progress.waits, False, now.waiting_for, step, progress.wake_us))
+        tickets = progress.tickets if is_paused else ()
+        self.emit(Waits(progress.waits, bool(tickets), now.waiting_for, step, progress.wake_us, tickets))
         if is_paused:
             self._store_pause(now.why, step, seed)
         else:
@@ -599,7 +607,7 @@ class RunEntity(
         for parent in self.state.watchers:
             self._send(parent, RunEntity.resume)
         for observer, seed in self.state.observers.items():
-            self.send(run_ended(observer, self._entity.stream, seed))
+            self._report_end(observer, seed)
 
     def _send(self, run: str, method: HandlerDeclaration[RunEntity, P, None], *args: P.args, **_: P.kwargs) -> None:
         """Send a message to another run. All arguments must be given by position."""

@@ -65,6 +65,10 @@ class LiveRun(Protocol):
         """Return the outcomes that follow the history with this hash, or ``None`` if some are being saved."""
         ...
 
+    def track_attempts(self) -> None:
+        """Keep the run's permits until its attempts in flight have stopped, even if the run ends before."""
+        ...
+
     def activity(self) -> Activity: ...
 
     def compensations(self) -> dict[str, str]:
@@ -89,6 +93,10 @@ class RunEnvironment:
     """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""
     read_pauses: Callable[[], None]
     """Makes the node read the list of paused workflows."""
+    workflow_pause: Callable[[str], str | None]
+    """Takes the name of a workflow, and returns the reason for its pause, if it has one."""
+    defer_end: Callable[[str, str, int], bool]
+    """As ``Stopping.defer``."""
     requests_max: int
     sweep: Callable[[PersistenceId, str, int], None]
     """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""

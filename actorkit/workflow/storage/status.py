@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from actorkit.workflow.attempt.step_progress import shown_progress
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.messages import Activity, RunStatus
 from actorkit.workflow.model.state import Phase, RunState
-from actorkit.workflow.storage.environment import LiveRun
+from actorkit.workflow.storage.environment import LiveRun, RunEnvironment
 from actorkit.workflow.storage.progress_events import has_cancel
 
 
@@ -16,12 +14,14 @@ def paused_text(subject: str, reason: str) -> str:
     return f"{subject} is paused: {reason}" if reason else f"{subject} is paused"
 
 
-def status_of(state: RunState, live: LiveRun | None, pool_problem: Callable[[tuple[str, ...]], str]) -> RunStatus:
+def status_of(state: RunState, live: LiveRun | None, environment: RunEnvironment, workflow: str) -> RunStatus:
     if live is not None and state.phase == Phase.RUNNING:
         now = live.activity()
     else:
         now = Activity(state.step, state.attempt, state.error, state.why, state.waiting_for)
-    reasons = [now.why or (pool_problem(now.waiting_for) if now.waiting_for else "")]
+    reasons = [now.why or (environment.pool_problem(now.waiting_for) if now.waiting_for else "")]
+    if state.phase == Phase.WAITING and state.is_queued and (pause := environment.workflow_pause(workflow)) is not None:
+        reasons = [paused_text(f"workflow {workflow}", pause)]
     if state.pause is not None and state.phase != Phase.PAUSED:
         reasons.append(paused_text("the run", state.pause))
     if state.phase in (Phase.HELD, Phase.PAUSED) and has_cancel(state.signals):

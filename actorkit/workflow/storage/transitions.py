@@ -30,6 +30,7 @@ from actorkit.workflow.model.attributes import PARENT
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.causes import encode_cause
 from actorkit.workflow.model.identity import first_seed, key_scope, next_seed
+from actorkit.workflow.model.lineage import mark_of
 from actorkit.workflow.model.messages import (
     ForkPlan,
 )
@@ -43,6 +44,7 @@ from actorkit.workflow.model.outcomes import (
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.model.texts import storable
+from actorkit.workflow.storage.calls import run_entity, run_message
 from actorkit.workflow.storage.environment import LiveRun, RunAttributes, RunEnvironment, RunRow
 from actorkit.workflow.storage.status import paused_text
 from actorkit.workflow.storage.steering import require_steering
@@ -54,6 +56,7 @@ if TYPE_CHECKING:
 S = TypeVar("S", bound=RunState)
 
 _RUNNING: Final = RunNote(Phase.RUNNING, active=True)
+_OBSERVE_AGAIN: Final = timedelta(seconds=10)
 _SIGNALS_MAX: Final = 1_000
 _SIGNAL_EXTRA_BYTES: Final = 100
 WATCHERS_MAX: Final = 1_000
@@ -162,6 +165,7 @@ class RunTransitions(PersistentActor[S, Any]):
             seed = first_seed(self._environment.journal_id, entity.stream, removals)
         # Only the step of a run has both a key and a fence.
         parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
+        started_by = mark_of(decision.call.trace) if parent or PARENT in (attributes or ()) else None
         if attributes or parent or state.began_attributes or state.set_attributes:
             attributes = state.attributes | (attributes or {}) | ({PARENT: parent} if parent else {})
             decision.attach(RunAttributes(attributes))
@@ -177,7 +181,9 @@ class RunTransitions(PersistentActor[S, Any]):
         if scope and self._environment.has_old_owners():
             scope = ""
         start = version, arguments, first_digest or digest, seed, at, now_us
-        began = Began(*start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes)
+        began = Began(
+            *start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes, started_by=started_by
+        )
         if fork is not None:
             began = msgspec.structs.replace(
                 began, version=beginning.version, rules=fork.rules, sent_digest=fork.sent_digest, segments=fork.segments
@@ -196,7 +202,16 @@ class RunTransitions(PersistentActor[S, Any]):
         """Notify limits that the run's current history has ended. They then drop the run's permits and requests."""
         for observer, observed in self.state.observers.items():
             if observed:
-                self.send(run_ended(observer, self._entity.stream, observed))
+                self._report_end(observer, observed)
+
+    def _report_end(self, observer: str, seed: int) -> None:
+        """Tell a schedule or a limit that the run has ended. A limit is told only once the attempts have stopped."""
+        stream = self._entity.stream
+        if seed and self._environment.defer_end(stream, observer, seed):
+            again = run_message(stream, run_entity().observe, observer, seed, 0, False)
+            self.remind(f"{observer} {seed}", again, after=_OBSERVE_AGAIN)
+        else:
+            self.send(run_ended(observer, stream, seed))
 
     def _notify_step(self, id: int, place: Place | None, *, wakes: bool) -> bool:
         """Pass news to the step that has this ticket of a pool. Return False if there is certainly no such step."""
@@ -207,13 +222,15 @@ class RunTransitions(PersistentActor[S, Any]):
             has_ticket = coordinator.placed(id, place)
         else:
             has_ticket = state.phase != Phase.WAITING or any(each == id for _, each in state.tickets)
-        if has_ticket and wakes and state.phase == Phase.WAITING:
+        # After a resume, the pool may be quicker than the node's search for the runs of the workflow.
+        is_resting = state.phase == Phase.WAITING or (state.phase == Phase.PAUSED and state.pause is None)
+        if has_ticket and wakes and is_resting:
             self.emit(Waits(state.waits, False))
             current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step)))
         return has_ticket
 
-    def _return_tickets(self, tickets: Iterable[tuple[str, int]]) -> None:
-        for message in leave_messages(tickets):
+    def _return_tickets(self, tickets: Iterable[tuple[str, int]], *, may_run: bool = False) -> None:
+        for message in leave_messages(tickets, may_run=may_run):
             self.send(message)
 
     def _random_seed(self) -> int:
@@ -265,7 +282,7 @@ class RunTransitions(PersistentActor[S, Any]):
         """
         state = self.state
         if not state.phase or state.is_over or seed not in (0, state.seed):
-            self.send(run_ended(observer, self._entity.stream, seed))
+            self._report_end(observer, seed)
             self._delete_if_removed()
             return False
         if observer not in state.observers and len(state.observers) < WATCHERS_MAX:

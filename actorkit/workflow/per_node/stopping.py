@@ -1,0 +1,46 @@
+"""The attempts that outlast their run's coordinator, because it was terminated or held. The run keeps its permits."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+from actorkit.errors import CallError
+from actorkit.ids import PersistenceId
+from actorkit.sharding.region import Region
+from actorkit.workflow.storage.calls import run_call
+from actorkit.workflow.storage.entity import RunEntity
+
+
+class Stopping:
+    """The runs of this node that have such attempts. Nothing is stored, so a permit does not outlast the node."""
+
+    def __init__(self, region: Region, begin_task: Callable[[Coroutine[Any, Any, None]], object]) -> None:
+        self._region = region
+        self._begin_task = begin_task
+        self._attempts: dict[str, set[asyncio.Task[None]]] = {}
+        self._observers: dict[str, dict[tuple[str, int], None]] = {}
+
+    def add(self, run: str, attempts: list[asyncio.Task[None]]) -> None:
+        if attempts and run not in self._attempts:
+            self._attempts[run] = set()
+            self._begin_task(self._wait(run))
+        if attempts:
+            self._attempts[run].update(attempts)
+
+    def defer(self, run: str, observer: str, seed: int) -> bool:
+        """Return False if the run has no such attempt. Otherwise repeat the limit's ``observe`` when all have ended."""
+        if run in self._attempts:
+            self._observers.setdefault(run, {})[observer, seed] = None
+        return run in self._attempts
+
+    async def _wait(self, run: str) -> None:
+        while running := [task for task in self._attempts[run] if not task.done()]:
+            await asyncio.wait(running)
+        del self._attempts[run]
+        for observer, seed in self._observers.pop(run, ()):
+            # The run's reminder makes up for a call that fails.
+            with suppress(CallError):
+                await run_call(self._region, PersistenceId.parse(run), RunEntity.observe, observer, seed, 0, False)
