@@ -386,11 +386,14 @@ async def toggle_repairs(model: Model, real: Deployment) -> None:
     weight=6,
 )
 async def fork(model: Model, real: Deployment, repair: str, id: str, step: str | None) -> None:
-    """Forks from the start if the original has not reached the step."""
+    """Forks from the start if the original has not reached the step.
+
+    The copied bill has the original's `run.id`, and the later steps have the fork's. That needs force.
+    """
     original = model.journal.runs[f"{app.REPAIR}/{repair}"]
     step = step if step in original.fork_points else None
     for _ in range(2):
-        await real.node.run(app.REPAIR, repair).fork(id, step=step)
+        await real.node.run(app.REPAIR, repair).fork(id, step=step, force=step == "order_spare")
     model.fork(original.name, id, step)
 
 
