@@ -106,7 +106,8 @@ class Began(_SparseEvent):
     sent_digest: bytes = b""
     """The caller's hash of ``arguments``.
 
-    It is only stored if the caller has a newer version of the workflow, which may have more parameters.
+    It is only stored if the caller has a newer version of the workflow, which may have more parameters, or if
+    ``digest`` includes a default that can vary.
     """
     removals: int | None = None
     """How many earlier runs with this id retention had removed, or ``None`` if that is unknown."""

@@ -13,6 +13,7 @@ from itertools import product
 import msgspec
 
 from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import EXACT
 
 _VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
 """To recognize a repeated ``start``, this many older and newer workflow versions are tried."""
@@ -26,12 +27,26 @@ class Beginning(msgspec.Struct, frozen=True):
     digest: bytes
 
 
+def exact_digest(signature: Signature, beginning: Beginning) -> bytes:
+    """Return the hash to store for a start. It includes defaults such as ``date.today``, unlike the caller's."""
+    with suppress(TypeError):
+        bound = signature.decode(beginning.arguments) if signature.has_records else ()
+        if bound and signature.digest(bound) == beginning.digest:
+            return signature.digest(bound, EXACT)
+    return beginning.digest
+
+
 def has_digest(signature: Signature, beginning: Beginning, stored: bytes) -> bool:
     """Return True if ``stored`` is the hash of the arguments in ``beginning``.
 
     A default such as ``date.today`` may have had another value when the hash was stored. Such a hash matches too.
     """
-    return stored == beginning.digest or stored in _earlier_digests(signature, beginning)
+    if stored == beginning.digest:
+        return True
+    with suppress(TypeError):
+        if stored == signature.digest(signature.decode_sent(beginning.arguments, beginning.digest), EXACT):
+            return True
+    return stored in _earlier_digests(signature, beginning)
 
 
 def earlier_beginnings(signature: Signature, beginning: Beginning) -> Iterator[Beginning]:

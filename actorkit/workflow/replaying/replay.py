@@ -121,7 +121,7 @@ def prepare(
     try:
         # A fork always has an attribute, so most runs save the call.
         run = new_run(execution, pid, began) if began.attributes else Run(execution, pid.id, began.version, began.seed)
-        digest = began.sent_digest if workflow.has_versions else began.digest
+        digest = began.sent_digest if workflow.has_versions or began.sent_digest else began.digest
         return execution, workflow.body(run, began.arguments, digest)
     except TypeError as error:
         raise NonDeterminismError(

@@ -27,7 +27,7 @@ from actorkit.workflow.events import (
 )
 from actorkit.workflow.model.answers import closing_answers
 from actorkit.workflow.model.attributes import PARENT
-from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.beginnings import Beginning, exact_digest
 from actorkit.workflow.model.causes import encode_cause
 from actorkit.workflow.model.identity import first_seed, key_scope, next_seed
 from actorkit.workflow.model.lineage import mark_of
@@ -154,7 +154,8 @@ class RunTransitions(PersistentActor[S, Any]):
         version, arguments, digest = beginning.version, beginning.arguments, beginning.digest
         if version > 1:
             version = self._environment.run_version(self.workflow.name, self.workflow.version, version)
-        sent_digest = digest if version < beginning.version else b""
+        exact = digest if first_digest else exact_digest(self.workflow.signature, beginning)
+        sent_digest = digest if version < beginning.version or exact != digest else b""
         removals = self.removals if is_first else state.removals
         if not is_first:
             self._void_tickets()
@@ -180,7 +181,7 @@ class RunTransitions(PersistentActor[S, Any]):
         scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
         if scope and self._environment.has_old_owners():
             scope = ""
-        start = version, arguments, first_digest or digest, seed, at, now_us
+        start = version, arguments, first_digest or exact, seed, at, now_us
         began = Began(
             *start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes, started_by=started_by
         )

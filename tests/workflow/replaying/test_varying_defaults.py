@@ -286,7 +286,8 @@ async def test_a_run_is_started_or_replaced_once_across_midnight(actor_system):
         await replaced.result()
         midnight()
     assert effects == ["tea", "tea"]
-    with pytest.raises(Rejected, match="other arguments"):
-        await started(DatedOrder("coffee", MONDAY))
+    for other in (DatedOrder("coffee", MONDAY), DatedOrder("tea", date(2020, 1, 1)), DatedOrder("tea")):
+        with pytest.raises(Rejected, match="other arguments"):
+            await started(other)
     with pytest.raises(IdempotencyKeyReused):
         await replaced.replace.options(idempotency_key="k")(DatedOrder("coffee", MONDAY))
