@@ -15,6 +15,7 @@ from pydantic_ai import RunContext
 
 from actorkit.pydantic_ai.changes import stored_changes
 from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.function.guards import Guards
 from actorkit.workflow.function.variables import Snapshot
 
 
@@ -92,9 +93,12 @@ def watching(execution: FunctionExecution, variables: Mapping[str, object]) -> G
     }
     for watch in watches.values():
         watch.steps += 1
+    guards = execution.guards = execution.guards or Guards()
+    guards.agent_steps += bool(watches)
     try:
         yield [*watches.values()]
     finally:
+        guards.agent_steps -= bool(watches)
         for key, watch in watches.items():
             watch.steps -= 1
             if not watch.steps:

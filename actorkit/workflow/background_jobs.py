@@ -23,6 +23,7 @@ from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
+from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.model.queueing import check_turn
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run
@@ -117,6 +118,8 @@ class JobWithOptions(Generic[P, R]):
         """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
         workflow = self._workflow
         beginning: Callable[..., Any] = partial(workflow.beginning, **self._options._asdict())
+        if isinstance(target, Follower):
+            target.keep(workflow)
         return RunReference(target, PersistenceId.checked(workflow.name, id), beginning, workflow.signature.reply)
 
 

@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from functools import partial
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 from actorkit._util.introspection import visible_names
@@ -14,7 +15,9 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.signatures import Signature
+from actorkit.workflow.function.variables import attributes
 from actorkit.workflow.model.beginnings import Beginning
+from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.posted import PostedCommands
 from actorkit.workflow.reference import RunReference
@@ -98,6 +101,8 @@ class Workflow(Generic[P, R]):
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """Return a reference to the run with this `id`, whose calls go to `target`. Applications use `get` instead."""
         pid = PersistenceId.checked(self.name, id)
+        if isinstance(target, Follower):
+            target.keep(self)
         return RunReference(target, pid, self.beginning, self.signature.reply)
 
     def body(self, run: Run, arguments: bytes, digest: bytes = b"") -> Coroutine[Any, Any, R]:
@@ -112,6 +117,25 @@ class Workflow(Generic[P, R]):
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
+
+
+def check_same(kept: Workflow[..., Any], other: Workflow[..., Any]) -> None:
+    """Raise ``DeclarationError`` unless two workflows of one name have the same code and have captured equal values."""
+    if _definition(kept.function) != _definition(other.function):
+        raise DeclarationError(
+            f"Two different workflows are named {kept.name!r}, and a node can run only one of them. Give each its own "
+            "@workflow(name=...), or pass what differs as an argument."
+        )
+
+
+def _definition(value: Any, depth: int = 3) -> object:
+    value = attributes(value).get("__wrapped__", value)
+    if isinstance(value, FunctionType):
+        cells = [attributes(cell).get("cell_contents") for cell in value.__closure__ or ()]
+        captured = [*cells, *(value.__defaults__ or ())] if depth else []
+        return [value.__code__, *(_definition(each, depth - 1) for each in captured)]
+    # Each call of a factory makes these anew.
+    return repr(cast("object", value)) if isinstance(value, Workflow | type) else value
 
 
 def name_of(workflow: object) -> str:

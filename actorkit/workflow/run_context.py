@@ -150,7 +150,7 @@ class Run:
         """
         return self._execution.do(call, undo)
 
-    async def step(
+    def step(
         self,
         name: str,
         function: Callable[[], Awaitable[T]],
@@ -160,7 +160,7 @@ class Run:
         attempts: int | None = None,
         timeout_s: float | None = None,
         retry: Retry | None = None,
-    ) -> T:
+    ) -> Coroutine[Any, Any, T]:
         """Run a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
 
         This is for libraries that build on workflows. Prefer `@step`, whose arguments are explicit.
@@ -188,17 +188,26 @@ class Run:
             StepFailed: The last attempt failed.
         """
         execution = self._execution
-        captures = Captures(execution.memory, function, callers())
-        # Runs that an earlier release began keep the behaviour of that release.
-        if captures.variables and execution.rules > 2:
-            function = partial(guarded, execution, function, captures.variables)
-        work = closure_call(name, function, attempts, timeout_s, retry)
-        step = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
-        if about is None:
-            step.request = captures.request()
-        else:
-            step.earlier_digests = partial(_earlier_digests, about)
-        return cast("T", await step.future)
+        called_in = callers()[2:]  # without `callers` and this method
+
+        async def step() -> T:
+            running = callers()
+            captures = Captures(execution.memory, function, running)
+            variables = captures.variables
+            if not set(called_in).issubset(running):
+                # ``gather`` awaits the step in another task, whose stack lacks the helper that owns the variables.
+                variables = Captures(execution.memory, function, called_in).variables
+            # Runs that an earlier release began keep the behaviour of that release.
+            call = partial(guarded, execution, function, variables) if variables and execution.rules > 2 else function
+            work = closure_call(name, call, attempts, timeout_s, retry)
+            begun = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
+            if about is None:
+                begun.request = captures.request()
+            else:
+                begun.earlier_digests = partial(_earlier_digests, about)
+            return cast("T", await begun.future)
+
+        return step()
 
     async def wait(self, signal: type[T], *, about: object = None) -> T:
         """Wait for a signal that was or will be sent with `RunReference.signal`.
@@ -273,7 +282,8 @@ class Run:
         """Restart the run under the same id with an empty history: `run.again(watch, since=run.now)`.
 
         Use it in long-lived runs to keep the history short ("continue as new"). Completed steps are not compensated,
-        and unconsumed signals carry over. This method does not return.
+        and unconsumed signals carry over. This method does not return: it raises an exception that must reach the
+        workflow function. So call it there, in a `TaskGroup`, or in a task whose result is awaited.
 
         Args:
             workflow: The workflow that is running.

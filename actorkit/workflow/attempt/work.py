@@ -145,7 +145,6 @@ class Step(Generic[T]):
         "reply",
         "request",
         "scopes",
-        "suspect",
         "trace",
         "value",
         "work",
@@ -198,15 +197,9 @@ class Step(Generic[T]):
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
         self.in_finally = False
-        """True if a step function was requested in a ``finally`` block, even without an error."""
+        """True for a step function in a ``finally`` block without an error, and for a wait in one with an error."""
         self.objection = ""
         """The reason that the step holds its run instead of starting, if any."""
-        self.suspect: object = None
-        """Set if the step was requested while handling an error that may be a bug, and otherwise ``None``.
-
-        The value identifies the step, the error's type and its place in the code. The module ``defects`` then checks
-        whether the step may run.
-        """
         self.trace = NO_TRACE
         self.outcome: StepOutcome | None = None
         self.value: T | None = None

@@ -8,11 +8,12 @@ from functools import lru_cache, partial
 from types import CellType
 from typing import Any
 
-from actorkit.errors import DeclarationError, HoldRun
+from actorkit.errors import DeclarationError
 from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.work import FunctionCall, check_limits
 from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.function.guards import Guards
 from actorkit.workflow.function.step_inputs import VALUES_MAX
 from actorkit.workflow.function.variables import Snapshot
 
@@ -47,28 +48,21 @@ async def guarded(
     execution: FunctionExecution, function: Callable[[], Awaitable[Any]], variables: Sequence[tuple[str, CellType]]
 ) -> Any:
     """Call a closure, and raise ``HoldRun`` if it has changed one of the workflow function's ``variables``."""
-    outcome_count, snapshot = execution.outcome_count, Snapshot(execution.memory, variables, places_max=VALUES_MAX)
-
-    def check() -> None:
-        # After another outcome the workflow function has run, and may have made the change itself.
-        change = (
-            next(snapshot.changes(), None)
-            if execution.outcome_count == outcome_count and not execution.is_closed
-            else None
-        )
-        if change is not None:
-            raise HoldRun(
-                f"The closure has changed the workflow function's variable `{change[0]}`. A replay does not call the "
-                "closure, so the change would be lost. Return the value, and assign it in the workflow function."
-            )
-
+    guards = execution.guards = execution.guards or Guards()
+    key = object()
+    guards.snapshots[key] = Snapshot(execution.memory, variables, places_max=VALUES_MAX)
+    guards.running[key] = variables
     try:
         result = await function()
     except Exception:
-        check()
+        guards.check(key)
         raise
-    check()
-    return result
+    else:
+        guards.check(key)
+        return result
+    finally:
+        del guards.running[key]
+        guards.snapshots.pop(key, None)
 
 
 @lru_cache(maxsize=1024)

@@ -34,6 +34,12 @@ class Failed(msgspec.Struct, frozen=True):
 
     error: BaseException
 
+    @property
+    def bug(self) -> BaseException:
+        """The error, or the first bug in it if it is an exception group."""
+        harmless = Rejected | TimeoutError | CancelledError | Again
+        return next((each for each in leaves(self.error) if not isinstance(as_rejection(each), harmless)), self.error)
+
 
 class Replaced(msgspec.Struct, frozen=True):
     """The workflow function has called ``run.again``: the run restarts with these arguments and a new history."""
@@ -73,8 +79,9 @@ def function_ended(execution: Execution, main: asyncio.Task[Any]) -> None:
     ending: Ending
     if error is None:
         ending = Returned(main.result())
-    elif isinstance(error, Again):
-        ending = Replaced(error.again)
+    elif all(isinstance(each, Again) for each in leaves(error)):
+        # A ``TaskGroup`` wraps it in an exception group.
+        ending = Replaced(cast("Again", next(leaves(error))).again)
     elif (rejection := _rejection_of(error)) is None:
         execution.ending = Failed(error)
         return
@@ -137,7 +144,7 @@ def encode_ending(ending: Returned | FunctionRejected, reply: Encoding) -> tuple
 
 def _rejection_of(error: BaseException) -> Rejected | None:
     """Convert an error of the workflow function to the run's rejection. Return ``None`` if the error is a bug."""
-    errors = [as_rejection(each) for each in leaves(error)]
+    errors = [as_rejection(each) for each in leaves(error) if not isinstance(each, Again)]
     for each in errors:
         if not isinstance(each, Rejected | TimeoutError | CancelledError):
             return None

@@ -20,6 +20,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import cache, partial
+from types import FrameType
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -28,7 +29,7 @@ import msgspec
 from actorkit._util.spans import tracing
 from actorkit._util.unix_time import AHEAD_FROM_US
 from actorkit.call_context import ambient, capture
-from actorkit.errors import Rejected
+from actorkit.errors import HoldRun, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call, Handler
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
@@ -36,9 +37,10 @@ from actorkit.workflow.attempt.work import AnswerWait, ChildWait, FunctionCall, 
 from actorkit.workflow.events import Answered
 from actorkit.workflow.function.children import Child
 from actorkit.workflow.function.compensations import Compensation, Compensations
-from actorkit.workflow.function.deterministic_loop import DeterministicLoop, function_loop
+from actorkit.workflow.function.deterministic_loop import DeterministicLoop, Scheduled, function_loop
 from actorkit.workflow.function.endings import Ending, Failed, function_ended, leaves
 from actorkit.workflow.function.finally_blocks import in_finally
+from actorkit.workflow.function.guards import Guards
 from actorkit.workflow.function.permits import Permits
 from actorkit.workflow.function.step_inputs import Matcher
 from actorkit.workflow.function.variables import Memory
@@ -83,6 +85,7 @@ class FunctionExecution(Follower):
         "_matcher",
         "_memory",
         "_rejected",
+        "_suspects",
         "attached",
         "attributes",
         "began_attributes",
@@ -94,6 +97,7 @@ class FunctionExecution(Follower):
         "ending",
         "fork_points",
         "function",
+        "guards",
         "handle",
         "is_cancelled_late",
         "is_closed",
@@ -137,6 +141,7 @@ class FunctionExecution(Follower):
         self.loop.now_us = now_us
         self.loop.on_clock = self.look_at_clock
         self.loop.on_error = self._note_error
+        self.loop.on_handler_sleep = self._sleeps_in_handler
         self.outcome_count = 0
         """The number of outcomes that were delivered to the workflow function."""
         self.depends_on = 0
@@ -195,6 +200,7 @@ class FunctionExecution(Follower):
         """The state that cluster-wide limits and LLM agents keep for this execution."""
         self.permits: Permits | None = None
         """The permits of cluster-wide limits, once the function has used a limit."""
+        self.guards: Guards | None = None
         self.newly_asked: list[Step[Any]] = []
         self.newly_abandoned: list[Step[Any]] = []
         self._abandoned_waits: dict[tuple[str, int], bytes] = {}
@@ -208,6 +214,7 @@ class FunctionExecution(Follower):
         self._claim: Compensation | None = None
         """The compensation that ``run.do`` has registered for the next step to be requested."""
         self._defect_at = -1
+        self._suspects: dict[Step[Any] | Scheduled, object] = {}
         self.is_cancelled_late = False
         """True if a cancellation arrived while the run was finishing its tasks and compensations.
 
@@ -296,14 +303,42 @@ class FunctionExecution(Follower):
                 self._last_ordinary = self.last_step
         if not repeatable or self._waits_for_more():
             self.depends_on = self.outcome_count
-        if runs:
+        if self.guards is not None and self.guards.running:
+            self._run_beside_closures(self.guards)
+        elif runs:
             self._run_until_waiting()
 
-    def suppose(self, step: Step[Any], value: object) -> None:
-        """Give a step a made-up result, and continue the workflow function. Only for the trials in ``defects``."""
-        del self.open[step.name, step.number]
-        step.future.set_result(value)
+    def _run_beside_closures(self, guards: Guards) -> None:
+        try:
+            guards.check(*guards.snapshots)
+        except HoldRun as error:
+            self.ending = Failed(error)
+        else:
+            self._run_until_waiting()
+            guards.copy_again(self.memory)
+
+    def suppose(self, step: Step[Any] | Scheduled, value: object) -> None:
+        """End a sleep, or a step with a made-up result, and continue the function. Only for trials in ``defects``."""
+        if isinstance(step, Scheduled):
+            self.loop.fire(step)
+        elif not step.is_abandoned:
+            del self.open[step.name, step.number]
+            step.future.set_result(value)
         self._run_until_waiting()
+
+    def take_suspects(self) -> set[object]:
+        """Return the places of the new, unfinished steps and sleeps that were requested while handling a possible bug.
+
+        A place identifies the step, the error's type and its line. The module ``defects`` checks whether it is a bug.
+        """
+        suspects = self._suspects
+        self._suspects = {}
+        return {place for each, place in suspects.items() if self._is_unfinished(each)}
+
+    def _is_unfinished(self, step: Step[Any] | Scheduled) -> bool:
+        if isinstance(step, Scheduled):
+            return step.when_us > self.loop.now_us and not step.cancelled()
+        return (step.name, step.number) in self.open
 
     def asked(self) -> list[Step[Any]]:
         """Return the unfinished steps that the workflow function has requested since this method was last called."""
@@ -325,6 +360,9 @@ class FunctionExecution(Follower):
         self.loop.drop()
         self.compensations.drop()
         self._awaiting.clear()
+        self._suspects.clear()
+        if self.guards is not None:
+            self.guards.snapshots.clear()
         self.step_checks = ()
         for collection in (self.open, self.waits, self.started, self.attached, self.newly_asked, self.newly_abandoned):
             collection.clear()
@@ -476,7 +514,8 @@ class FunctionExecution(Follower):
         if isinstance(work, Wait):
             self.waits_changes += 1
             self.waits.setdefault((work.signal, work.about), {})[step] = self.waits_changes
-        elif (error := loop.handled_error()) is not None:
+        if (error := loop.handled_error()) is not None:
+            step.in_finally = isinstance(work, Wait) and in_finally()
             self._asked_in_handler(step, error)
         elif self.outcome_count and isinstance(work, FunctionCall):
             step.in_finally = in_finally()
@@ -487,17 +526,25 @@ class FunctionExecution(Follower):
             self._claim = None
         return step
 
-    def _asked_in_handler(self, step: Step[Any], error: BaseException) -> None:
+    def _sleeps_in_handler(self, timer: Scheduled, error: BaseException, frame: FrameType) -> None:
+        timer.in_finally = in_finally(frame)
+        self._asked_in_handler(timer, error)
+
+    def _asked_in_handler(self, step: Step[Any] | Scheduled, error: BaseException) -> None:
         step.in_handler = True
         self._note_error(error)
         if self.defect is not None and self._defect_at == self.outcome_count:
             trace = self.defect.__traceback__
-            step.suspect = step.label, type(self.defect), trace and (trace.tb_frame.f_code, trace.tb_lineno)
+            label = "" if isinstance(step, Scheduled) else step.label
+            self._suspects[step] = label, type(self.defect), trace and (trace.tb_frame.f_code, trace.tb_lineno)
 
     def _note_error(self, error: BaseException) -> None:
         defect = next((each for each in leaves(error) if _is_defect(each)), None)
         if defect is not None:
             self.defect, self._defect_at = defect, self.outcome_count
+
+    def keep(self, workflow: Any) -> None:
+        self.attached.setdefault((Follower, workflow.name), workflow)
 
     async def forward_parts(self, pid: PersistenceId, channel: str, into: str) -> None:
         """Republish the parts of the run ``pid`` in this run, until that run has ended."""

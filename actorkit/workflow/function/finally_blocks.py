@@ -6,14 +6,14 @@ import dis
 import inspect
 from collections import Counter
 from functools import lru_cache
-from types import CodeType
+from types import CodeType, FrameType
 
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 
 
-def in_finally() -> bool:
+def in_finally(frame: FrameType | None = None) -> bool:
     """Return True if the current task awaits in a ``finally`` block, or in the exit of an ``async with`` block."""
-    frame = inspect.currentframe()
+    frame = frame or inspect.currentframe()
     while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
         code = frame.f_code
         if code.co_exceptiontable and (lines := _cleanup_lines(code)) and frame.f_lineno in lines:

@@ -28,6 +28,9 @@ class Follower(ABC):
     async def answer(self, pid: PersistenceId, receipt: Receipt) -> tuple[bytes, bytes]:
         """Wait until the run has answered a request, and return the encoded reply and rejection."""
 
+    def keep(self, workflow: Any) -> None:  # noqa: B027 - a client needs no workflow's code
+        """Keep a workflow that was given to ``get``, because a factory's result may have no other reference."""
+
     async def result(self, pid: PersistenceId, start: Call[bool] | None, reply: Encoding) -> Any:
         """Start the run if ``start`` is given, and return its result or raise its rejection."""
         has_ended = start is None or await start

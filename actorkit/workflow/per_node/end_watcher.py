@@ -16,12 +16,13 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
+from actorkit.errors import DeclarationError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
+from actorkit.workflow.declaration import Workflow, check_same
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.per_node.answer_watcher import AnswerWatcher
@@ -96,6 +97,7 @@ class EndWatcher(Follower):
         self.pages = streamer.pages
         self._journal = streamer.journal
         self._loop = asyncio.get_running_loop()
+        self._kept: dict[str, Workflow[..., Any]] = {}
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers on this node that wait for a run's end, by the run's stream."""
         self._timers: dict[float, tuple[asyncio.TimerHandle, dict[_Waiter, None]]] = {}
@@ -108,6 +110,16 @@ class EndWatcher(Follower):
             SupersededRunEnded,
             lambda _, message: self._deliver(message.stream, message.result, message.refusal, is_replaced=True),
         )
+
+    def keep(self, workflow: Workflow[..., Any]) -> None:
+        kept = self._kept.get(workflow.name)
+        if kept is None:
+            # If the node has chosen another workflow of this name, this one only describes the calls.
+            with suppress(DeclarationError):
+                self._region.register(workflow.runs)
+                self._kept[workflow.name] = workflow
+        elif kept is not workflow:
+            check_same(kept, workflow)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         return self._region.begin(call)

@@ -3,16 +3,18 @@
 A *defect* is an error that is no rejection. It holds the run without compensation, and the fixed code continues from
 the history. A cleanup step that ran while the defect propagated would reverse some effect, and the fixed code would not
 request that step at that point. But Python cannot say whether an error will be caught further up. So the run is
-replayed in a throw-away execution, in which the cleanup steps return at once. If the same error then ends the function,
-the steps do not run.
+replayed in a throw-away execution, in which the cleanup's steps and sleeps end at once. If the same error then ends the
+function, the steps do not run.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final, NoReturn
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NoReturn
 
+from actorkit.workflow.attempt.work import Step, Wait
 from actorkit.workflow.events import Began
+from actorkit.workflow.function.deterministic_loop import Scheduled
 from actorkit.workflow.function.endings import Failed, leaves
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.replaying.replay import HistoryReader, replay
@@ -30,19 +32,18 @@ class _Unknown:
 
 
 class Suspects:
-    """The places where an ``except`` or ``finally`` block has requested a step, possibly because of a bug."""
+    """The places where an ``except`` or ``finally`` block has requested a step or a sleep, perhaps because of a bug."""
 
     __slots__ = ("_checked", "_in_check", "unchecked")
 
     def __init__(self) -> None:
         self.unchecked: set[object] = set()
-        """No step starts until these places are checked."""
+        """No step starts, and no outcome is delivered, until these places are checked."""
         self._in_check: set[object] = set()
         self._checked: set[object] = set()
 
-    def add(self, place: object) -> None:
-        if place not in self._checked:
-            self.unchecked.add(place)
+    def add(self, places: set[object]) -> None:
+        self.unchecked |= places - self._checked
 
     def begin_check(self) -> bool:
         """Select the unchecked places for ``check``. Return False if a check is under way."""
@@ -101,9 +102,27 @@ async def _trial(
 def _finish(execution: FunctionExecution, result: object) -> BaseException | None:
     defect = execution.defect
     for _ in range(_CLEANUPS_MAX):
-        for step in execution.asked():
-            if execution.ending is None and step.in_handler and not step.is_abandoned:
+        cleanups = _next_cleanups(execution)
+        if not cleanups:
+            break
+        for step in cleanups:
+            if execution.ending is None:
                 execution.suppose(step, result)
     ending = execution.ending
     escapes = isinstance(ending, Failed) and any(each is defect for each in leaves(ending.error))
     return defect if escapes else None
+
+
+def _next_cleanups(execution: FunctionExecution) -> Sequence[Step[Any] | Scheduled]:
+    """Return the steps or the sleep that end next in a handler. Return none if later events may change its course."""
+    steps = [step for step in execution.open.values() if not step.is_abandoned]
+    if calls := [step for step in steps if step.in_handler and not isinstance(step.work, Wait)]:
+        return calls
+    pending = [*steps, *(timer for _, _, timer in sorted(execution.loop.timers) if not timer.cancelled())]
+    own = [each for each in pending if each.in_handler]
+    # An ``except`` block may wait to see what other tasks achieve, and only then decide whether to raise.
+    if not own or (len(own) < len(pending) and not own[0].in_finally):
+        return []
+    # A timeout, or a signal beside anything else, is a race.
+    is_certain = own[0].is_sleep if isinstance(own[0], Scheduled) else len(own) == 1
+    return own[:1] if is_certain else []

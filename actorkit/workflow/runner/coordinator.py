@@ -39,6 +39,7 @@ from actorkit.workflow.model.texts import located_error_text, storable
 from actorkit.workflow.output import Channels
 from actorkit.workflow.per_node.cohorts import Stages
 from actorkit.workflow.per_node.services import RunServices
+from actorkit.workflow.replaying.defects import Suspects
 from actorkit.workflow.replaying.replay import HistoryReader, prepare, replay
 from actorkit.workflow.runner.delivery import NEVER, Delivery
 from actorkit.workflow.runner.progress_saver import ProgressFields, ProgressSaver
@@ -75,6 +76,7 @@ class _Parked(NamedTuple):
     execution: FunctionExecution
     saver: ProgressSaver
     replayed: _Replayed
+    suspects: Suspects
     attempts: dict[str, Attempts]
     """The attempts of the steps that wait for a pool."""
 
@@ -174,7 +176,9 @@ class RunCoordinator:
         self._steps.close(cancel=cancel)
         self._saver.close()
         if (execution := self._execution) is not None:
-            parked = _Parked(execution, self._saver, self._replayed, attempts) if parks else None
+            parked = (
+                _Parked(execution, self._saver, self._replayed, self._delivery.suspects, attempts) if parks else None
+            )
             if parked is None or not self._services.parking.park(
                 self._stream, parked, execution.outcome_count, parked.close, is_urgent=self._delivery.was_asked
             ):
@@ -238,7 +242,6 @@ class RunCoordinator:
         self._extended_at, self._replayed_count = summary.extended_at, summary.outcome_count
 
     def _go_live(self, execution: FunctionExecution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
-        self._delivery.suspects.unchecked.update(step.suspect for step in asked if step.suspect is not None)
         if (after_rewind := self._replayed.after_rewind) is not None:
             asked = after_rewind.admit(execution, asked)
         self._steps.resume(asked, execution.outcome_count, attempts, self._replayed.dropped)
@@ -259,6 +262,7 @@ class RunCoordinator:
             return False
         self._resume(summary, parked.saver)
         self._replayed = parked.replayed
+        self._delivery.suspects = parked.suspects
         if self._replayed.after_rewind is not None:
             self._replayed.after_rewind.forget_steps()
         self._attach(execution)
@@ -522,8 +526,8 @@ class RunCoordinator:
                 return
             if self._delivery.suspects.unchecked:
                 self._check_suspects(execution)
-            else:
-                steps.begin(execution.outcome_count)
+                return
+            steps.begin(execution.outcome_count)
             if not steps.outcomes:
                 break
         if steps.has_followed or self._delivery.was_asked:
@@ -609,7 +613,10 @@ class RunCoordinator:
 
         The trial starts only when all earlier outcomes are stored. See ``defects``.
         """
-        if self._saver.stored == execution.outcome_count and self._delivery.suspects.begin_check():
+        if self._saver.stored < execution.outcome_count:
+            if self._saver.is_due(execution, is_awaited=True) and self._saver.has_unsaved(execution):
+                self._save()
+        elif self._delivery.suspects.begin_check():
             self._services.begin_task(self._check(execution.rules))
 
     async def _check(self, rules: int) -> None:
@@ -660,7 +667,7 @@ class RunCoordinator:
     def _end(self, execution: FunctionExecution, ending: Ending) -> None:
         """Store how the workflow function has ended, once its cancelled steps have stopped."""
         if isinstance(ending, Failed):
-            self._hold(located_error_text(ending.error))
+            self._hold(located_error_text(ending.bug))
             return
         self.last_phase = _LAST_PHASES.get(type(ending), "")
         if not self._steps.stop_all():

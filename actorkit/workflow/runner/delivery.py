@@ -65,13 +65,12 @@ class Delivery:
             if execution.newly_asked or after_rewind is not None:
                 asked = execution.asked()
                 steps.add(asked if after_rewind is None else after_rewind.admit(execution, asked))
-                for step in asked:
-                    if step.suspect is not None:
-                        self.suspects.add(step.suspect)
+            if execution.defect is not None:
+                self.suspects.add(execution.take_suspects())
             if execution.newly_abandoned:
                 for step in execution.abandoned():
                     steps.abandon(step)
-            if execution.ending is not None:
+            if execution.ending is not None or self.suspects.unchecked:
                 return
             delivery = None
             if steps.is_paused and not steps.outcomes and not steps.has_attempts:

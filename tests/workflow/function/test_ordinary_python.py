@@ -1,0 +1,225 @@
+"""Task groups, cleanups that wait, and closures beside other steps."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass
+
+import pytest
+
+from actorkit import Rejected, Request, Run, workflow
+from actorkit.workflow.replaying import defects
+from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, slow
+
+__all__ = ["no_effects"]
+
+deployed = {}
+
+
+@workflow(name="ordinary-any")
+async def any_run(run: Run, total: int = 0) -> str:
+    return str(await deployed["body"](run, total))
+
+
+@pytest.fixture
+def started(actor_system):
+    async def started(body):
+        deployed.update(body=body, is_broken=True)
+        run = (await actor_system()).get(any_run, "r")
+        await run.start()
+        return run
+
+    return started
+
+
+@dataclass
+class Add(Request[int]):
+    count: int
+
+
+@pytest.mark.parametrize("where", ["in the block", "in a task", "in two tasks", "in an inner group"])
+async def test_again_in_a_task_group_restarts_the_run(started, where):
+    async def cart(run, total):
+        async def serve():
+            nonlocal total
+            while True:
+                async with run.receive(Add) as request:
+                    total += request.value.count
+                    request.reply(total)
+
+        async def restart():
+            await asyncio.sleep(60)
+            run.again(any_run, total * 10)
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(serve())
+            if where == "in the block":
+                await restart()
+            elif where == "in an inner group":
+                async with asyncio.TaskGroup() as inner:
+                    inner.create_task(restart())
+            else:
+                for _ in range(1 if where == "in a task" else 2):
+                    tasks.create_task(restart())
+
+    run = await started(cart)
+    assert await run.ask(Add(1)) == 1
+    await asyncio.sleep(90)
+    assert await run.ask(Add(1)) == 11
+
+
+@pytest.mark.parametrize(("error", "phase"), [(KeyError, "held"), (Rejected, "refused")])
+async def test_an_error_of_another_task_goes_before_again(started, error, phase):
+    async def fail():
+        try:
+            await asyncio.sleep(60)
+        finally:
+            raise error("of the task")
+
+    async def body(run, _):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(fail())
+            await asyncio.sleep(1)
+            run.again(any_run)
+
+    assert "of the task" in (await reaches(await started(body), phase)).why
+
+
+def bug():
+    if deployed["is_broken"]:
+        raise KeyError("typo")
+
+
+async def sleeps(run):
+    await asyncio.sleep(5)
+
+
+async def sleeps_briefly(run):
+    await asyncio.sleep(0.000_01)
+
+
+async def sleeps_between_steps(run):
+    await act("drain")
+    async with asyncio.timeout(60):
+        await asyncio.gather(asyncio.sleep(5), asyncio.sleep(7))
+
+
+async def waits(run):
+    await run.wait(Approval)
+
+
+@pytest.mark.parametrize("pause", [sleeps, sleeps_briefly, sleeps_between_steps, waits])
+@pytest.mark.parametrize("where", ["in the task", "beside a sleep", "beside a step"])
+async def test_a_cleanup_that_waits_does_not_run_while_a_bug_passes_through(started, pause, where):
+    async def upgrade(run, _):
+        async def work():
+            try:
+                if where == "in the task":
+                    bug()
+                await (slow("prepare", 10) if where == "beside a step" else asyncio.sleep(10))
+                await act("migrate")
+            finally:
+                await pause(run)
+                await act("unlock")
+
+        await act("lock")
+        if pause is not sleeps_between_steps:
+            deployed["listener"] = asyncio.create_task(run.wait(int))
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(work())
+            if where != "in the task":
+                await asyncio.sleep(1)
+                bug()
+
+    run = await started(upgrade)
+    await run.signal(Approval())
+    assert "KeyError: 'typo'" in (await reaches(run, "held")).why
+    assert set(effects) - {"prepare cancelled"} == {"lock"}
+    deployed["is_broken"] = False
+    await run.resume()
+    await reaches(run, "done")
+    assert [each for each in effects if each in ("lock", "migrate", "unlock")] == ["lock", "migrate", "unlock"]
+
+
+@pytest.mark.parametrize("how", ["wait", "event", "race", "sleep"])
+async def test_a_handler_that_gives_up_only_without_a_signal_gets_that_signal(started, how):
+    async def body(run, _):
+        event = asyncio.Event()
+        if how in ("event", "sleep"):
+            asyncio.create_task(waits(run)).add_done_callback(lambda _: event.set())
+        try:
+            bug()
+        except KeyError:
+            await asyncio.sleep(60 if how == "sleep" else 1)
+            if how == "sleep":
+                if event.is_set():
+                    return "recovered"
+                raise
+            waiting = asyncio.create_task(event.wait() if how == "event" else waits(run))
+            if how == "race":
+                await asyncio.wait([waiting, asyncio.create_task(asyncio.sleep(60))], return_when="FIRST_COMPLETED")
+            else:
+                await asyncio.wait([waiting], timeout=60)
+            if not waiting.done():
+                raise
+        return "recovered"
+
+    run = await started(body)
+    await asyncio.sleep(30)
+    await run.signal(Approval())
+    await reaches(run, "done")
+    assert await run.result() == "recovered"
+
+
+async def test_a_loop_that_sleeps_in_a_handler_needs_no_trial_replay_once_it_is_cached(started, monkeypatch):
+    async def poll(run, _):
+        for _ in range(60):
+            try:
+                int(await act("pending"))
+            except ValueError:
+                await asyncio.sleep(8)
+
+    async def counted(*args):
+        trials.append(args)
+        return await trial(*args)
+
+    trials, trial = [], defects._trial
+    monkeypatch.setattr(defects, "_trial", counted)
+    await reaches(await started(poll), "done")
+    assert effects == ["pending"] * 60
+    assert len(trials) < 20
+
+
+@pytest.mark.parametrize("when", ["before the other outcome", "after it", "in a task", "and is abandoned"])
+async def test_a_closure_that_changes_a_variable_beside_another_step_holds_the_run(started, when):
+    async def collect(run, _):
+        items = []
+
+        async def add():
+            await asyncio.sleep(5 if when == "after it" else 0)
+            items.append(1)
+            await asyncio.sleep(5)
+
+        async def add_in_a_task():
+            await asyncio.create_task(add())
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.5 if when == "and is abandoned" else 60):
+                await asyncio.gather(run.step("add", add_in_a_task if when == "in a task" else add), slow("other", 1))
+        return items
+
+    assert_names((await reaches(await started(collect), "held")).why, "HoldRun", "`items`")
+
+
+async def test_the_function_may_collect_the_results_of_many_closures_that_read_them(started):
+    async def body(run, _):
+        results = []
+
+        async def one(number):
+            results.append(await run.step("read", lambda: asyncio.sleep(number % 7, len(results)), about=number))
+
+        await asyncio.gather(*map(one, range(50)))
+        return len(results)
+
+    run = await started(body)
+    await reaches(run, "done")
+    assert await run.result() == "50"

@@ -1,0 +1,61 @@
+"""Workflows and steps that a function declares and returns."""
+
+import gc
+
+import pytest
+
+from actorkit import Run, step, workflow
+from actorkit.errors import DeclarationError
+
+
+def greeter(tenant, name):
+    @step(name=f"{name}-step")
+    async def say() -> str:
+        return tenant
+
+    @workflow(name=name)
+    async def greet(run: Run, is_first: bool = True) -> str:
+        if is_first:
+            run.again(greet, is_first=False)
+        return await say()
+
+    return greet
+
+
+def job(name):
+    @step(name=name)
+    async def say() -> str:
+        return name
+
+    return say
+
+
+@pytest.mark.parametrize(
+    "make", [lambda: greeter("north", "factory-kept"), lambda: job("north"), lambda: job("north").options(key="k")]
+)
+async def test_a_node_keeps_what_get_was_given(actor_system, make):
+    system = await actor_system()
+    starting = system.get(make(), "1").start()
+    gc.collect()
+    await starting
+    assert await system.get(make(), "1").result() == "north"
+
+
+@workflow(name="factory-parent")
+async def parent(run: Run) -> None:
+    starting = run.get(greeter("north", "factory-child"), "1").start()
+    gc.collect()
+    await starting
+
+
+async def test_a_run_keeps_the_workflow_of_its_child(actor_system):
+    system = await actor_system()
+    await system.get(parent, "1")()
+    assert await system.get(greeter("north", "factory-child"), "1").result() == "north"
+
+
+async def test_two_different_workflows_of_one_name_are_refused(actor_system):
+    system = await actor_system()
+    assert await system.get(greeter("north", "factory-shared"), "1")() == "north"
+    with pytest.raises(DeclarationError, match="factory-shared"):
+        system.get(greeter("south", "factory-shared"), "2")
