@@ -126,6 +126,8 @@ class Began(_SparseEvent):
     """In a fork, the failed children of the original that run again, each with the ``at`` of the failed history."""
     id_check: str = ""
     """``hold``, ``warn`` or "": what a fork does if a step function gets its id, and a copied one the original's."""
+    shares_steps: bool = False
+    """True in a fork whose copied steps another run has built on. The fork is held before it could reverse them."""
 
 
 class Progressed(_SparseEvent, name="Told"):

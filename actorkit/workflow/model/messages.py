@@ -105,6 +105,7 @@ class ForkPlan(msgspec.Struct, frozen=True):
     committed_after: int | None = None
     restarts: dict[str, int] = {}
     id_check: str = ""
+    shares_steps: bool = False
 
 
 class HistorySummary(msgspec.Struct, frozen=True):

@@ -89,10 +89,23 @@ def new_run(execution: FunctionExecution, pid: PersistenceId, began: Began) -> R
     run = _ForkRun(execution, first, began.version, pid.id)
     if began.id_check:
         execution.step_checks += (partial(run.__check_id__, began.id_check == "warn"),)
+    if began.shares_steps:
+        execution.step_checks += (_hold_cleanup,)
     execution.fork_points = {
         old.until: partial(_cross, execution, run, old, new) for old, new in pairwise((*began.segments, own))
     }
     return run
+
+
+def _hold_cleanup(step: Step[Any]) -> None:
+    """Hold a step that reacts to an error, because it may reverse a copied step that the fork does not own."""
+    may_act = step.is_command or isinstance(step.work, FunctionCall)
+    is_automatic = step.compensates or step.name.startswith("actorkit.") or step.name.endswith(".cancel_child")
+    if step.in_handler and may_act and not is_automatic:
+        step.objection = (
+            f"{step.key} handles an error, and may reverse a copied step that the fork's original still relies on. "
+            "Terminate the fork. To let it handle errors, fork again with force."
+        )
 
 
 def _restart_child(execution: FunctionExecution, restarts: dict[str, int], step: Step[Any]) -> None:

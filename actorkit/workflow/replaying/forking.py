@@ -161,7 +161,8 @@ async def _plan(
         )
     await _check_children(region, pid, outcomes, keep)
     owner = None
-    if any(has_effect(region, each) for each in outcomes[:keep]):
+    copies_effects = any(has_effect(region, each) for each in outcomes[:keep])
+    if copies_effects:
         if (reversing := _reversing(region, original, keep, restarts)) and not force:
             raise Rejected(
                 f"Run {pid} may have reversed steps that its fork would take as done ({listed(reversing)}). Fork from "
@@ -173,6 +174,8 @@ async def _plan(
             if not force:
                 raise
     hands_over = original.is_terminated and owner is not None and not compensated
+    if hands_over and not force:
+        _check_left_behind(original, keep)
     commit = original.committed_after
     plan = replace(
         plan,
@@ -181,8 +184,32 @@ async def _plan(
         rules=summary.rules,
         committed_after=commit if commit is not None and 0 <= commit <= keep else None,
         id_check="" if force else "hold" if original.has_failed else "warn",
+        shares_steps=copies_effects and not force and _has_built_on(region, original, keep),
     )
     return plan, owner
+
+
+def _has_built_on(region: Region, original: _Original, keep: int) -> bool:
+    """Return True if a result or a lasting effect relies on the first ``keep`` outcomes."""
+    if not original.has_failed or original.began.shares_steps:
+        return True
+    compensated = {each.compensates for each in original.steps}
+    repeated = [each for each in original.steps[keep : keep + 1] if each.key not in compensated and not each.rejection]
+    if any(map(_is_start, repeated)):
+        ends = f"{called_stream(repeated[0])} ends"
+        return any(each.name == ends and not is_failure(each) for each in original.steps[keep:])
+    return any(has_effect(region, each) for each in repeated)
+
+
+def _check_left_behind(original: _Original, keep: int) -> None:
+    """Raise ``Rejected`` if the fork would take over the compensations of only some finished steps."""
+    compensated = {each.compensates for each in original.steps}
+    finished = [each.key for each in original.steps[keep:] if not each.rejection and each.key not in compensated]
+    if left := [key for key in finished if original.compensations.get(key)]:
+        raise Rejected(
+            f"Run {original.pid} has finished steps that nobody would compensate ({listed(left)}), although its fork "
+            "could compensate the earlier ones. Fork from a later step, or reverse them and then use force."
+        )
 
 
 def _with_remaining_delay(began: Began, now_us: int) -> bytes:

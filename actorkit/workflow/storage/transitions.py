@@ -189,7 +189,9 @@ class RunTransitions(PersistentActor[S, Any]):
             began = msgspec.structs.replace(
                 began, version=beginning.version, rules=fork.rules, sent_digest=fork.sent_digest, segments=fork.segments
             )
-            began = msgspec.structs.replace(began, restarts=fork.restarts or None, id_check=fork.id_check)
+            began = msgspec.structs.replace(
+                began, restarts=fork.restarts or None, id_check=fork.id_check, shares_steps=fork.shares_steps
+            )
         self.emit(began)
         self._wake()
 
