@@ -13,7 +13,9 @@ from actorkit.errors import DeclarationError, Rejected
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.serialization.encoding import Encoding
+from actorkit.sql.faults import explaining_misuse
 from actorkit.sql.once import Once
+from actorkit.sql.places import Place
 from actorkit.sql.table import Entry, NoTable, Outcome, Table
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.transactional import StepTransaction
@@ -44,7 +46,11 @@ class SqlTransaction(StepTransaction[T]):
     def _once(self, attempt: Attempt, reply: Encoding) -> Once:
         claim = attempt.claim
         assert claim is not None
-        entry = Entry(claim.journal, step_key(), attempt.run, claim.history, self._keep_s, claim.now_s)
+        timeout_s = None if attempt.limit is None else attempt.limit.timeout_s
+        digest = next(iter(attempt.digests()))
+        entry = Entry(
+            claim.journal, step_key(), attempt.run, claim.history, self._keep_s, claim.now_s, digest, timeout_s
+        )
         return Once(entry, attempt, reply, claim.failure)
 
     async def sweep(self, store: Store, now_s: int) -> None:
@@ -53,11 +59,16 @@ class SqlTransaction(StepTransaction[T]):
         Age alone removes nothing, because a held or paused run may repeat its step at any time.
         """
         journal = journal_id(store)
-        with suppress(NoTable):
-            while rows := await self._with_table(lambda table: table.take_due(journal, now_s, _BATCH_ROWS)):
-                current = {run: await _open_history(store, run) for run in dict.fromkeys(row[1] for row in rows)}
-                if ended := [key for key, run, history in rows if history != current[run]]:
-                    await self._with_table(partial(Table.retire, journal=journal, now_s=now_s, keys=ended))
+        for place in await self._with_table(partial(Table.places, journal=journal)):
+            if not place.is_empty:
+                with suppress(NoTable):
+                    await self._sweep(place, store, journal, now_s)
+
+    async def _sweep(self, place: Place, store: Store, journal: str, now_s: int) -> None:
+        while rows := await self._with_table(lambda table: table.take_due(place, journal, now_s, _BATCH_ROWS)):
+            current = {run: await _open_history(store, run) for run in dict.fromkeys(row[1] for row in rows)}
+            if ended := [key for key, run, history in rows if history != current[run]]:
+                await self._with_table(partial(Table.retire, place=place, journal=journal, now_s=now_s, keys=ended))
 
 
 async def _open_history(store: Store, run: str) -> int | None:
@@ -77,7 +88,7 @@ def run_blocking(
 
     def attempt() -> Outcome:
         try:
-            with begin() as (connection, table):
+            with explaining_misuse(once.attempt), begin() as (connection, table):
                 return once.begin(table) or once.returned(table, call(connection, *args, **kwargs))
         except Rejected as rejection:
             with begin() as (_, table):
@@ -86,5 +97,5 @@ def run_blocking(
     with suppress(NoTable):
         return once.deliver(attempt())
     with begin() as (_, table):
-        table.create()
+        table.create(once.entry.journal)
     return once.deliver(attempt())

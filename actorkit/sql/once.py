@@ -12,7 +12,7 @@ from typing import Final
 
 from actorkit.errors import HoldRun, Rejected
 from actorkit.serialization.encoding import Encoding
-from actorkit.sql.table import Entry, Outcome, Table
+from actorkit.sql.table import ARGUMENTS, Entry, Outcome, Table
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.model.outcomes import decode_rejection, encode_checked_rejection
 
@@ -51,12 +51,19 @@ class Once:
 
     def deliver(self, outcome: Outcome) -> object:
         """Return or raise a committed outcome."""
+        if outcome.arguments not in (None, self.entry.arguments) and outcome.arguments not in self.attempt.digests():
+            raise HoldRun(
+                f"Step {self.attempt.step!r} already has an outcome for other arguments, probably from before a "
+                f"restore or a deploy. In {outcome.table}, delete one row of journal {self.entry.journal!r}: "
+                f"step_key {self.entry.key!r} to run the step with its new arguments too, or "
+                f"{self.entry.key + ARGUMENTS!r} to accept the stored outcome. Then resume the run."
+            )
         if outcome.rejection is not None:
             raise decode_rejection(outcome.rejection)
         if outcome.result is None:
             raise HoldRun(
                 f"Step {self.attempt.step!r} has committed a part of its work by itself. Undo that part, delete "
-                f"step_key {self.entry.key!r} from actorkit_step_outcomes, and then resume the run."
+                f"step_key {self.entry.key!r} from {outcome.table}, and then resume the run."
             )
         try:
             return self.reply.decode(outcome.result)

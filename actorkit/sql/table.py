@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple, TypeAlias
+from itertools import groupby
+from typing import Any, Final, NamedTuple
 
 from actorkit.errors import HoldRun
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.reading.identity import journal_id
+from actorkit.sql.faults import incurable, is_refused
+from actorkit.sql.places import Execute, Place, comment_for, default_place, find_places
 
 CREATE_STATEMENTS: Final = (
     """CREATE TABLE IF NOT EXISTS actorkit_step_outcomes (
@@ -29,10 +34,23 @@ CREATE_STATEMENTS: Final = (
 
 _CHECK_EVERY_S: Final = 86_400
 _ROW: Final = "journal = :journal AND step_key = :key"
-_UNDEFINED_TABLE, _INSUFFICIENT_PRIVILEGE = "42P01", "42501"
+_COLUMNS: Final = "journal, step_key, run, history, keep_s, check_at_s"
+_TIMEOUT_MAX_MS: Final = 2**31 - 1
+_LOCK_AND_LIMIT: Final = """
+SELECT pg_try_advisory_xact_lock(:lock),
+    CASE WHEN CAST(:timeout AS text) IS NOT NULL AND CAST(current_setting('statement_timeout') AS interval)
+            NOT BETWEEN '1 ms' AND CAST(CAST(:timeout AS text) AS interval)
+        THEN set_config('statement_timeout', :timeout, true) END,
+    CASE WHEN current_setting('client_connection_check_interval', true) = '0'
+            AND version() !~* 'windows|visual c|mingw|msvc'
+        THEN set_config('client_connection_check_interval', '1s', true) END"""
+"""Takes the step's lock. It also makes the server end a query that is too slow, or whose process has been killed."""
 
-Execute: TypeAlias = Callable[[str, Mapping[str, object]], Sequence[Sequence[Any]]]
-"""Executes a statement with ``:name`` parameters, and returns its rows."""
+ARGUMENTS: Final = "/arguments"
+"""The suffix of the key of a step's second row, whose result is the hash of the step's arguments.
+
+A new column would need a migration by the table's owner. Release 0.3.0 ignores such a row, and sweeps it.
+"""
 
 
 class Entry(NamedTuple):
@@ -44,6 +62,8 @@ class Entry(NamedTuple):
     history: int
     keep_s: int
     now_s: int
+    arguments: bytes
+    timeout_s: float | None
 
 
 class Outcome(NamedTuple):
@@ -51,6 +71,9 @@ class Outcome(NamedTuple):
 
     result: bytes | None = None
     rejection: bytes | None = None
+    arguments: bytes | None = None
+    """The hash of the arguments of a stored outcome. Release 0.3.0 has stored none."""
+    table: str = ""
 
 
 class NoTable(Exception):
@@ -64,91 +87,171 @@ class Table:
         if dialect not in ("postgresql", "sqlite"):
             raise HoldRun(f"A step's transaction needs PostgreSQL or SQLite, not {dialect}. Use an ordinary step.")
         self._is_postgres = dialect == "postgresql"
-        self._execute = execute
+        self._send = execute
+        self._claimed: list[Place] = []
 
-    def create(self) -> None:
+    def places(self, journal: str) -> list[Place]:
+        """Return all tables that may have rows of this journal."""
+        if self._is_postgres:
+            return find_places(self._execute, journal)
+        return [Place()]
+
+    def create(self, journal: str) -> None:
         try:
             if self._is_postgres:
                 # IF NOT EXISTS fails if two transactions create the table at once.
-                self._execute(f"SELECT pg_advisory_xact_lock({_lock('actorkit_step_outcomes')})", {})
+                self._send(f"SELECT pg_advisory_xact_lock({_lock('actorkit_step_outcomes')})", {})
+                place = default_place(self._send)
+                if self._homes(self.places(journal)):
+                    return
+                if place.role is not None:
+                    self._send(
+                        "SELECT set_config('role', :role, true), set_config('search_path', quote_ident(:schema), true)",
+                        place._asdict(),
+                    )
             for statement in CREATE_STATEMENTS:
-                self._execute(statement, {})
+                self._send(statement, {})
+            # Unrelated journals in memory have the same id.
+            if self._is_postgres and journal != journal_id(MemoryJournal()):
+                self._send(f"COMMENT ON TABLE actorkit_step_outcomes IS '{comment_for(journal)}'", {})
         except Exception as error:
-            if _sqlstate(error) != _INSUFFICIENT_PRIVILEGE:
+            if not is_refused(error):
                 raise
             raise HoldRun(
                 "The table actorkit_step_outcomes is missing, and this database role cannot create it. Run "
-                "actorkit.sql.CREATE_STATEMENTS in a migration, and then resume the run."
+                f"actorkit.sql.CREATE_STATEMENTS in a migration, and then resume the run. ({error.__cause__})"
             ) from error
 
     def claim(self, entry: Entry) -> Outcome | None:
         """Insert the step's row, which excludes all other attempts. If the step has an outcome, return that instead."""
-        values = {**entry._asdict(), "at_s": entry.now_s + _CHECK_EVERY_S, "lock": _lock(entry.journal + entry.key)}
+        values = _values(entry)
         # The primary key alone would be safe, but would make this attempt wait for a frozen one without a bound.
-        is_free = "pg_try_advisory_xact_lock(:lock)" if self._is_postgres else "TRUE"
-        with _existing():
-            if self._execute(
-                "INSERT INTO actorkit_step_outcomes (journal, step_key, run, history, keep_s, check_at_s) "
-                f"SELECT :journal, :key, :run, :history, :keep_s, :at_s WHERE {is_free} "
-                "ON CONFLICT DO NOTHING RETURNING 1",
-                values,
-            ):
-                return None
-        # A restore may have reopened a run that had ended.
-        rows = self._execute(
-            f"UPDATE actorkit_step_outcomes SET has_ended = FALSE, history = :history WHERE {_ROW} "
-            "RETURNING result, rejection",
-            values,
-        )
-        if not rows:
+        if self._is_postgres and not self._execute(_LOCK_AND_LIMIT, values)[0][0]:
             raise TimeoutError("An earlier attempt of this step still has its transaction open.")
-        return Outcome(*(None if value is None else bytes(value) for value in rows[0]))
+        places = self.places(entry.journal)
+        homes = self._homes(places)
+        if not homes:
+            raise NoTable("The table actorkit_step_outcomes does not exist.")
+        others = [place for place in places if not place.is_empty and place != homes[0]]
+        for role, alike in groupby(others, lambda place: place.role):
+            group = list(alike)
+            selects = (f"SELECT {number} FROM {place.name} WHERE {_ROW}" for number, place in enumerate(group))
+            with self._acting_as(role):
+                if found := self._execute(" UNION ALL ".join(selects), values):
+                    return self._stored(group[int(found[0][0])], values)
+        for place in homes:
+            with self._acting_as(place.role):
+                if not self._execute(
+                    f"INSERT INTO {place.name} ({_COLUMNS}) VALUES (:journal, :key, :run, :history, :keep_s, :at_s) "
+                    "ON CONFLICT DO NOTHING RETURNING 1",
+                    values,
+                ):
+                    return self._stored(place, values)
+        self._claimed = homes
+        return None
 
     def store(self, entry: Entry, outcome: Outcome) -> bool:
         """Complete the claimed row. Return False if the claim is gone."""
-        return bool(
-            self._execute(
-                "UPDATE actorkit_step_outcomes SET result = :result, rejection = :rejection "
-                f"WHERE {_ROW} AND result IS NULL AND rejection IS NULL RETURNING 1",
-                {**entry._asdict(), **outcome._asdict()},
-            )
-        )
+        values = {**outcome._asdict(), **_values(entry)}
+        for place in self._claimed:
+            with self._acting_as(place.role):
+                if not self._execute(
+                    f"UPDATE {place.name} SET result = :result, rejection = :rejection "
+                    f"WHERE {_ROW} AND result IS NULL AND rejection IS NULL RETURNING 1",
+                    values,
+                ):
+                    return False
+                self._execute(
+                    f"INSERT INTO {place.name} ({_COLUMNS}, result) "
+                    "VALUES (:journal, :second_key, :run, :history, :keep_s, :at_s, :arguments) "
+                    "ON CONFLICT (step_key, journal) DO UPDATE SET result = excluded.result",
+                    values,
+                )
+        return True
 
-    def take_due(self, journal: str, now_s: int, limit: int) -> Sequence[Sequence[Any]]:
+    def take_due(self, place: Place, journal: str, now_s: int, limit: int) -> Sequence[Sequence[Any]]:
         """Return the key, run and history of rows to check. They are not due again for a day, also for other nodes."""
         unlocked = "FOR UPDATE SKIP LOCKED" if self._is_postgres else ""
-        with _existing():
+        with self._acting_as(place.role):
             return self._execute(
-                "WITH due AS MATERIALIZED (SELECT step_key FROM actorkit_step_outcomes "
+                f"WITH due AS MATERIALIZED (SELECT step_key FROM {place.name} "
                 f"WHERE journal = :journal AND check_at_s <= :now_s ORDER BY check_at_s LIMIT {limit} {unlocked}) "
-                "UPDATE actorkit_step_outcomes SET check_at_s = :at_s "
+                f"UPDATE {place.name} SET check_at_s = :at_s "
                 "WHERE journal = :journal AND step_key IN (SELECT step_key FROM due) RETURNING step_key, run, history",
                 {"journal": journal, "now_s": now_s, "at_s": now_s + _CHECK_EVERY_S},
             )
 
-    def retire(self, journal: str, now_s: int, keys: Sequence[str]) -> None:
+    def retire(self, place: Place, journal: str, now_s: int, keys: Sequence[str]) -> None:
         """Mark these due rows as ended, and delete those that were marked before, at least ``keep_s`` ago."""
         named = {f"key{number}": key for number, key in enumerate(keys)}
         rows = f"journal = :journal AND step_key IN ({', '.join(f':{name}' for name in named)})"
         values = {"journal": journal, "now_s": now_s, **named}
-        self._execute(f"DELETE FROM actorkit_step_outcomes WHERE has_ended AND {rows}", values)
-        self._execute(
-            f"UPDATE actorkit_step_outcomes SET has_ended = TRUE, check_at_s = :now_s + keep_s WHERE {rows}", values
+        with self._acting_as(place.role):
+            self._execute(f"DELETE FROM {place.name} WHERE has_ended AND {rows}", values)
+            self._execute(
+                f"UPDATE {place.name} SET has_ended = TRUE, check_at_s = :now_s + keep_s WHERE {rows}", values
+            )
+
+    def _homes(self, places: list[Place]) -> list[Place]:
+        """Return the table for new rows, and then the one that release 0.3.0 would read, if that is another."""
+        homes = [place for place in places if place.schema == "public"]
+        homes += [place for place in places if place.is_visible and place.schema != "public"]
+        if homes or not places:
+            return homes
+        default = default_place(self._execute)
+        homes = [place for place in places if place.schema == default.schema]
+        return homes if homes or default.role else places[:1]
+
+    def _stored(self, place: Place, values: Mapping[str, Any]) -> Outcome:
+        # A restore may have reopened a run that had ended.
+        rows = self._execute(
+            f"UPDATE {place.name} SET has_ended = FALSE, history = :history "
+            "WHERE journal = :journal AND step_key IN (:key, :second_key) RETURNING step_key, result, rejection",
+            values,
         )
+        found = {key: [None if value is None else bytes(value) for value in outcome] for key, *outcome in rows}
+        if values["key"] not in found:
+            raise TimeoutError("The step's outcome was deleted while this attempt was reading it.")
+        result, rejection = found[values["key"]]
+        arguments, _ = found.get(values["second_key"], (None, None))
+        return Outcome(result, rejection, arguments, f"{place.schema}.actorkit_step_outcomes".lstrip("."))
 
-
-@contextmanager
-def _existing() -> Generator[None]:
-    try:
+    @contextmanager
+    def _acting_as(self, role: str | None) -> Generator[None]:
+        """Assume ``role`` for a block, whichever role a request or the step has set. An error ends the transaction."""
+        before = None if role is None else self._execute("SELECT current_user", {})[0][0]
+        if before != role:
+            self._execute("SELECT set_config('role', :role, true)", {"role": role})
         yield
-    except Exception as error:
-        if _sqlstate(error) == _UNDEFINED_TABLE or str(error.__cause__).startswith("no such table"):
-            raise NoTable("The table actorkit_step_outcomes does not exist.") from error
-        raise
+        if before != role:
+            self._execute("SELECT set_config('role', :role, true)", {"role": before})
+
+    def _execute(self, statement: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
+        try:
+            return self._send(statement, values)
+        except Exception as error:
+            if str(error.__cause__).startswith("no such table"):
+                raise NoTable("The table actorkit_step_outcomes does not exist.") from error
+            if not is_refused(error):
+                raise
+            raise incurable(
+                "The database refuses a statement on actorkit_step_outcomes. The table must match "
+                "actorkit.sql.CREATE_STATEMENTS, and allow the login's role to SELECT, INSERT, UPDATE and DELETE "
+                f"all rows. The error was: {error.__cause__}"
+            ) from error
 
 
-def _sqlstate(error: Exception) -> object:
-    return getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "pgcode", None)
+def _values(entry: Entry) -> dict[str, object]:
+    timeout = None
+    if entry.timeout_s is not None and entry.timeout_s * 1000 < _TIMEOUT_MAX_MS:
+        timeout = f"{int(entry.timeout_s * 1000) + 1}ms"
+    return {
+        **entry._asdict(),
+        "second_key": entry.key + ARGUMENTS,
+        "at_s": entry.now_s + _CHECK_EVERY_S,
+        "lock": _lock(entry.journal + entry.key),
+        "timeout": timeout,
+    }
 
 
 def _lock(name: str) -> int:

@@ -59,17 +59,20 @@ class DjangoTransaction(SqlTransaction[Any]):
 
     @contextmanager
     def _begin(self) -> Generator[tuple[Any, Table]]:
-        connection = import_module("django.db").connections[self._using]
+        connections = import_module("django.db").connections
+        if self._using not in connections:
+            raise HoldRun(f"{self.name} names no database of Django. Use one of {', '.join(connections)}.")
+        connection = connections[self._using]
         if not connection.get_autocommit():
             raise HoldRun(
                 f"{self.name} cannot commit, because its connection is in a transaction already. Leave Django's "
                 "AUTOCOMMIT on, and open no atomic() block in a step hook."
             )
-        with import_module("django.db.transaction").atomic(using=self._using):
-            yield connection, Table(connection.vendor, partial(_execute, connection))
+        # django-tenants sets the search_path for each new cursor, so the table's statements share one.
+        with import_module("django.db.transaction").atomic(using=self._using), connection.cursor() as cursor:
+            yield connection, Table(connection.vendor, partial(_execute, cursor))
 
 
-def _execute(connection: Any, statement: str, values: Mapping[str, object]) -> Any:
-    with connection.cursor() as cursor:
-        cursor.execute(re.sub(r":\w+", "%s", statement), [values[name] for name in re.findall(r":(\w+)", statement)])
-        return cursor.fetchall() if cursor.description else ()
+def _execute(cursor: Any, statement: str, values: Mapping[str, object]) -> Any:
+    cursor.execute(re.sub(r":\w+", "%s", statement), [values[name] for name in re.findall(r":(\w+)", statement)])
+    return cursor.fetchall() if cursor.description else ()

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from actorkit.errors import DeclarationError, HoldRun, Rejected
 from actorkit.serialization.encoding import Encoding
 from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
+from actorkit.sql.faults import explaining_misuse
 from actorkit.sql.once import Once
+from actorkit.sql.sessions import SESSION_OPTIONS, annotated_class, announce_commit, confine
 from actorkit.sql.table import NoTable, Outcome, Table
 from actorkit.workflow.attempt.dependencies import Dependency
 from actorkit.workflow.attempt.scope import Attempt
@@ -19,17 +21,20 @@ from actorkit.workflow.attempt.threads import in_thread
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection, Engine
-    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession  # noqa: F401 - named in a base class
-    from sqlalchemy.orm import Session  # noqa: F401
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_sessionmaker
+    from sqlalchemy.orm import Session, sessionmaker
+    from typing_extensions import TypeVar as TypeVarWithDefault
 
+    S = TypeVarWithDefault("S", bound=Session, default=Session)
+    A = TypeVarWithDefault("A", bound=AsyncSession, default=AsyncSession)
+else:
+    S = TypeVar("S")
+    A = TypeVar("A")
 
 R = TypeVar("R")
 
-_SESSION: Final[dict[str, Any]] = {"join_transaction_mode": "create_savepoint", "expire_on_commit": False}
-"""The session's ``commit`` and ``rollback`` act on a savepoint, so they cannot separate the effects from the row."""
 
-
-class Transaction(SqlTransaction["Session"]):
+class Transaction(SqlTransaction[S]):
     """Gives a plain `def` step a SQLAlchemy `Session` whose changes take effect exactly once.
 
     ::
@@ -43,7 +48,8 @@ class Transaction(SqlTransaction["Session"]):
     The transaction commits with the step's result when the function returns, and rolls back when it raises.
 
     Args:
-        engine: A `@dependency` that provides an `Engine` for PostgreSQL or SQLite.
+        engine: A `@dependency` that provides an `Engine` for PostgreSQL or SQLite, or a `sessionmaker` that is bound
+            to one. With an engine, the parameter's annotation may name a subclass of `Session`.
         keep: How long a step's outcome stays in the database after its run has ended. It must exceed the age of any
             backup of the journal that you may restore.
 
@@ -51,27 +57,42 @@ class Transaction(SqlTransaction["Session"]):
         DeclarationError: `engine` is not a dependency, or `keep` is less than a day.
     """
 
-    def __init__(self, engine: Dependency[Engine], *, keep: timedelta = KEEP) -> None:
+    def __init__(self, engine: Dependency[Engine] | Dependency[sessionmaker[S]], *, keep: timedelta = KEEP) -> None:
         super().__init__(_name_of(engine), keep)
         self._engine = engine
 
     async def _surround(
         self, function: Callable[..., Any], parameter: str, attempt: Attempt, reply: Encoding
     ) -> Callable[..., Any]:
+        from sqlalchemy.orm import Session
+
         once = self._once(attempt, reply)
+        engine, factory = await _open(self._engine, is_async=False)
+        make_session = factory or annotated_class(function, parameter, Session)
 
-        def call(connection: Connection, /, *args: Any, **kwargs: Any) -> object:
-            from sqlalchemy.orm import Session
+        def run(*args: Any, **kwargs: Any) -> object:
+            finished: list[Session] = []
 
-            with _guarded(connection, once), Session(connection, **_SESSION) as session:
-                result = function(*args, **kwargs, **{parameter: session})
-                session.commit()
+            def call(connection: Connection) -> object:
+                session = sessions.enter_context(make_session(bind=connection, **SESSION_OPTIONS))
+                confine(session, connection, attempt.step)
+                with _guarded(connection, once):
+                    result = function(*args, **kwargs, **{parameter: session})
+                    if session.autobegin or session.in_transaction():
+                        session.commit()
+                finished.append(session)
                 return result
 
-        return partial(run_blocking, once, partial(_begin, await _open(self._engine, is_async=False)), call)
+            with ExitStack() as sessions:
+                result = run_blocking(once, partial(_begin, engine), call)
+                for session in finished:
+                    announce_commit(session, attempt)
+                return result
+
+        return run
 
     async def _with_table(self, action: Callable[[Table], R]) -> R:
-        engine = await _open(self._engine, is_async=False)
+        engine, _ = await _open(self._engine, is_async=False)
 
         def run() -> R:
             with _begin(engine) as (_, table):
@@ -80,11 +101,11 @@ class Transaction(SqlTransaction["Session"]):
         return await in_thread(run)
 
 
-class AsyncTransaction(SqlTransaction["AsyncSession"]):
+class AsyncTransaction(SqlTransaction[A]):
     """Gives an `async def` step a SQLAlchemy `AsyncSession` whose changes take effect exactly once.
 
     Args:
-        engine: A `@dependency` that provides an `AsyncEngine` for PostgreSQL or SQLite.
+        engine: A `@dependency` that provides an `AsyncEngine` or an `async_sessionmaker`, as for `Transaction`.
         keep: As for `Transaction`.
 
     Raises:
@@ -93,7 +114,9 @@ class AsyncTransaction(SqlTransaction["AsyncSession"]):
 
     is_async = True
 
-    def __init__(self, engine: Dependency[AsyncEngine], *, keep: timedelta = KEEP) -> None:
+    def __init__(
+        self, engine: Dependency[AsyncEngine] | Dependency[async_sessionmaker[A]], *, keep: timedelta = KEEP
+    ) -> None:
         super().__init__(_name_of(engine), keep)
         self._engine = engine
 
@@ -102,33 +125,44 @@ class AsyncTransaction(SqlTransaction["AsyncSession"]):
     ) -> Callable[..., Any]:
         from sqlalchemy.ext.asyncio import AsyncSession
 
-        once, engine = self._once(attempt, reply), await _open(self._engine, is_async=True)
+        once = self._once(attempt, reply)
+        engine: AsyncEngine
+        engine, factory = await _open(self._engine, is_async=True)
+        make_session = factory or annotated_class(function, parameter, AsyncSession)
 
         async def transact(*args: Any, **kwargs: Any) -> Outcome:
-            try:
-                async with engine.begin() as connection:
-                    table = await connection.run_sync(_table)
-                    if outcome := await connection.run_sync(lambda _: once.begin(table)):
-                        return outcome
-                    assert connection.sync_connection is not None
-                    with _guarded(connection.sync_connection, once):
-                        async with AsyncSession(connection, **_SESSION) as session:
+            async with AsyncExitStack() as sessions:
+                try:
+                    async with engine.begin() as connection:
+                        table = await connection.run_sync(_table)
+                        if outcome := await connection.run_sync(lambda _: once.begin(table)):
+                            return outcome
+                        session = await sessions.enter_async_context(make_session(bind=connection, **SESSION_OPTIONS))
+                        assert connection.sync_connection is not None
+                        confine(session.sync_session, connection.sync_connection, attempt.step)
+                        with _guarded(connection.sync_connection, once):
                             result = await function(*args, **kwargs, **{parameter: session})
-                            await session.commit()
-                    return await connection.run_sync(lambda _: once.returned(table, result))
-            except Rejected as rejection:
-                return await self._with_table(partial(once.rejected, rejection=rejection))
+                            if session.sync_session.autobegin or session.in_transaction():
+                                await session.commit()
+                        outcome = await connection.run_sync(lambda _: once.returned(table, result))
+                except Rejected as rejection:
+                    return await self._with_table(partial(once.rejected, rejection=rejection))
+                await session.run_sync(announce_commit, attempt)
+                return outcome
 
         async def run(*args: Any, **kwargs: Any) -> object:
-            with suppress(NoTable):
+            with explaining_misuse(attempt):
+                with suppress(NoTable):
+                    return once.deliver(await transact(*args, **kwargs))
+                await self._with_table(partial(Table.create, journal=once.entry.journal))
                 return once.deliver(await transact(*args, **kwargs))
-            await self._with_table(Table.create)
-            return once.deliver(await transact(*args, **kwargs))
 
         return run
 
     async def _with_table(self, action: Callable[[Table], R]) -> R:
-        async with (await _open(self._engine, is_async=True)).begin() as connection:
+        engine: AsyncEngine
+        engine, _ = await _open(self._engine, is_async=True)
+        async with engine.begin() as connection:
             return await connection.run_sync(lambda blocking: action(_table(blocking)))
 
 
@@ -140,22 +174,28 @@ def _name_of(engine: object) -> str:
     return engine.name
 
 
-async def _open(dependency: Dependency[R], *, is_async: bool) -> R:
+async def _open(dependency: Dependency[Any], *, is_async: bool) -> tuple[Any, Any]:
+    """Return the engine, and the application's session factory or ``None``."""
     from sqlalchemy import Engine, SingletonThreadPool, StaticPool
 
-    engine = await dependency.get()
+    provided = await dependency.get()
+    factory = getattr(provided, "session_factory", provided)  # A scoped_session has one.
+    if hasattr(factory, "kw"):
+        engine = factory.kw.get("bind")
+    else:
+        engine, factory = provided, None
     blocking = getattr(engine, "sync_engine", None) if is_async else engine
     if not isinstance(blocking, Engine):
         raise HoldRun(
-            f"The dependency {dependency.name} provides {type(engine)}. Give Transaction an Engine, and "
-            "AsyncTransaction an AsyncEngine."
+            f"The dependency {dependency.name} provides {type(provided)}. Give Transaction an Engine or a "
+            "sessionmaker(engine), and AsyncTransaction an AsyncEngine or an async_sessionmaker(engine)."
         )
     if isinstance(blocking.pool, StaticPool | SingletonThreadPool):
         raise HoldRun(
             f"The engine {dependency.name} has a {type(blocking.pool).__name__}, so transactions would share a "
             "connection. Use the default pool, and for SQLite a file."
         )
-    return engine
+    return engine, factory
 
 
 @contextmanager

@@ -27,6 +27,7 @@ from actorkit.workflow.function.captures import Captures, callers
 from actorkit.workflow.function.closures import guarded
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.failures import mark_permanent
+from actorkit.workflow.model.outcomes import Request
 from actorkit.workflow.model.queueing import check_turn
 from actorkit.workflow.output import checked_channel, encode_part
 from actorkit.workflow.reference import RunReference
@@ -183,9 +184,10 @@ class StepFunction(Generic[P, R]):
         bound = signature.bind(args, kwargs)
         # An attempt may change its arguments, so each attempt decodes its own copy.
         kept = bound if signature.arguments_are_values else signature.encode(bound)
-        begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept)
         # A function that workflow code has declared can also use its variables.
         captures = Captures(execution.memory, self.declared, callers()) if self._is_local else None
+        request = None if captures is None else captures.request()
+        begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept, request)
         if captures is not None and captures.variables:
             begin = partial(guarded, execution, begin, captures.variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
@@ -194,8 +196,7 @@ class StepFunction(Generic[P, R]):
             begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry, transaction, (signature, kept)
         )
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
-        if captures is not None:
-            begun.request = captures.request()
+        begun.request = request
         if signature.has_records or signature.name != self.name:
             begun.earlier_digests = partial(self._earlier_digests, bound)
         return begun.future
@@ -209,6 +210,11 @@ class StepFunction(Generic[P, R]):
             yield former.digest(bound)
             yield from former.earlier_digests(bound)
 
+    def _digests(self, bound: tuple[Any, ...], request: Request | None) -> Iterator[bytes]:
+        captured = b"" if request is None else b"".join(sorted(request.subjects))
+        yield self.signature.digest(bound) + captured
+        yield from (digest + captured for digest in self._earlier_digests(bound))
+
     def work(self, arguments: bytes, digest: bytes, timeout_s: float | None) -> FunctionCall:
         """Return one attempt with the arguments that a node has sent. Internal.
 
@@ -220,11 +226,14 @@ class StepFunction(Generic[P, R]):
     def _encoded(self, kept: tuple[Any, ...] | bytes) -> bytes:
         return kept if isinstance(kept, bytes) else self.signature.encode(kept)
 
-    def _begin(self, kept: tuple[Any, ...] | bytes) -> Coroutine[Any, Any, R]:
+    def _begin(self, kept: tuple[Any, ...] | bytes, request: Request | None = None) -> Coroutine[Any, Any, R]:
         bound = self.signature.decode(kept) if isinstance(kept, bytes) else kept
         function: Callable[..., Any] = self.function
         if self._needs or self._slot == "thread":
-            function = partial(self._invoke, current_attempt.get())
+            attempt = current_attempt.get()
+            if attempt.claim is not None:
+                attempt.digests = partial(self._digests, bound, request)
+            function = partial(self._invoke, attempt)
         if self.signature.keyword_only:
             function = self.signature.taking_bound(function)
         begun: Coroutine[Any, Any, R] = function(*bound)

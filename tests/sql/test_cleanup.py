@@ -23,7 +23,9 @@ async def sweep(shop, store, day):
     async with shop.system(store, clock=Later(day)) as system:
         await system.get(shop.step(), f"day{day}")(0)
         await until(lambda: float("inf") not in system.runner.services.sweeps_due_s.values())
-    return sorted(run.partition("/")[2] for run in shop.sql("SELECT run FROM actorkit_step_outcomes"))
+    return sorted(
+        run.partition("/")[2] for run in shop.sql("SELECT run FROM actorkit_step_outcomes WHERE length(step_key) = 32")
+    )
 
 
 @workflow
@@ -56,6 +58,7 @@ async def test_only_rows_of_ended_histories_leave(shop, monkeypatch):
         await loop.rewind(shop.step().name)
         await held(loop)
     assert sum(shop.payments) == 4
+    assert shop.sql("SELECT count(*) FROM actorkit_step_outcomes") == [8]
 
 
 async def test_a_sweep_leaves_the_rows_of_other_journals(blocking, tmp_path):

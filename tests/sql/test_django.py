@@ -23,7 +23,7 @@ class Payment(models.Model):
     class Meta:
         app_label = "shop"
 
-@step(attempts=3)
+@step(attempts=1_000)
 def pay(how: str, connection=inject(db)) -> str:
     with transaction.atomic():
         Payment.objects.create(how=how)
@@ -37,15 +37,18 @@ def pay(how: str, connection=inject(db)) -> str:
         transaction.commit()
     if how == "rolls-back":
         transaction.set_rollback(True)
+    if how == "durable":
+        with transaction.atomic(durable=True):
+            pass
     return dies
 
 async def main():
     async with ActorSystem(operations="") as system:
-        for how in ("returns", "rejects", "commits", "rolls-back"):
+        for how in ("returns", "rejects", "commits", "rolls-back", "durable"):
             try:
                 print(await system.get(pay, how)(how))
             except Rejected as rejection:
-                print(type(rejection).__name__)
+                print("refused" if "ordinary step" in str(rejection) else type(rejection).__name__)
         for now_s in (2**33, 2**34):
             await db.sweep(system.store, now_s)
 
@@ -71,4 +74,4 @@ def test_a_step_takes_effect_once(backend, postgres, role, tmp_path):
         command = [sys.executable, "program.py", json.dumps(database), dies]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=100)
         assert done.returncode == status, done.stderr
-    assert done.stdout.splitlines() == ["after", "Rejected", "StepFailed", "StepFailed", "returns 0"], done.stderr
+    assert done.stdout.splitlines() == ["after", "Rejected", "refused", "refused", "refused", "returns 0"], done.stderr

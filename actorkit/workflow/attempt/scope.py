@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Final
 
@@ -27,6 +27,7 @@ class Attempt:
 
     __slots__ = (
         "claim",
+        "digests",
         "is_cancelled",
         "limit",
         "number",
@@ -47,6 +48,8 @@ class Attempt:
         """Drops the parts that this attempt has published."""
         self.limit: TimeLimit | None = None
         self.claim: Claim | None = None
+        self.digests: Callable[[], Iterable[bytes]] = tuple
+        """With a ``claim``, returns the hash of the step's arguments, and then the hashes that they may have had."""
         self.is_cancelled = False
         """True once the attempt's result is unwanted. A step in a thread reads it through ``step_cancelled``."""
         self.progress = b""

@@ -15,7 +15,7 @@ class TimeLimit:
     """Cancels a step's attempt when its time is up. The attempt then fails even if it catches the cancellation."""
 
     def __init__(self, timeout_s: float, opening_s: float, cancel: Callable[[], object]) -> None:
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
         self._opening_s = max(opening_s, timeout_s)
         self._cancel = cancel
         self._timer: asyncio.TimerHandle | None = None
@@ -26,7 +26,7 @@ class TimeLimit:
 
     def start(self) -> None:
         """Start the timer with the attempt's full ``timeout_s``."""
-        self._set(self._timeout_s, f"the attempt took longer than timeout_s={self._timeout_s:g}")
+        self._set(self.timeout_s, f"the attempt took longer than timeout_s={self.timeout_s:g}")
 
     def wait_for(self, dependency: str) -> None:
         """Switch to the time limit for opening a dependency. Call ``start`` afterwards to time the attempt itself."""
