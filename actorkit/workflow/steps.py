@@ -413,10 +413,8 @@ def step_key() -> str:
     """
     key = under_key.get(None)
     if key is None:
-        raise RuntimeError(
-            "step_key() was called outside of a workflow step. Call it in a function marked with @step that a workflow "
-            "awaits."
-        )
+        remedy = "Call it in a function marked with @step that a workflow awaits."
+        raise mark_permanent(RuntimeError(f"step_key() was called outside of a workflow step. {remedy}"))
     return key()
 
 

@@ -30,6 +30,7 @@ from actorkit import (
     step,
     step_attempt,
     step_hook,
+    step_key,
     workflow,
 )
 from actorkit.errors import InvalidId, SubjectErased, ValueTooLarge, VaultError
@@ -76,6 +77,8 @@ async def go_wrong(how):
             progress(circle)
         case "no context":
             Context().run(step_attempt)
+        case "no key":
+            Context().run(step_key)
         case "no yield":
             await never_yields.get()
         case "bad channel":
@@ -110,6 +113,7 @@ INCURABLE = {
     "latin-1 progress": "os.fsencode",
     "circular progress": "progress of step wrong",
     "no context": "step_attempt",
+    "no key": "step_key",
     "no yield": "dependency never_yields must yield",
     "bad channel": "cannot name a channel",
     "many parts": "split the step",
