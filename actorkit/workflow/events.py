@@ -9,7 +9,7 @@ An event or a field that has ``name=`` is stored under that name, which is also 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeAlias
 from zlib import crc32
 
 import msgspec
@@ -18,6 +18,9 @@ from actorkit.persistence.events import Event, added, field
 from actorkit.workflow.output import Cut, Mark
 
 PIECE_BYTES: Final = 1 << 19
+
+Restarts: TypeAlias = dict[str, tuple[int, bytes]]
+"""Maps the stream of a child run to the ``Began.at`` of its void history, and its own encoded ``Restarts``."""
 
 
 class PendingSignal(msgspec.Struct, frozen=True):
@@ -122,8 +125,8 @@ class Began(_SparseEvent):
     """In a fork, the runs that produced the copied outcomes, oldest first."""
     started_by: tuple[int, int] | None = None
     """As ``Lineage.started_by``, if a parent begins this history."""
-    restarts: dict[str, int] | None = None
-    """In a fork, the failed children of the original that run again, each with the ``at`` of the failed history."""
+    restarts: Restarts | None = None
+    """In a fork or a child that it has restarted, the children that run again."""
     id_check: str = ""
     """``hold``, ``warn`` or "": what a fork does if a step function gets its id, and a copied one the original's."""
     shares_steps: bool = False

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actorkit import Run, workflow
+from actorkit import Rejected, Run, workflow
 from actorkit._util.clock import SystemClock
 from actorkit.journal.memory import MemoryJournal
 from actorkit.sql import base
@@ -55,7 +55,9 @@ async def test_only_rows_of_ended_histories_leave(shop, monkeypatch):
         await (run := system.get(shop.step("holding"), "held")).resume()
         assert await run.result() == 1
         await held(loop := system.get(sql_rounds, "loop"))
-        await loop.rewind(shop.step().name)
+        with pytest.raises(Rejected, match="SQL steps"):
+            await loop.rewind(shop.step().name)
+        await loop.rewind(shop.step().name, force=True)
         await held(loop)
     assert sum(shop.payments) == 4
     assert shop.sql("SELECT count(*) FROM actorkit_step_outcomes") == [8]

@@ -96,8 +96,8 @@ class ChildWait(msgspec.Struct, frozen=True):
     pid: PersistenceId
     has_ended: bool
     """True if the run has probably ended already."""
-    restart: tuple[int, Beginning] | None = None
-    """In a fork, the ``began_at`` of the run's failed history, and the arguments with which to run it again first."""
+    restart: tuple[int, bytes, Beginning] | None = None
+    """In a fork, the run's entry in ``Restarts``, and the arguments with which to run it again first."""
 
 
 class AnswerWait(msgspec.Struct, frozen=True):

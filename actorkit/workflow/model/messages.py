@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.errors import Rejected
-from actorkit.workflow.events import Answered, Attempts, PendingSignal, Segment
+from actorkit.workflow.events import Answered, Attempts, PendingSignal, Restarts, Segment
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import Phase, RunState
@@ -103,7 +103,7 @@ class ForkPlan(msgspec.Struct, frozen=True):
     outcomes: bytes = b""
     rules: int = RULES
     committed_after: int | None = None
-    restarts: dict[str, int] = {}
+    restarts: Restarts = {}
     id_check: str = ""
     shares_steps: bool = False
 

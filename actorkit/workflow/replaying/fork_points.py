@@ -11,16 +11,19 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, cast
 
+import structlog
 from msgspec.structs import replace
 
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.workflow.attempt.work import ChildWait, FunctionCall, Step, Wait
-from actorkit.workflow.events import Began, Segment
+from actorkit.workflow.events import Began, Restarts, Segment
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.attributes import FORK_OF
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.run_context import Run
+
+_log = structlog.get_logger("actorkit.workflow")
 
 
 class _ForkRun(Run):
@@ -57,7 +60,10 @@ class _ForkRun(Run):
         if pid is not None and pid not in started:
             namesake = started.get(PersistenceId(pid.type, pid.id.replace(id, self.original_id)))
             user = user if namesake is None else namesake.key
-        if user and not (only_warns and isinstance(step.work, FunctionCall)):
+        if user and only_warns and isinstance(step.work, FunctionCall):
+            # The original has succeeded, so the copied step has had its follow-up.
+            _log.warning("workflow.fork_id_changed", run=self._execution.name, step=step.key, copied_step=user)
+        elif user:
             step.objection = (
                 f"{step.key} would get the fork's run.id {id!r}, but {user} got the original's. If they belong "
                 "together, deploy code that uses run.original_id. Otherwise terminate the fork, and fork it with force."
@@ -108,12 +114,12 @@ def _hold_cleanup(step: Step[Any]) -> None:
         )
 
 
-def _restart_child(execution: FunctionExecution, restarts: dict[str, int], step: Step[Any]) -> None:
-    """Have the wait for a child that failed in the original restart that child."""
+def _restart_child(execution: FunctionExecution, restarts: Restarts, step: Step[Any]) -> None:
+    """Have the wait for a child that failed or was compensated in the original restart that child."""
     work = step.work
     if isinstance(work, ChildWait) and str(work.pid) in restarts and work.pid in execution.started:
         beginning = cast("Call[Any]", execution.started[work.pid].work).args[0]
-        step.work = replace(work, has_ended=True, restart=(restarts[str(work.pid)], beginning))
+        step.work = replace(work, has_ended=True, restart=(*restarts[str(work.pid)], beginning))
 
 
 def _cross(execution: FunctionExecution, run: Run, old: Segment, new: Segment) -> None:

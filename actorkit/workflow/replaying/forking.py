@@ -23,7 +23,7 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.sharding.region import Region
 from actorkit.workflow.background_jobs import JOB_PREFIX
-from actorkit.workflow.events import Began, Ended, Paused, RunHeld, Segment, Waits
+from actorkit.workflow.events import Began, Ended, Paused, Restarts, RunHeld, Segment, Waits
 from actorkit.workflow.model.attributes import FORK_OF, without_links
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.causes import trace_of_run
@@ -132,7 +132,7 @@ async def _plan(
             f"Run {pid} is still {status.phase}, so it could repeat or compensate the steps of its fork. Terminate it "
             "first, or use force."
         )
-    original = _Original(journal, pid, replace(summary, version=summary.began_at) if step is None else summary)
+    original = _Original(journal, pid, summary)
     await original.read()
     outcomes, began = original.steps, original.began
     if status.phase == Phase.RUNNING:
@@ -143,7 +143,7 @@ async def _plan(
     arguments = began.arguments
     if pid.type.startswith(JOB_PREFIX) and not keep:
         arguments = _with_remaining_delay(began, region.services.clock.wall_us())
-    restarts = await _failed_children(region, original, keep, force=force)
+    restarts = await _restarts(region, original, keep, force=force or step is None)
     beginning = Beginning(began.version, arguments, began.digest)
     plan = ForkPlan(beginning, began.sent_digest, attributes, context, restarts=restarts)
     if not keep:
@@ -222,7 +222,7 @@ def _with_remaining_delay(began: Began, now_us: int) -> bytes:
     return msgspec.msgpack.encode(arguments)
 
 
-def _reversing(region: Region, run: _Original, keep: int, restarts: dict[str, int]) -> list[str]:
+def _reversing(region: Region, run: _Original, keep: int, restarts: Restarts) -> list[str]:
     """Describe the steps of ``run`` that may have reversed one of its first ``keep`` outcomes."""
     keys = reversals(region, run.steps, keep, has_succeeded=not run.has_failed, restarted=restarts)
     may_react = any(is_failure(each) or each.is_time for each in run.steps[keep:])
@@ -273,7 +273,7 @@ def _root(began: Began) -> tuple[int, int]:
 async def _has_done_nothing(region: Region, fork: _Original) -> bool:
     """Return True if a fork has failed, and has neither built on its copied steps nor reversed them."""
     keep = fork.began.segments[-1].until if fork.began.segments else 0
-    failed = await _failed_children(region, fork, keep, force=True)
+    failed = await _restarts(region, fork, keep, force=True)
     own = [each for each in fork.steps[keep:] if called_stream(each) not in failed]
     has_acted = any(each.compensates or (has_effect(region, each) and not each.rejection) for each in own)
     return fork.has_failed and not has_acted and not _reversing(region, fork, keep, failed)
@@ -286,26 +286,34 @@ def _taken_over(pid: PersistenceId, fork: str) -> Rejected:
     )
 
 
-async def _failed_children(region: Region, original: _Original, keep: int, *, force: bool) -> dict[str, int]:
-    """Return the failed child runs whose end the fork does not copy, each with the ``began_at`` of its history."""
+async def _restarts(
+    region: Region, original: _Original, keep: int, *, force: bool, above: frozenset[str] = frozenset()
+) -> Restarts:
+    """Return the child runs whose result is void, because they have failed or the original has compensated them."""
     started = dict.fromkeys(called_stream(each) for each in original.steps if _is_start(each) and not each.rejection)
-    awaited = {each.name for each in original.steps[keep:] if is_failure(each)}
+    dropped, compensated = original.steps[keep:], {each.compensates for each in original.steps}
+    undone = {called_stream(each) for each in dropped if _is_start(each) and each.key in compensated}
+    awaited = {each.name for each in dropped if is_failure(each)}
     settled = {each.name for each in original.steps[:keep] if not each.rejection}
-    settled.update(each.name for each in original.steps[keep:] if not is_failure(each))
-    failed: dict[str, int] = {}
+    settled.update(each.name for each in dropped if not is_failure(each))
+    restarts: Restarts = {}
     for child in started:
-        if f"{child} ends" in settled or not (f"{child} ends" in awaited or original.is_terminated):
+        may_have_failed = f"{child} ends" not in settled and (f"{child} ends" in awaited or original.is_terminated)
+        if child in above or not (may_have_failed or child in undone):
             continue
-        phase = (await run_call(region, PersistenceId.parse(child), RunEntity.status)).phase
-        summary = await run_call(region, PersistenceId.parse(child), RunEntity.summary)
-        if (phase == Phase.STUCK or summary.heir) and not force:
+        pid = PersistenceId.parse(child)
+        phase = (await run_call(region, pid, RunEntity.status)).phase
+        run = _Original(region.services.store, pid, await run_call(region, pid, RunEntity.summary))
+        if (phase == Phase.STUCK or run.summary.heir) and not force:
             raise Rejected(
-                f"A fork of {original.pid} would run its child {child} again, whose steps were not all compensated. "
-                "Reverse them, and then use force."
+                f"A fork of {original.pid} would run its child {child} again, which is stuck or has handed its steps "
+                "to a fork. Reverse those steps, and then use force."
             )
-        if phase in (Phase.REFUSED, Phase.STUCK):
-            failed[child] = summary.began_at
-    return failed
+        if phase in (Phase.REFUSED, Phase.STUCK) or (phase == Phase.DONE and child in undone):
+            await run.read()
+            below = await _restarts(region, run, 0, force=force, above=above | {child})
+            restarts[child] = run.summary.began_at, msgspec.msgpack.encode(below)
+    return restarts
 
 
 def _is_start(outcome: StepOutcome) -> bool:

@@ -10,6 +10,7 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.stream_starts import DELETED
 from actorkit.sharding.region import Region
+from actorkit.workflow.background_jobs import JOB_PREFIX, JOB_STEPS
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.model.answers import REQUEST
 from actorkit.workflow.model.outcomes import StepOutcome
@@ -50,7 +51,7 @@ async def rewind(
         )
     dropped = list(filter(is_step, outcomes[keep:]))
     await _check_removals(region, dropped)
-    acted = [each.key for each in dropped if each.key in reader.compensations or is_command(region, each)]
+    acted = [each.key for each in dropped if each.key in reader.compensations or _is_lasting(region, each)]
     if acted and not force:
         raise Rejected(
             f"Rewinding would drop entity commands, SQL steps or steps with a compensation ({listed(acted)}), whose "
@@ -111,6 +112,16 @@ def place_of(step: str, outcomes: list[StepOutcome]) -> int:
             return place
     newest = listed([outcome.key for _, outcome in reversed(steps) if is_step(outcome)]) or "none"
     raise Rejected(f"The run has no finished step {step!r}. Its newest steps are: {newest}")
+
+
+def _is_lasting(region: Region, outcome: StepOutcome) -> bool:
+    """Return True for an entity command, and for a SQL step that has committed."""
+    is_sql = outcome.is_sql
+    if is_sql is None and not called(outcome) and outcome.request is None:
+        # A step that this program does not know may have had a transaction.
+        steps = JOB_STEPS.get(JOB_PREFIX + outcome.name)
+        is_sql = not steps or any(each.transaction is not None for each in steps.values())
+    return is_command(region, outcome) or bool(is_sql and has_effect(region, outcome))
 
 
 async def _check_removals(region: Region, dropped: list[StepOutcome]) -> None:

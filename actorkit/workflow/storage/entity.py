@@ -42,6 +42,7 @@ from actorkit.workflow.events import (
     PauseRequested,
     PendingSignal,
     Progressed,
+    Restarts,
     Resumed,
     Rewound,
     RunHeld,
@@ -334,7 +335,7 @@ class RunEntity(
         require_steering(self)
         # The fork's steps get the original's context, such as its tenant. This command's events keep the caller's.
         current_decision().nested_context = plan.context
-        self._begin(plan.beginning, attributes=plan.attributes, fork=plan)
+        self._begin(plan.beginning, attributes=plan.attributes, fork=plan, restarts=plan.restarts)
         if plan.segments:
             count, commit = plan.segments[-1].until, plan.committed_after
             copy = RunProgress(0, b"", Phase.RUNNING, Activity(), count, plan.outcomes, committed_after=commit)
@@ -353,10 +354,12 @@ class RunEntity(
             self._send(heir, RunEntity.fork, plan)
 
     @command
-    def restart(self, began_at: int, beginning: Beginning, parent: str) -> None:
-        """Run again as a child of the fork ``parent``, unless the run has restarted since it failed."""
+    def restart(self, began_at: int, restarts: bytes, beginning: Beginning, parent: str) -> None:
+        """Run again as a child of the fork ``parent``, unless the history ``began_at`` has been replaced."""
         if self.state.is_over and self.state.began_at == began_at:
-            self._begin(beginning, attributes={PARENT: parent})
+            self._begin(
+                beginning, attributes={PARENT: parent}, restarts=msgspec.msgpack.decode(restarts, type=Restarts)
+            )
 
     @command
     def cancel_child(self) -> bool:

@@ -21,6 +21,7 @@ from actorkit.workflow.events import (
     Paused,
     PendingSignal,
     Progressed,
+    Restarts,
     SignalConsumed,
     Signalled,
     Waits,
@@ -147,6 +148,7 @@ class RunTransitions(PersistentActor[S, Any]):
         first_digest: bytes = b"",
         attributes: dict[str, str] | None = None,
         fork: ForkPlan | None = None,
+        restarts: Restarts | None = None,
     ) -> None:
         decision, entity, state = current_decision(), entity_of(self), self.state
         cause = encode_cause(decision.caused()) if cause is None else cause
@@ -189,9 +191,9 @@ class RunTransitions(PersistentActor[S, Any]):
             began = msgspec.structs.replace(
                 began, version=beginning.version, rules=fork.rules, sent_digest=fork.sent_digest, segments=fork.segments
             )
-            began = msgspec.structs.replace(
-                began, restarts=fork.restarts or None, id_check=fork.id_check, shares_steps=fork.shares_steps
-            )
+            began = msgspec.structs.replace(began, id_check=fork.id_check, shares_steps=fork.shares_steps)
+        if restarts:
+            began = msgspec.structs.replace(began, restarts=restarts)
         self.emit(began)
         self._wake()
 

@@ -1,7 +1,7 @@
 """Orders that are forked from their steps, and an outside ledger that judges them.
 
 The other modules predict each effect of a run. This one predicts none, since a fork may be rejected or held. It checks
-what must hold after any actions without force: the seats are given back once at most, and money is taken only for seats.
+what must hold after any actions without force: seats are given back once at most, and money is taken only for seats.
 """
 
 import asyncio

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import Rejected, Run, StepFailed, step, workflow
 from actorkit.ids import PersistenceId
@@ -254,6 +255,15 @@ async def test_a_fork_is_held_before_a_follow_up_gets_another_id(actor_system, h
     assert "not order-2" not in effects
 
 
+async def test_the_fork_of_a_successful_run_only_warns_about_a_step_function(actor_system):
+    bank["is_fixed"] = None
+    run = (await actor_system()).get(follow_up, "order-1")
+    await run("argument")
+    with capture_logs() as logs:
+        await (await run.fork("order-2", step="safe-charge")).result()
+    assert [each["step"] for each in logs if each["event"] == "workflow.fork_id_changed"] == ["take_back#1"]
+
+
 async def test_force_lets_a_later_step_have_the_id_of_the_fork(actor_system):
     bank["is_fixed"] = None
     fork = await (await stalled(await actor_system(), follow_up, "argument")).fork("order-2", step="safe-charge")
@@ -296,6 +306,36 @@ async def test_a_fork_runs_failed_and_cancelled_children_again_and_no_others(
     system = await restarted(actor_system, system)
     assert await system.get(book, "again").result() == list(range(len(seconds)))
     assert sorted(effects[1:]) == list(range(len(seconds)))
+
+
+@workflow(name="safe-shelf")
+async def shelf(run: Run) -> list[int]:
+    return await run.get(book, "book")([1, 2], False)
+
+
+@pytest.mark.parametrize("name", [None, "safe-book/book ends"])
+async def test_a_restarted_child_runs_its_own_failed_children_again(actor_system, name):
+    run = (await actor_system()).get(shelf, "s")
+    bank["broken"] = 1
+    await fails(run())
+    bank["broken"] = None
+    assert await (await run.fork(step=name)).result() == [0, 1]
+    assert effects == ["book", 0, "book", 1]
+
+
+@workflow(name="safe-delegating")
+async def delegating(run: Run) -> str:
+    await run.do(run.get(act, "seats")("seats"), undo=take_back)
+    return await charge()
+
+
+async def test_a_fork_from_the_start_runs_a_compensated_child_again(actor_system):
+    run = (await actor_system()).get(delegating, "order-1")
+    bank["state"] = "declines"
+    await fails(run())
+    bank["state"] = "up"
+    await (await run.fork()).result()
+    assert effects == ["seats", "not seats", "seats", "charged"]
 
 
 @pytest.mark.parametrize(("after_s", "waits_s"), [(400, 600), (2_000, 0)])
