@@ -58,6 +58,9 @@ class JobStep(Protocol):
     @property
     def job(self) -> Workflow[..., Any]: ...
 
+    @property
+    def transaction(self) -> object: ...
+
     def request(
         self, execution: FunctionExecution, args: tuple[Any, ...], kwargs: dict[str, Any], key: str, priority: int
     ) -> Awaitable[Any]: ...

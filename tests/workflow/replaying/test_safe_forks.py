@@ -9,7 +9,8 @@ from structlog.testing import capture_logs
 
 from actorkit import Rejected, Run, StepFailed, step, workflow
 from actorkit.ids import PersistenceId
-from actorkit.workflow.replaying import forking
+from actorkit.workflow.model.outcomes import StepOutcome
+from actorkit.workflow.replaying import forking, rewinding
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
@@ -367,3 +368,9 @@ async def test_a_rewind_over_a_cleanup_needs_force(actor_system):
     await reaches(run, "held")
     await fails(run.rewind("safe-charge"), "reversed.*take_back#1")
     assert await run.rewind("take_back") == ["take_back#1"]
+
+
+async def test_a_step_that_release_0_3_0_stored_is_lasting_unless_its_code_shows_otherwise(actor_system):
+    region = (await actor_system()).region
+    assert not rewinding._is_lasting(region, StepOutcome("safe-charge", 1, b"digest", 0))
+    assert rewinding._is_lasting(region, StepOutcome("not in this program", 1, b"digest", 0))
