@@ -5,4 +5,5 @@
 - ``pauses`` knows the paused workflows, and ``versions`` chooses a new run's version.
 - ``end_watcher``, ``answer_watcher`` and ``output_streamer`` serve callers that wait for a run on any node.
 - ``worker_links`` carries the traffic between runs, pools and workers.
+- ``stopping`` keeps the permits of a terminated run until its attempts have stopped.
 """

@@ -143,6 +143,21 @@ async def test_a_child_brings_all_its_lives_under_the_parent(actor_system):
     assert await subscribed(system) == {"before"}
 
 
+@workflow(name="lives-basket")
+async def basket(run: Run) -> None:
+    await run.get(checkout, "cart")(["before again", "after again"])
+
+
+async def test_a_child_that_has_restarted_itself_is_still_a_child(actor_system):
+    """temporalio/temporal#364: a child was spared once it had continued as new."""
+    system = await actor_system()
+    await system.get(basket, "b").start()
+    await asyncio.sleep(10)
+    await system.get(basket, "b").terminate(descendants=True)
+    assert await subscribed(system) == set()
+    assert (await system.get(checkout, "cart").status()).phase == "refused"
+
+
 @workflow(name="lives-late")
 async def late(run: Run, child: str) -> None:
     await run.wait(Approval)

@@ -305,6 +305,7 @@ class _Run:
 
     def replace(self, job):
         if not self.is_open:
+            self.children = []
             self._begin(job)
         else:
             if self._successor is not None:
