@@ -116,7 +116,7 @@ class RunCoordinator:
         self._delivery = Delivery(self._steps)
         self._signals = self._delivery.signals
         self._execution: FunctionExecution | None = None
-        self._extended_at = self._replayed_count = 0
+        self._replayed_count = 0
         self._replayed = _Replayed()
         self._is_woken = False
         """True if a signal may have arrived since the run was saved as waiting, held or ended."""
@@ -239,7 +239,7 @@ class RunCoordinator:
     def _resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
         self._saver.resume(summary, parked)
         self._signals.resume(summary.signals, summary.signalled)
-        self._extended_at, self._replayed_count = summary.extended_at, summary.outcome_count
+        self._delivery.extended_at, self._replayed_count = summary.extended_at, summary.outcome_count
 
     def _go_live(self, execution: FunctionExecution, asked: list[Step[Any]], attempts: dict[str, Attempts]) -> None:
         if (after_rewind := self._replayed.after_rewind) is not None:
@@ -452,16 +452,7 @@ class RunCoordinator:
 
     def activity(self) -> Activity:
         """Return the run's current step, and the signals, runs and timer that it waits for."""
-        execution = self._execution
-        if execution is None:
-            return Activity()
-        activity = self._steps.activity()
-        if activity is None:
-            step = next(iter(execution.open.values()), None)
-            activity = Activity("" if step is None else storable(step.label))
-        if execution.waits or execution.loop.timers or self._steps.has_followed or self._steps.delayed:
-            return msgspec.structs.replace(activity, waiting_for=self._steps.waiting.describe(execution))
-        return activity
+        return Activity() if self._execution is None else self._steps.activity_of(self._execution)
 
     def unsaved_outcomes(self, chain: bytes) -> list[StepOutcome] | None:
         return self._saver.outcomes_after(chain)
@@ -519,7 +510,7 @@ class RunCoordinator:
             if execution.ending is not None:
                 self._end(execution, execution.ending)
                 return
-            if execution.outcome_count > self._services.settings.outcomes_max and self._is_too_long(execution):
+            if execution.outcome_count > self._services.settings.outcomes_max and self._delivery.is_too_long(execution):
                 self._hold(
                     f"{TOO_LONG} (WorkflowSettings.outcomes_max). Add run.again(...) and retry the run, or cancel it."
                 )
@@ -540,14 +531,6 @@ class RunCoordinator:
             self._stay_in_memory(execution, is_awaited=bool(steps.blocked))
         else:
             self._wait_or_passivate(execution)
-
-    def _is_too_long(self, execution: FunctionExecution) -> bool:
-        """Return True if the run has more outcomes than ``outcomes_max`` allows, and is still busy.
-
-        A run that is ending may have more, so that it can compensate each step.
-        """
-        counted = execution.outcome_count - max(self._extended_at, 2 * (execution.winds_up_since or 0))
-        return counted > self._services.settings.outcomes_max and self._steps.is_busy and self._signals.cancel is None
 
     def _stay_in_memory(self, execution: FunctionExecution, *, is_awaited: bool) -> None:
         """Keep the run in memory: save its progress if that is due, and schedule the workflow's next timer.

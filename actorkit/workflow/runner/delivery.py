@@ -55,6 +55,8 @@ class Delivery:
         """
         self.active_s = steps.services.loop.time()
         """The event loop's time when the newest outcome was delivered, or when the coordinator was created."""
+        self.extended_at = 0
+        """As ``RunState.extended_at``."""
         self.was_asked = False
         """True once a request has reached the run."""
 
@@ -124,6 +126,14 @@ class Delivery:
             return False
         (step,) = execution.open.values()
         return step.is_command and execution.loop.next_due_us is None
+
+    def is_too_long(self, execution: FunctionExecution) -> bool:
+        """Return True if the run has more outcomes than ``outcomes_max`` allows, and is still busy.
+
+        A run that is ending may have more, so that it can compensate each step.
+        """
+        counted = execution.outcome_count - max(self.extended_at, 2 * (execution.winds_up_since or 0))
+        return counted > self._services.settings.outcomes_max and self._steps.is_busy and self.signals.cancel is None
 
     def log_unreceived(self) -> None:
         # Leave out the grants of limits. Their names have brackets, which no class name has.

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
+import msgspec
 import structlog
 
 from actorkit._util.backoff import backoff_s
@@ -16,6 +17,7 @@ from actorkit.workflow.attempt.retries import Failure, step_failed
 from actorkit.workflow.attempt.work import FunctionCall, Step, Wait
 from actorkit.workflow.events import Attempts
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
+from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.failures import EXHAUSTED, FAILING_MIN_US
 from actorkit.workflow.model.identity import step_key
 from actorkit.workflow.model.messages import Activity
@@ -194,6 +196,16 @@ class StepDispatcher:
         """True if the run has steps, and all of them call entities or pools in silent partitions."""
         of_streams = self.services.outages.of_streams
         return bool(self.open) and all(of_streams(pending.called_streams()) for pending in self.open.values())
+
+    def activity_of(self, execution: FunctionExecution) -> Activity:
+        """Return the run's current step, and the signals, runs and timer that it waits for."""
+        activity = self.activity()
+        if activity is None:
+            step = next(iter(execution.open.values()), None)
+            activity = Activity("" if step is None else storable(step.label))
+        if execution.waits or execution.loop.timers or self.has_followed or self.delayed:
+            return msgspec.structs.replace(activity, waiting_for=self.waiting.describe(execution))
+        return activity
 
     def activity(self) -> Activity | None:
         """Describe the step that matters most to an operator; ``None`` if there is no step."""

@@ -12,6 +12,7 @@ from actorkit.errors import Rejected
 from actorkit.journal.protocols import RunNote
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.attachments import Attachment
+from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.entity import entity_of
 from actorkit.persistence.housekeeping import delete_if_possible
@@ -45,7 +46,6 @@ from actorkit.workflow.model.outcomes import (
 from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.model.state import Phase, RunState
 from actorkit.workflow.model.texts import storable
-from actorkit.workflow.storage.calls import run_entity, run_message
 from actorkit.workflow.storage.environment import LiveRun, RunAttributes, RunEnvironment, RunRow
 from actorkit.workflow.storage.status import paused_text
 from actorkit.workflow.storage.steering import require_steering
@@ -213,7 +213,8 @@ class RunTransitions(PersistentActor[S, Any]):
         """Tell a schedule or a limit that the run has ended. A limit is told only once the attempts have stopped."""
         stream = self._entity.stream
         if seed and self._environment.defer_end(stream, observer, seed):
-            again = run_message(stream, run_entity().observe, observer, seed, 0, False)
+            observe = entity_of(self).entity_type.by_stored_name["observe"]
+            again: Call[None] = Call(NOWHERE, self._entity.pid, observe, (observer, seed, 0, False))
             self.remind(f"{observer} {seed}", again, after=_OBSERVE_AGAIN)
         else:
             self.send(run_ended(observer, stream, seed))
