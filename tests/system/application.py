@@ -48,7 +48,9 @@ SPONSOR = "cyd"
 """The shopper who pays the discount on every order."""
 ENGRAVING = "job.shop_engrave"
 REPAIR = "shop_repair"
-KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5, REPAIR: 20, ENGRAVING: 5}
+BOOKING = "shop_booking"
+PAYOUT = "shop_payout"
+KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5, REPAIR: 20, ENGRAVING: 5, BOOKING: 50, PAYOUT: 20}
 
 
 class Deposited(Event):
@@ -262,6 +264,77 @@ async def daily_summary(run: Run, tick: datetime, hangs: bool = False) -> None:
 
 DAILY = Cron("@daily", overlap="allow").runs(daily_summary)
 HANGING = Cron("@daily", overlap="allow", timeout_s=SUMMARY_TIMEOUT_H * 3600).runs(daily_summary, True)
+
+
+@step
+async def hold_seat(seat: str, outside: Any = inject(services)) -> None:
+    outside.ledger.enter(step_key(), seat, seats=1)
+
+
+@step
+async def free_seat(seat: str, outside: Any = inject(services)) -> None:
+    outside.ledger.enter(step_key(), seat, seats=-1)
+
+
+@step(attempts=1, hold=True)
+async def collect(seat: str, payment: str, outside: Any = inject(services)) -> None:
+    if step_key() not in outside.ledger.keys:
+        outside.make_trouble("collect")
+        outside.ledger.enter(step_key(), seat, payments=1)
+        outside.ledger.payment_ids.add(payment)
+
+
+@step
+async def repay(seat: str, payment: str, outside: Any = inject(services)) -> None:
+    if payment in outside.ledger.payment_ids:
+        outside.ledger.enter(step_key(), seat, payments=-1)
+
+
+@step(attempts=1, hold=True)
+async def notify(outside: Any = inject(services)) -> None:
+    outside.make_trouble("notify")
+
+
+@workflow(keep=timedelta(hours=KEEP_H[BOOKING]))
+async def shop_booking(run: Run, style: str) -> str:
+    """Sells the seat that has the run's id. It reverses its steps with `undo=`, or in `except` blocks."""
+    seat = run.id
+    if style == "undo":
+        await run.do(hold_seat(seat), undo=free_seat(seat))
+        payment = run.new_id()
+        await run.do(collect(seat, payment), undo=repay(seat, payment))
+        await notify()
+        return seat
+    await hold_seat(seat)
+    payment = run.new_id()
+    try:
+        await collect(seat, payment)
+        await notify()
+    except (Rejected, asyncio.CancelledError):
+        await repay(seat, payment)
+        await free_seat(seat)
+        raise
+    return seat
+
+
+@step
+async def quote(outside: Any = inject(services)) -> int:
+    return outside.tariff
+
+
+@step
+async def transfer_out(payout: str, cents: int, session: AsyncSession = inject(bookkeeping)) -> int:
+    await session.execute(text("INSERT INTO payouts VALUES (:payout, :cents)"), {"payout": payout, "cents": cents})
+    return cents
+
+
+@workflow(keep=timedelta(hours=KEEP_H[PAYOUT]))
+async def shop_payout(run: Run) -> int:
+    """The tariff changes, so the SQL step may have other arguments after a restore, a rewind or a fork."""
+    cents = await quote()
+    paid = await transfer_out(run.id, cents)
+    await notify()
+    return paid
 
 
 class Receipts(AtLeastOnce, everything=True):

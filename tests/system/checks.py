@@ -228,6 +228,34 @@ async def each_bill_is_written_once(model: Model, real: Deployment) -> None:
 
 
 @check
+async def each_payout_has_its_own_row(model: Model, real: Deployment) -> None:
+    async with real.books.connect() as db:
+        assert sorted(map(tuple, await db.execute(sa.text("SELECT * FROM payouts")))) == sorted(model.payouts)
+    for run in model.runs(app.PAYOUT, "held"):
+        why = (await real.node.run(run.workflow, run.id).status()).why
+        assert ("other arguments" in why) == (run.step == "transfer_out"), why
+
+
+@check
+async def seats_and_money_match(model: Model, real: Deployment) -> None:
+    """The ledger judges the forks that actorkit has accepted. The model does not know who owns a compensation."""
+    ledger = real.outside.ledger
+    assert ledger.holds.keys() - model.lost_seats == model.journal.bookings.keys() - model.lost_seats
+    for seat in model.journal.bookings.keys() - model.lost_seats:
+        runs, holds, payments = model.journal.bookings[seat], ledger.holds[seat], ledger.payments[seat]
+        assert holds in (0, 1), f"Seat {seat} was held or freed twice."
+        assert 0 <= payments <= 1 + sum(run.pays_again for run in runs), f"Seat {seat} was paid or refunded twice."
+        assert holds or not payments, f"Seat {seat} is paid, but free."
+        if any(run.stage == "done" for run in runs):
+            assert holds, f"Seat {seat} is sold, but free."
+            assert payments, f"Seat {seat} is sold, but not paid."
+        elif any(run.is_open for run in runs):
+            assert holds, f"An open run relies on seat {seat}, which is free."
+        elif not runs[-1].is_terminated:
+            assert not holds, f"All runs of seat {seat} have failed, but it is still held."
+
+
+@check
 async def searches_find_exactly_the_matching_runs(model: Model, real: Deployment) -> None:
     async def found(**filters: Any) -> list[str]:
         return sorted([f"{run.workflow}/{run.id}" async for run in real.node.system.runs(**filters)])

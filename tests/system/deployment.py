@@ -154,6 +154,7 @@ class Deployment:
         await self.vault.start()
         async with self.books.begin() as db:
             await db.exec_driver_sql("CREATE TABLE bills (repair TEXT)")
+            await db.exec_driver_sql("CREATE TABLE payouts (payout TEXT, cents INTEGER)")
         await self.add_node()
 
     async def close(self) -> None:

@@ -11,8 +11,10 @@ from typing import NamedTuple
 
 from tests.system.application import (
     BONUS_AFTER_H,
+    BOOKING,
     ENGRAVING,
     KEEP_H,
+    PAYOUT,
     REPAIR,
     RETRY_H,
     RETURNS_H,
@@ -27,6 +29,10 @@ ARCHIVE_AFTER_H = 27
 REPLACED_SEGMENTS_STAY_H = 30 * 24
 SCHEDULE = "daily"
 ENDED = ("done", "refused", "stuck")
+STEPS = {BOOKING: ("hold_seat", "collect", "notify"), PAYOUT: ("quote", "transfer_out", "notify")}
+
+SqlKey = tuple[str, int, int | None]
+"""The id and incarnation of a payout, and the step's argument if a rewind has changed it."""
 
 
 @dataclass
@@ -94,6 +100,22 @@ class Run:
     requests: dict[str, int] = field(default_factory=dict)
     """The cents of each open request, by its key."""
     fork_points: tuple[str, ...] = ()
+    step: str = ""
+    """The step that a booking or a payout has reached."""
+    first_step: str = ""
+    """The first step that a booking or a payout has not copied."""
+    style: str = ""
+    seat: str = ""
+    pays_again: bool = False
+    """True for a fork that was told to repeat a payment that had succeeded."""
+    shares_seat: bool = False
+    """True for a fork whose seat a standing payment of another run needs."""
+    needs_force: bool = False
+    """True for such a fork once it is held before its `except` block."""
+    is_terminated: bool = False
+    has_forks: bool = False
+    dropped_price: int | None = None
+    """The argument of the first SQL step that a rewind has dropped."""
 
     @property
     def name(self) -> str:
@@ -140,6 +162,8 @@ class Journal:
     """The result of each transaction that has an idempotency key."""
     basket_versions: Counter[str] = field(default_factory=Counter)
     runs: dict[str, Run] = field(default_factory=dict)
+    bookings: dict[str, list[Run]] = field(default_factory=dict)
+    """For each seat, the run that has held it and the forks that copied that step, even after their removal."""
     removals: Counter[str] = field(default_factory=Counter)
     late_calls_h: dict[str, int] = field(default_factory=dict)
     """When an id without a run last rejected a call. The rejection is stored until a sweep after its key's expiry."""
@@ -181,6 +205,18 @@ class Model:
         """The calls to the supplier that a crash in the current operation may have made happen twice."""
         self.bills: set[tuple[str, int]] = set()
         """The id and incarnation of each repair that has a row in the shop's own table."""
+        self.trouble = ""
+        self.tariff = 0
+        self.booking_ids = 0
+        self.collected: set[str] = set()
+        """The bookings whose own payment the bank has taken."""
+        self.seats_since_backup: set[str] = set()
+        self.lost_seats: set[str] = set()
+        """The seats of which a restore has lost some history. The ledger cannot match the journal for them."""
+        self.payouts: list[tuple[str, int]] = []
+        """The rows of the shop's own table."""
+        self.sql_outcomes: dict[SqlKey, tuple[int, int | None]] = {}
+        """The result of each SQL step, and the argument to which it belongs, unless an operator has accepted any."""
         self.last_question: Question | None = None
         self.subjects: list[str] = []
         self.erased: set[str] = set()
@@ -472,6 +508,87 @@ class Model:
                 self._act(run, f"thank {run.id}")
             self._end(run, "done", run.price)
 
+    # Bookings and payouts
+
+    def begin(self, workflow: str, id: str, style: str = "") -> Run:
+        first = STEPS[workflow][0]
+        self.booking_ids += workflow == BOOKING
+        return self._start(workflow, id, "ready", step=first, first_step=first, style=style, seat=id)
+
+    def fork_from(self, original: Run, id: str, step: str) -> None:
+        run = self.begin(original.workflow, id, original.style)
+        run.fork_of = original.name
+        if step != run.first_step:
+            original.has_forks = True
+            run.step = run.first_step = step
+            run.seat = original.seat
+            run.price = original.price
+            run.result = original.result
+            run.pays_again = step == "collect" and original.step == "notify"
+            run.shares_seat = original.shares_seat or original.stage == "done" or run.pays_again
+
+    def rewind_to(self, run: Run, step: str) -> None:
+        if run.step == "notify" and run.dropped_price is None:
+            run.dropped_price = run.price
+        run.stage = "ready"
+        run.step = step
+
+    def end_early(self, run: Run, phase: str, *, is_terminated: bool) -> None:
+        self.seats_since_backup.add(run.seat)
+        run.is_terminated = is_terminated
+        if is_terminated:
+            self._end(run, phase, run.result)
+        else:
+            self._fail(run)
+
+    def _fail(self, run: Run) -> None:
+        if run.style == "except" and run.shares_seat:
+            run.stage = "held"
+            run.needs_force = True
+        else:
+            self._end(run, "refused", run.result)
+
+    def sql_key(self, run: Run) -> SqlKey:
+        return run.id, run.incarnation, None if run.dropped_price in (None, run.price) else run.price
+
+    def _passes(self, run: Run) -> bool:
+        """Returns whether the run's step succeeds. Otherwise the run ends or is held."""
+        if self.trouble == f"{run.step} declines":
+            self._fail(run)
+        elif self.trouble == f"{run.step} fails":
+            run.stage = "held"
+        return run.stage == "ready"
+
+    def _advance_booking(self, run: Run) -> None:
+        self.seats_since_backup.add(run.seat)
+        family = self.journal.bookings.setdefault(run.seat, [])
+        if run not in family:
+            family.append(run)
+        if run.step == "hold_seat":
+            run.step = "collect"
+        if run.step == "collect" and (run.id in self.collected or self._passes(run)):
+            self.collected.add(run.id)
+            run.step = "notify"
+        if run.step == "notify" and self._passes(run):
+            self._end(run, "done", run.seat)
+
+    def _advance_payout(self, run: Run) -> None:
+        if run.step == "quote":
+            run.price = self.tariff
+            run.step = "transfer_out"
+        if run.step == "transfer_out":
+            key = self.sql_key(run)
+            if key not in self.sql_outcomes:
+                self.payouts.append((run.id, run.price))
+                self.sql_outcomes[key] = run.price, run.price
+            run.result, argument = self.sql_outcomes[key]
+            if argument not in (None, run.price):
+                run.stage = "held"
+                return
+            run.step = "notify"
+        if self._passes(run):
+            self._end(run, "done", run.result)
+
     # Time
 
     def set_schedule(self, *, on: bool) -> None:
@@ -506,6 +623,10 @@ class Model:
         for run in self.runs(REPAIR):
             if not (run.is_paused or self.journal.repairs_are_paused):
                 self._advance_repair(run)
+        for run in self.runs(BOOKING, "ready"):
+            self._advance_booking(run)
+        for run in self.runs(PAYOUT, "ready"):
+            self._advance_payout(run)
         stages = None
         while stages != (stages := [run.stage for run in self.runs("buy")]):
             for run in self.runs("buy"):
@@ -549,8 +670,10 @@ class Model:
 
     def back_up(self) -> None:
         self.backup, self.backup_h = deepcopy(self.journal), self.now_h
+        self.seats_since_backup.clear()
 
     def restore(self) -> None:
         assert self.backup is not None
         self.has_lost_segments |= self.journal.has_archive
+        self.lost_seats |= self.seats_since_backup
         self.journal, self.projections_may_stop = deepcopy(self.backup), True

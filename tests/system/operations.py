@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
+
+import sqlalchemy as sa
 
 import actorkit
 from actorkit import Rejected, Schedule, atomically
@@ -18,7 +21,7 @@ from tests.system.crashes import crash_tasks
 from tests.system.databases import Database, Partitioned, Sqlite, cli
 from tests.system.deployment import POLL_S, Deployment
 from tests.system.machine import PATIENCE_S, Operation, Step, agree, operation, perform
-from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, Model, Payment, Question, Run
+from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, STEPS, Model, Payment, Question, Run
 
 SHOPPERS = ["ann", "bob", "cyd"]
 ORDERS = ["order-1", "order-2", "order-3", "order-4"]
@@ -26,6 +29,9 @@ OPEN = "permit", "approval", "held", "child", "timer"
 FLYERS = ["flyer-1", "flyer-2"]
 REPAIRS = ["repair-1", "repair-2", "repair-3", "repair-4", "repair-5"]
 GIFTS = ["gift-1", "gift-2", "gift-3"]
+PAYOUTS = ["payout-1", "payout-2", "payout-3"]
+TROUBLES = ["", "collect declines", "collect fails", "notify declines", "notify fails"]
+TARIFFS = [10, 20, 30]
 
 
 def orders_at(*stages: str) -> Callable[[Model], list[str]]:
@@ -556,32 +562,6 @@ async def partition_outage(model: Model, real: Deployment, partition: int, meanw
     await real.probe_partitions()
 
 
-def _work_to_crash(model: Model) -> list[Operation]:
-    work = [deposit, transfer, pay, pay, check_out, buy, buy, approve, approve, cancel, print_flyer, toggle_engraver]
-    work += [ask, ask, pass_time, pass_time, rewind, terminate_tree, resume, fork]
-    return [each for each in work if each.is_possible(model)]
-
-
-@operation(step=_work_to_crash, commit=[1, 1, 2, 2, 3, 3, 4, 5, 6, 8, 11], side=["before", "after"], weight=10)
-async def crash_during(model: Model, real: Deployment, step: Step, commit: int, side: str) -> None:
-    """A node dies just before or after one of the step's commits. The callers get their usual answers."""
-    calls = model.supplier_calls.copy()
-    await real.start_workers()
-    async with real.crashing(commit, is_stored=side == "after"):
-        await step.operation.function(model, real, *step.arguments)
-    model.settle()
-    model.interrupted = model.supplier_calls - calls
-
-
-@operation()
-async def crash_background_tasks(model: Model, real: Deployment) -> None:
-    """The tasks that find runs and fill projections crash. Their restart must take up what has become due."""
-    for node in real.nodes:
-        projectors = node.projections._projectors.values() if node.projections else ()
-        assert sum(map(crash_tasks, [node.system.runner, *projectors]))
-    await pass_time.function(model, real, 37)
-
-
 @operation(name=["balances", "receipts"])
 async def rebuild(model: Model, real: Deployment, name: str) -> None:
     await checks.rebuild(model, real, name)
@@ -621,3 +601,177 @@ async def short_lives(model: Model, real: Deployment, lives: int) -> None:
     before = await clean_up()
     await live(ids := [f"short-{model.requests}-{number}" for number in range(lives)])
     checks.no_table_grows(before, await clean_up(), deleted_entities=len(ids))
+
+
+# Bookings and payouts. A trouble or a tariff applies from its operation on.
+
+
+def _prepare(model: Model, real: Deployment, trouble: str, tariff: int = 0) -> None:
+    model.trouble = real.outside.trouble = trouble
+    model.tariff = real.outside.tariff = tariff
+
+
+def _newest(workflow: str, *stages: str) -> Callable[[Model], list[str]]:
+    """The search stays with the last few runs, so that their forks meet."""
+    return lambda model: [run.id for run in model.runs(workflow, *stages)][-3:]
+
+
+def _held(model: Model) -> list[str]:
+    return _newest(app.BOOKING, "held")(model) + _newest(app.PAYOUT, "held")(model)
+
+
+def _held_at_step(model: Model) -> list[str]:
+    return [id for id in _held(model) if not _run_of(model, id).needs_force]
+
+
+def _run_of(model: Model, id: str) -> Run:
+    return model.journal.runs[f"{app.PAYOUT if id in PAYOUTS else app.BOOKING}/{id}"]
+
+
+def _next_booking(model: Model) -> str:
+    return f"booking-{model.booking_ids + 1}"
+
+
+@operation(style=["undo", "except"], trouble=[*TROUBLES, "collect fails", "notify fails"], weight=4)
+async def book(model: Model, real: Deployment, style: str, trouble: str) -> None:
+    _prepare(model, real, trouble)
+    await real.node.run(app.BOOKING, _next_booking(model)).start(style)
+    model.begin(app.BOOKING, _next_booking(model), style)
+
+
+@operation(id=unused(app.PAYOUT, PAYOUTS), tariff=TARIFFS, trouble=["", "notify fails", "notify fails"], weight=4)
+async def pay_out(model: Model, real: Deployment, id: str, tariff: int, trouble: str) -> None:
+    _prepare(model, real, trouble, tariff)
+    await real.node.run(app.PAYOUT, id).start()
+    model.begin(app.PAYOUT, id)
+
+
+@operation(id=_held, how=["terminate", "terminate", "cancel"], weight=8)
+async def give_up(model: Model, real: Deployment, id: str, how: str) -> None:
+    run = _run_of(model, id)
+    how = "terminate" if run.needs_force else how
+    not_compensated = await getattr(real.node.run(run.workflow, id), how)()
+    model.end_early(run, "stuck" if not_compensated else "refused", is_terminated=how == "terminate")
+
+
+@operation(id=_held_at_step, trouble=TROUBLES, weight=2)
+async def try_again(model: Model, real: Deployment, id: str, trouble: str) -> None:
+    _prepare(model, real, trouble)
+    run = _run_of(model, id)
+    await real.node.run(run.workflow, id).resume()
+    run.stage = "ready"
+
+
+@operation(id=_newest(app.BOOKING), step=[*STEPS[app.BOOKING], "collect", "notify"], trouble=TROUBLES, weight=12)
+async def fork_booking(model: Model, real: Deployment, id: str, step: str, trouble: str) -> None:
+    _prepare(model, real, trouble)
+    await _fork(model, real, _run_of(model, id), _next_booking(model), step)
+
+
+@operation(id=_newest(app.PAYOUT), new=unused(app.PAYOUT, PAYOUTS), step=STEPS[app.PAYOUT], tariff=TARIFFS, weight=4)
+async def fork_payout(model: Model, real: Deployment, id: str, new: str, step: str, tariff: int) -> None:
+    _prepare(model, real, "", tariff)
+    await _fork(model, real, _run_of(model, id), new, step)
+
+
+async def _fork(model: Model, real: Deployment, original: Run, id: str, step: str) -> None:
+    """actorkit may refuse a fork, except for the plain uses. The checks judge the forks that it accepts."""
+    steps = STEPS[original.workflow]
+    is_possible = not original.is_open and steps.index(step) <= steps.index(original.step)
+    is_first = not original.fork_of and not original.has_forks
+    goes_on = step == original.step and (original.is_terminated or original.stage == "done")
+    try:
+        await real.node.run(original.workflow, original.id).fork(id, step=step)
+    except Rejected:
+        if is_possible and (step == steps[0] or (is_first and goes_on)):
+            raise
+    else:
+        assert is_possible
+        model.fork_from(original, id, step)
+
+
+@operation(
+    id=lambda model: [id for id in _held_at_step(model) if id not in PAYOUTS],
+    step=STEPS[app.BOOKING][:2],
+    trouble=TROUBLES,
+    weight=2,
+)
+async def rewind_booking(model: Model, real: Deployment, id: str, step: str, trouble: str) -> None:
+    _prepare(model, real, trouble)
+    if await is_accepted(real.node.run(app.BOOKING, id).rewind(step)):
+        model.rewind_to(_run_of(model, id), step)
+
+
+@operation(
+    id=lambda model: [run.id for run in model.runs(app.PAYOUT, "held") if run.first_step == "quote"],
+    tariff=TARIFFS,
+    trouble=["", "notify fails", "notify fails"],
+    weight=6,
+)
+async def rewind_payout(model: Model, real: Deployment, id: str, tariff: int, trouble: str) -> None:
+    """A committed SQL step needs force. It then pays again if its argument has changed."""
+    _prepare(model, real, trouble, tariff)
+    run, reference = _run_of(model, id), real.node.run(app.PAYOUT, id)
+    has_paid = run.step == "notify"
+    if has_paid:
+        assert not await is_accepted(reference.rewind("quote"))
+    await reference.rewind("quote", force=has_paid)
+    model.rewind_to(run, "quote")
+
+
+@operation(
+    id=lambda model: [run.id for run in model.runs(app.PAYOUT, "held") if run.step == "transfer_out"],
+    choice=["pay too", "accept"],
+    weight=8,
+)
+async def resolve_payout(model: Model, real: Deployment, id: str, choice: str) -> None:
+    """Follows the advice of a run whose SQL step has found an outcome for another argument."""
+    _prepare(model, real, "")
+    run, reference = _run_of(model, id), real.node.run(app.PAYOUT, id)
+    to_pay, to_accept = re.findall(r"'([0-9a-f]{32}[^']*)'", (await reference.status()).why)[-2:]
+    async with real.books.begin() as db:
+        delete = sa.text("DELETE FROM actorkit_step_outcomes WHERE step_key = :key")
+        await db.execute(delete, {"key": to_pay if choice == "pay too" else to_accept})
+    await reference.resume()
+    result, _ = model.sql_outcomes.pop(model.sql_key(run))
+    if choice == "accept":
+        model.sql_outcomes[model.sql_key(run)] = result, None
+    run.stage = "ready"
+
+
+@operation(when=lambda model: model.backup, id=PAYOUTS, tariff=TARIFFS, weight=2)
+async def restore_and_pay_out(model: Model, real: Deployment, id: str, tariff: int) -> None:
+    """A payout that the restore may have lost is requested again."""
+    await perform(restore(), model, real)
+    if id in unused(app.PAYOUT, PAYOUTS)(model):
+        await pay_out.function(model, real, id, tariff, "")
+
+
+# Crashes
+
+
+def _work_to_crash(model: Model) -> list[Operation]:
+    work = [deposit, transfer, pay, pay, check_out, buy, buy, approve, approve, cancel, print_flyer, toggle_engraver]
+    work += [ask, ask, pass_time, pass_time, rewind, terminate_tree, resume, fork]
+    work += [book, pay_out, pay_out, give_up, try_again, fork_booking, fork_booking, fork_payout, rewind_payout]
+    return [each for each in work if each.is_possible(model)]
+
+
+@operation(step=_work_to_crash, commit=[1, 1, 2, 2, 3, 3, 4, 5, 6, 8, 11], side=["before", "after"], weight=10)
+async def crash_during(model: Model, real: Deployment, step: Step, commit: int, side: str) -> None:
+    """A node dies just before or after one of the step's commits. The callers get their usual answers."""
+    calls = model.supplier_calls.copy()
+    await real.start_workers()
+    async with real.crashing(commit, is_stored=side == "after"):
+        await step.operation.function(model, real, *step.arguments)
+    model.settle()
+    model.interrupted = model.supplier_calls - calls
+
+
+@operation()
+async def crash_background_tasks(model: Model, real: Deployment) -> None:
+    """The tasks that find runs and fill projections crash. Their restart must take up what has become due."""
+    for node in real.nodes:
+        projectors = node.projections._projectors.values() if node.projections else ()
+        assert sum(map(crash_tasks, [node.system.runner, *projectors]))
+    await pass_time.function(model, real, 37)

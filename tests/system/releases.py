@@ -11,8 +11,10 @@ from typing import Any
 from actorkit import Rejected, Run, Sealed, inject, step, step_key, workflow
 from actorkit.projection import Table, key, on
 from tests.system.application import (
+    BOOKING,
     ENGRAVING,
     KEEP_H,
+    PAYOUT,
     REPAIR,
     RETURNS_H,
     SPONSOR,
@@ -30,7 +32,9 @@ from tests.system.application import (
     print_out,
     refund,
     services,
+    shop_booking,
     shop_engrave,
+    shop_payout,
     thank,
     workshop,
     write_bill,
@@ -89,6 +93,8 @@ async def shop_repair(run: Run) -> int:
 WORKFLOWS = {
     "buy": buy,
     REPAIR: shop_repair,
+    BOOKING: shop_booking,
+    PAYOUT: shop_payout,
     "dispatch": dispatch,
     "daily_summary": daily_summary,
     ENGRAVING: shop_engrave.job,

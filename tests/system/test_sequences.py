@@ -82,6 +82,9 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.restore(), op.pass_time(31), op.archive(), op.copy_journal(), op.toggle_engraver(), op.engrave("gift-1"),
         op.pass_time(7), op.retention(), op.engrave("gift-1"),
     ],
+}
+
+CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
     "an order outlasts crashes in its transaction, its hand-over to a child and its compensation": [
         op.crash_during(op.buy("order-1", "ann"), 5, "after"), op.toggle_second_node(), op.buy("order-2", "bob"),
         op.crash_during(op.approve("order-1", "yes"), 4, "before"), op.crash_during(op.cancel("order-2"), 3, "after"),
@@ -91,6 +94,29 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.crash_during(op.deposit("ann", 10), 1, "after"),
         op.crash_during(op.pay("ann", "bob", 1, "message", "unkeyed"), 1, "after"),
         op.crash_during(op.ask("repair-1", "ann", 0), 3, "before"),
+    ],
+    "a SQL step with another argument is held after a restore, and pays again only if it is told to": [
+        op.back_up(), op.pay_out("payout-1", 10, ""), op.pay_out("payout-2", 10, ""),
+        op.restore_and_pay_out("payout-1", 20), op.pay_out("payout-2", 30, ""), op.rewind_payout("payout-2", 20, ""),
+        op.resolve_payout("payout-1", "pay too"), op.resolve_payout("payout-2", "accept"),
+    ],
+    "a rewind or a fork repeats a SQL step under the right key": [
+        op.pay_out("payout-1", 10, "notify fails"), op.rewind_payout("payout-1", 20, "notify fails"),
+        op.rewind_payout("payout-1", 10, ""), op.fork_payout("payout-1", "payout-2", "transfer_out", 30),
+        op.fork_payout("payout-2", "payout-3", "notify", 30),
+    ],
+    "the seat of a terminated booking has one owner": [
+        op.book("undo", "collect fails"), op.give_up("booking-1", "terminate"),
+        op.crash_during(op.fork_booking("booking-1", "collect", "collect declines"), 1, "after"),
+        op.fork_booking("booking-1", "collect", ""),
+        op.book("undo", "notify fails"), op.give_up("booking-3", "terminate"),
+        op.fork_booking("booking-3", "collect", "collect declines"),
+    ],
+    "a fork does not sell a seat that an except block has freed": [
+        op.book("except", "collect fails"), op.rewind_booking("booking-1", "hold_seat", "collect fails"),
+        op.try_again("booking-1", "collect declines"), op.fork_booking("booking-1", "collect", ""),
+        op.book("except", ""), op.fork_booking("booking-2", "collect", "collect declines"),
+        op.fork_booking("booking-2", "notify", "notify fails"), op.give_up("booking-4", "cancel"),
     ],
 }
 
@@ -164,7 +190,7 @@ ON_PARTITIONS: dict[str, list[Step]] = {
 }
 # fmt: on
 
-ALL = ON_PARTITIONS | ON_SQLITE | ON_POSTGRESQL | ON_BOTH
+ALL = ON_PARTITIONS | ON_SQLITE | ON_POSTGRESQL | ON_BOTH | CRASHES_AND_EFFECTS
 
 
 def test_every_operation_is_in_a_sequence() -> None:
@@ -174,6 +200,18 @@ def test_every_operation_is_in_a_sequence() -> None:
 @pytest.mark.parametrize("name", slow_after(4, ON_SQLITE))
 def test_on_sqlite(name: str) -> None:
     run_sequence(ON_SQLITE[name], None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", CRASHES_AND_EFFECTS)
+def test_effects_on_sqlite(name: str) -> None:
+    run_sequence(CRASHES_AND_EFFECTS[name], None)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", CRASHES_AND_EFFECTS)
+def test_effects_on_postgresql(name: str, postgres: PostgresServer) -> None:
+    run_sequence(CRASHES_AND_EFFECTS[name], postgres)
 
 
 @pytest.mark.slow
