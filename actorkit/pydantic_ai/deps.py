@@ -34,6 +34,7 @@ class Watch:
         self._outcome_count = 0
         """The number of outcomes at the time of the snapshot. The workflow function runs after each further one."""
         self.steps = 0
+        self._has_stored = False
 
     def begin(self) -> None:
         """Notes that an attempt begins."""
@@ -47,6 +48,7 @@ class Watch:
         changes = stored_changes(
             self._execution.memory, self._snapshot, is_alone=self._execution.outcome_count == self._outcome_count
         )
+        self._has_stored |= bool(changes)
         if self.steps > 1:
             self._take_snapshot()
         else:
@@ -62,6 +64,11 @@ class Watch:
         if self._snapshot is not None and is_alone:
             self._snapshot.restore()
             self._snapshot = None
+
+    @property
+    def has_changes(self) -> bool:
+        """After ``take_back``, whether changes remain that the failed attempt may have made."""
+        return self._snapshot is not None and (self._has_stored or any(self._snapshot.changes()))
 
     def _take_snapshot(self) -> None:
         self._snapshot = Snapshot(self._execution.memory, self._variables, objects=True)

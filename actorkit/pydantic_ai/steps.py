@@ -15,6 +15,7 @@ from pydantic_ai.durable_exec import model_error_retry_after, record_durable_uni
 
 from actorkit._util.bare_loop import InlineExecutor
 from actorkit.errors import HoldRun, Rejected
+from actorkit.logs import get_logger
 from actorkit.pydantic_ai.changes import apply_changes
 from actorkit.pydantic_ai.deps import Watch, shared_variables, take_changes, watching
 from actorkit.pydantic_ai.failures import OperationFailed, is_permanent, stored_failure
@@ -29,6 +30,8 @@ from actorkit.workflow.run_context import digest_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_log = get_logger("actorkit.workflow")
 
 _WAIT_MAX_S: Final = 60.0
 _WITH_CHANGES: Final = b"\0"
@@ -153,6 +156,9 @@ class _Operation:
             if cause is not None or is_permanent(error) or attempt.number >= self._attempts:
                 raise stored_failure(error) from error
             self.take_back_changes()
+            if any(watch.has_changes for watch in self._watches):
+                action = "If this tool changes deps before it can fail, mark it sequential=True."
+                _log.warning("workflow.deps_change_may_repeat", run=attempt.run, step=attempt.step, action=action)
             asked_s = model_error_retry_after(error, maximum=_WAIT_MAX_S)
             self._wait_s = max(asked_s or 0.0, min(2.0 ** min(attempt.number - 1, 10), _WAIT_MAX_S))
             raise

@@ -15,6 +15,7 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.attempt.dependencies import injected_parameters
+from actorkit.workflow.attempt.direct_calls import call_def_step, tracked
 from actorkit.workflow.attempt.hooks import call_with_hooks, hooks
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.scope import Attempt, current_attempt, publisher, under_key
@@ -94,12 +95,15 @@ class StepFunction(Generic[P, R]):
         """The decorated function, also while a test has replaced `function`. Internal."""
         self._job: Workflow[P, R] | None = None
         self._is_local = current_execution() is not None
+        self._declared_in = callers() if self._is_local else []
         self._slot: Slot = "task" if is_async else "thread"
         self._needs = injected_parameters(function)
         self._transaction = transaction_of(self.name, self._needs, is_async=is_async)
         stored = _without(function, set(self._needs)) if self._needs else function
         self.signature = Signature(function.__module__, stored, visible_names(function), bound=False)
         update_wrapper(self, self.function)
+        # Frameworks inspect ``step.__call__`` to learn that they must await a call.
+        vars(self)["__call__"] = self._call
         self.on = on
         if on is not None:
             on.__add_step__(self)
@@ -165,7 +169,10 @@ class StepFunction(Generic[P, R]):
         check_turn(f"step {self.name!r}", key, priority)
         return StepWithOptions(self, str.__str__(key), int(priority))
 
-    async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        return tracked(self.name, self._call(*args, **kwargs))
+
+    async def _call(self, *args: P.args, **kwargs: P.kwargs) -> R:
         execution = current_execution()
         if execution is None:
             return await self._invoke(None, *args, **kwargs)
@@ -188,8 +195,8 @@ class StepFunction(Generic[P, R]):
         captures = Captures(execution.memory, self.declared, callers()) if self._is_local else None
         request = None if captures is None else captures.request()
         begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept, request)
-        if captures is not None and captures.variables:
-            begin = partial(guarded, execution, begin, captures.variables)
+        if self._is_local and (variables := Captures(execution.memory, self.declared, self._declared_in).variables):
+            begin = partial(guarded, execution, begin, variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
         transaction = self._transaction and self.transaction
         work = FunctionCall(
@@ -245,8 +252,11 @@ class StepFunction(Generic[P, R]):
         ``attempt`` is ``None`` if the function is called directly, outside of a workflow or from another step.
         """
         function: Callable[..., Any] = self.function
+        if self._slot == "thread" and not inspect.iscoroutinefunction(function):
+            # The check must come before the commit of an injected transaction.
+            function = update_wrapper(partial(call_def_step, self.name, function), function)
         if self._needs:
-            needs = self._needs if function is self.declared else injected_parameters(function)
+            needs = self._needs if self.function is self.declared else injected_parameters(self.function)
             given = signature_of(function).bind_partial(*args, **kwargs).arguments
             limit = None if attempt is None else attempt.limit
             for name, each in needs.items():
@@ -275,6 +285,7 @@ class StepWithOptions(Generic[P, R]):
         self._key = key
         self._priority = priority
         self.__name__ = step.declared.__name__
+        vars(self)["__call__"] = self._call
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
@@ -285,7 +296,10 @@ class StepWithOptions(Generic[P, R]):
         options = JobOptions(self._key, self._priority, delay_in_seconds(self._step.name, delay))
         return JobWithOptions(self._step.job, options)
 
-    async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        return tracked(self._step.name, self._call(*args, **kwargs))
+
+    async def _call(self, *args: P.args, **kwargs: P.kwargs) -> R:
         execution = current_execution()
         if execution is None:
             return await self._step(*args, **kwargs)

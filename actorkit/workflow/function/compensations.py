@@ -78,7 +78,7 @@ class Compensation:
             call: Call[Any] = self.by
             return transaction_name(call) if call.handler.kind.is_transaction else f"{call.pid}.{call.handler.name}"
         frame = getattr(by, "cr_frame", None)
-        if frame is not None and frame.f_code.co_qualname in ("StepFunction.__call__", "StepWithOptions.__call__"):
+        if frame is not None and frame.f_code.co_qualname in ("StepFunction._call", "StepWithOptions._call"):
             by = frame.f_locals["self"]
         return storable(str(getattr(by, "__name__", "a compensation")))
 

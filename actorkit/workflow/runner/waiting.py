@@ -83,7 +83,7 @@ def plan_wait(
     if timer_us is None and not execution.waits and not count and not why_held:
         return Hold(
             "The workflow function waits for something that can never happen. It may await only steps, signals and "
-            "timers."
+            "timers. Replace a lock or semaphore that runs share, such as Agent(max_concurrency=...), with a Limit."
         )
     if timer_us is not None and timer_us - now_us < linger_s * 1e6:
         return Stay(is_awaited=True)
