@@ -117,12 +117,14 @@ class LimitEntity(
             return "queued" if known.place else "granted"
         rules, turns = self._prepare(rules)
         used = state.keys.get(key, _UNUSED_KEY)
-        if is_full(state.size, used):
+        is_paused = run.partition("/")[0] in self._pauses.paused
+        # A paused backlog does not shut out other workflows.
+        if is_full(state.size - (0 if is_paused else len(turns.passed_over)), used):
             self._conclude(rules, turns)
             return "full"
         total, of_key = state.rule(), state.rule(key)
         is_free = (
-            run.partition("/")[0] not in self._pauses.paused
+            not is_paused
             and has_room(total, len(state.holders))
             and has_room(of_key, used.holding)
             and max(token_at_us(total, state.full_us), token_at_us(of_key, used.full_us)) <= now_us
@@ -154,13 +156,13 @@ class LimitEntity(
 
     @command
     def run_ended(self, run: str, seed: int) -> None:
-        """Return all tickets of a run's history that has ended."""
+        """Return all tickets of a run's history that has ended. With a negated ``seed``, keep their places."""
         state = self.state
         rules, turns = self._prepare()
-        for id in turns.ids_of(seed):
+        for id in turns.ids_of(abs(seed)):
             ticket = state.holders.get(id) or state.waiting.get(id)
             if ticket is not None and ticket.run == run:
-                self._release(ticket, turns)
+                self._release(ticket, turns, keeps_place=seed < 0 < ticket.place)
         self._conclude(rules, turns)
 
     @command
@@ -200,7 +202,7 @@ class LimitEntity(
             for ticket in due:
                 self._observe(ticket)
             self.emit(Observed(tuple(ticket.id for ticket in due)))
-        if state.waiting and now_us - state.active_us >= _POLL_MAX_US and not turns.has_paused:
+        if state.waiting and now_us - state.active_us >= _POLL_MAX_US and not turns.passed_over:
             # A node of release 0.1.1 ends a run without notifying its observers.
             first = now_us // _POLL_MAX_US * _POLLED_MAX % max(len(state.holders), 1)
             for ticket in islice(state.holders.values(), first, first + _POLLED_MAX):
@@ -313,8 +315,8 @@ class LimitEntity(
         services.extensions.setdefault(Watcher, Watcher(services.provided(WorkerLinks), self._pauses))
         return services.provided(Watcher)
 
-    def _release(self, ticket: Ticket, turns: Turns, *, expired_us: int = 0) -> None:
-        self.emit(Released(ticket.id, expired_us))
+    def _release(self, ticket: Ticket, turns: Turns, *, expired_us: int = 0, keeps_place: bool = False) -> None:
+        self.emit(Released(ticket.id, expired_us, keeps_place))
         turns.removed(ticket)
 
     def _conclude(self, rules: Rules, turns: Turns, *, was_woken: bool = False) -> None:
@@ -323,7 +325,7 @@ class LimitEntity(
         times = [self._override_ends_us] if self._override_ends_us else []
         if state.waiting:
             # The poll applies changed rules when nothing else happens. On a new node, it starts the watcher.
-            idle_us = 0 if turns.has_paused else now_us - state.active_us
+            idle_us = 0 if turns.passed_over else now_us - state.active_us
             times.append(now_us + min(max(idle_us // 2, _POLL_MIN_US), _POLL_MAX_US))
             self._watcher.watch(self.entity_id, state)
             if (again_us := self._grant(turns)) is not None:
@@ -346,12 +348,16 @@ class LimitEntity(
                 self.remind("wake", self.wake(), after=timedelta(microseconds=wake_us - now_us))
         if now_us - state.swept_us >= _SWEEP_US and (rules.each_key.per_second is not None or state.overrides):
             self.emit(Swept(now_us))
-        if self.version - state.unloaded_at >= _CHECKPOINT_EVENTS + 4 * (state.size + len(state.overrides)):
+        entries = state.size + len(state.overrides) + len(state.kept_places)
+        if self.version - state.unloaded_at >= _CHECKPOINT_EVENTS + 4 * entries:
             self._checkpoint()
 
     def _grant(self, turns: Turns) -> int | None:
         """Grant permits to waiting tickets. Returns the time at which a rate allows more, if that is the obstacle."""
         state, now_us = self.state, self.context.now_us
+        if not self._pauses.is_known:
+            self._pauses.learn()
+            return now_us + _OBSERVE_AFTER_US
         total = state.rule()
         for _ in range(_SENDS_AT_ONCE):
             if not has_room(total, len(state.holders)):
@@ -387,6 +393,7 @@ class LimitEntity(
             *(Loaded(keys=each) for each in batches(state.keys.items())),
             *(Loaded(expiring=each) for each in batches(state.expiring.items())),
             *(Loaded(overrides=each) for each in batches(state.overrides.items(), _SCOPES_LOADED_AT_ONCE)),
+            *(Loaded(kept_places=each) for each in batches(state.kept_places.items())),
         ]
         self.emit(Unloaded(self.version))
         self.__checkpoint__()

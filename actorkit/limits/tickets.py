@@ -12,9 +12,11 @@ from actorkit.limits.overrides import EACH_KEY, KEY, TOTAL, Override, changes_ru
 from actorkit.limits.rules import Rule, Rules, after_grant_us, carried_over_us, rescaled_us
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.state import State, applies
+from actorkit.workflow.model.identity import seed_after_pause
 
 LIMIT_TYPE: Final = "actorkit.limit"
 _EXPIRIES_KEPT: Final = 20
+_PAUSED_RUNS_MAX: Final = 50_000
 _UNLIMITED: Final = Rules()
 
 
@@ -88,6 +90,7 @@ class Released(Event):
     id: int
     expired_us: int = added(default=0)
     """The time at which the limit took an expired permit back; 0 if the run returned it."""
+    keeps_place: bool = added(default=False)
 
 
 class Observed(Event):
@@ -124,6 +127,7 @@ class Loaded(Event):
     keys: tuple[tuple[str, KeyState], ...] = ()
     expiring: tuple[tuple[int, int], ...] = added(default=())
     overrides: tuple[tuple[str, tuple[Override, ...]], ...] = added(default=())
+    kept_places: tuple[tuple[int, list[int]], ...] = added(default=())
 
 
 class LimitState(State):
@@ -149,6 +153,8 @@ class LimitState(State):
     """No holding time counts from before this."""
     overrides: dict[str, tuple[Override, ...]] = field(default_factory=dict[str, tuple[Override, ...]])
     """By scope."""
+    kept_places: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
+    """The places of the runs that have left the queue for a pause, by the seed with which they return."""
 
     def rule(self, key: str | None = None) -> Rule:
         """The rule in force for one key, or else for the total."""
@@ -188,12 +194,14 @@ class LimitState(State):
 
     @applies(Queued)
     def queue(self, event: Queued) -> None:
-        ticket = self.waiting[event.ticket.id] = event.ticket
+        ticket = event.ticket
+        self.waiting[ticket.id] = self._in_kept_place(ticket)
         self._key(ticket.key).waiting += 1
         self.places, self.active_us = ticket.place, ticket.since_us
 
     @applies(Admitted)
     def admit(self, event: Admitted) -> None:
+        self._in_kept_place(event.ticket)
         self._hold(event.ticket)
         self.unobserved[event.ticket.id] = None
 
@@ -215,6 +223,10 @@ class LimitState(State):
         else:
             ticket = self.waiting.pop(event.id)
             self.keys[ticket.key].waiting -= 1
+        if event.keeps_place:
+            self.kept_places.setdefault(seed_after_pause(ticket.seed), []).append(ticket.place)
+            if len(self.kept_places) > _PAUSED_RUNS_MAX:
+                del self.kept_places[next(iter(self.kept_places))]
         key = self.keys[ticket.key]
         if not (key.holding or key.waiting or key.full_us):
             del self.keys[ticket.key]
@@ -240,6 +252,7 @@ class LimitState(State):
     def unload(self, event: Unloaded) -> None:
         self.holders, self.waiting, self.unobserved, self.keys, self.expiring = {}, {}, {}, {}, {}
         self.overrides, self.unloaded_at = {}, event.version
+        self.kept_places = {}
 
     @applies(Loaded)
     def load(self, event: Loaded) -> None:
@@ -249,6 +262,7 @@ class LimitState(State):
         self.keys.update(event.keys)
         self.expiring.update(event.expiring)
         self.overrides.update(event.overrides)
+        self.kept_places.update((seed, list(places)) for seed, places in event.kept_places)
 
     @contextmanager
     def _converting_buckets(
@@ -263,6 +277,14 @@ class LimitState(State):
             key.full_us = convert(rule, self.rule(name), key.full_us, at_us)
             if not (key.holding or key.waiting or key.full_us):
                 del self.keys[name]
+
+    def _in_kept_place(self, ticket: Ticket) -> Ticket:
+        """Use up the first place that is kept for the ticket's run, if there is one."""
+        if (places := self.kept_places.pop(ticket.seed, None)) is None:
+            return ticket
+        if len(places) > 1:
+            self.kept_places[ticket.seed] = places[1:]
+        return msgspec.structs.replace(ticket, place=places[0])
 
     def _note_expiry(self, ticket: Ticket, at_us: int) -> None:
         self.expiries = [*self.expiries[1 - _EXPIRIES_KEPT :], (ticket, at_us)]

@@ -113,7 +113,8 @@ class Turns(Order[Ticket]):
     def __init__(self, state: LimitState, paused: Container[str]) -> None:
         """The tickets of the ``paused`` workflows keep their places, but are left out of the order."""
         self._paused = paused
-        self.has_paused = False
+        self.passed_over: set[int] = set()
+        """The ids of those tickets."""
         super().__init__(state, state.rule, filter(self._admits, state.waiting.values()))
         self._further: dict[int, set[int]] = {}
         """The ids of tickets by seed, except those whose id is the seed. Most executions have only that one."""
@@ -137,6 +138,7 @@ class Turns(Order[Ticket]):
         self.offer(ticket.key)
 
     def removed(self, ticket: Ticket) -> None:
+        self.passed_over.discard(ticket.id)
         if ticket.id != ticket.seed:
             ids = self._further[ticket.seed]
             ids.discard(ticket.id)
@@ -154,9 +156,9 @@ class Turns(Order[Ticket]):
         return [seed, *sorted(self._further.get(seed, ()))]
 
     def _admits(self, ticket: Ticket) -> bool:
-        is_paused = ticket.run.partition("/")[0] in self._paused
-        self.has_paused |= is_paused
-        return not is_paused
+        if ticket.run.partition("/")[0] in self._paused:
+            self.passed_over.add(ticket.id)
+        return ticket.id not in self.passed_over
 
     def _note(self, ticket: Ticket) -> None:
         if ticket.id != ticket.seed:

@@ -1,6 +1,6 @@
 """The part of a limit that looks beyond its entity while runs wait. Nothing here is stored.
 
-It wakes the limit when a workflow is resumed, and tells the waiting runs which holders are paused or held.
+It wakes the limit when a workflow is resumed, and tells the waiting runs which holders are paused, held or terminated.
 """
 
 from __future__ import annotations
@@ -68,6 +68,8 @@ class Watcher:
         for run in dict.fromkeys(ticket.run for ticket in islice(self._states[limit].holders.values(), _ASKED_MAX)):
             status = await run_call(self._links.region, PersistenceId.parse(run), RunEntity.status)
             if status.phase in (Phase.PAUSED, Phase.HELD):
-                stopped.append(f"{run} is {status.phase}")
-        why = f"Runs keep permits of limit {limit} until they are resumed or terminated: "
-        return {f"signal {signal_name(limit)}": why + ", ".join(stopped[:_NAMED_MAX])} if stopped else {}
+                stopped.append(f"{run} is {status.phase}, so resume or terminate it")
+            elif status.phase in (Phase.REFUSED, Phase.STUCK):
+                stopped.append(f"{run} has ended, but its step has not stopped")
+        why = f"Runs keep permits of limit {limit}: "
+        return {f"signal {signal_name(limit)}": why + "; ".join(stopped[:_NAMED_MAX])} if stopped else {}

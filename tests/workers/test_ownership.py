@@ -1,6 +1,7 @@
 """Pauses and terminations in pools and limits: who spends a rate, who keeps a place, and when a slot is free."""
 
 import asyncio
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -8,7 +9,9 @@ import pytest
 from actorkit import Limit, Rule, Run, SystemSettings, Worker, Workers, step, workflow
 from actorkit.cluster.cluster import Cluster
 from actorkit.limits import entity as limits
+from actorkit.limits import read_limit
 from actorkit.workers import read_pool
+from actorkit.workflow.per_node import pauses
 from tests.workflow.kit import assert_names, effects, no_effects, reaches, restarted, settings  # noqa: F401
 
 mail = Workers("owned-mail", total=Rule(per_second=0.2))
@@ -99,21 +102,75 @@ async def test_a_paused_backlog_is_no_demand_and_leaves_room_for_others(actor_sy
     assert figures.oldest_wait_s <= 1
 
 
-@pytest.mark.parametrize("pauses", [True, False], ids=["paused", "held"])
-async def test_a_waiter_names_the_stopped_run_that_keeps_the_permit(actor_system, pauses, monkeypatch):
+async def test_a_paused_backlog_leaves_room_in_a_limit(actor_system, monkeypatch):
+    monkeypatch.setattr(limits, "SIZE_MAX", 12)
+    system = await actor_system()
+    for number in range(20):
+        await system.get(newsletter, f"n{number}").start("limit")
+    await asyncio.sleep(1)
+    await system.pause(newsletter)
+    async with asyncio.timeout(5):
+        await system.get(password, "p")("limit")
+
+
+async def test_a_node_that_starts_grants_nothing_before_it_knows_the_pauses(actor_system, monkeypatch):
+    async def slowly(*arguments, read=pauses.stored_state):
+        await asyncio.sleep(20)
+        return await read(*arguments)
+
+    system = await actor_system()
+    for id in "cba":
+        await system.get(newsletter, id).start("limit")
+        await asyncio.sleep(0.1)
+    await system.pause(newsletter)
+    monkeypatch.setattr(pauses, "stored_state", slowly)
+    system = await restarted(actor_system, system, down_s=60)
+    await asyncio.sleep(15)
+    assert (await read_limit(system.store, mail_limit.name)).waiting == 2
+
+
+@step(name="owned-stubborn")
+async def stubborn() -> None:
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(1000)
+    await asyncio.sleep(1000)
+
+
+@workflow(name="owned-hanging")
+async def hanging(run: Run) -> None:
+    async with lock(run):
+        await stubborn()
+
+
+async def test_a_step_that_ignores_its_termination_is_named_and_delays_neither_the_caller_nor_a_stop(actor_system):
+    system = await actor_system()
+    await system.get(hanging, "h").start()
+    await asyncio.sleep(5)
+    await system.get(locked, "waiter").start(1)
+    async with asyncio.timeout(0.1):
+        await system.get(hanging, "h").terminate()
+    await asyncio.sleep(60)
+    assert_names((await system.get(locked, "waiter").status()).why, "owned-hanging/h", "has not stopped")
+    async with asyncio.timeout(15):
+        system = await restarted(actor_system, system)
+        await system.get(locked, "waiter").result()
+
+
+@pytest.mark.parametrize("is_paused", [True, False], ids=["paused", "held"])
+async def test_a_waiter_names_the_stopped_run_that_keeps_the_permit(actor_system, is_paused, monkeypatch):
     system = await actor_system()
     holder = system.get(locked, "holder")
-    if not pauses:
+    if not is_paused:
         monkeypatch.setattr(local.signature.reply, "store", None)
     await holder.start(10)
     await asyncio.sleep(5)
-    if pauses:
+    if is_paused:
         await holder.pause()
     await system.get(locked, "waiter").start(100)
     await asyncio.sleep(60)
     monkeypatch.undo()
     why = (await system.get(locked, "waiter").status()).why
-    assert_names(why, lock.name, "owned-locked/holder", "paused" if pauses else "held")
+    assert_names(why, lock.name, "owned-locked/holder", "paused" if is_paused else "held")
     await holder.resume()
     await asyncio.sleep(60)
     await system.get(locked, "later").start(1)

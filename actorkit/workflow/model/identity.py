@@ -29,6 +29,11 @@ def next_seed(seed: int, digest: bytes) -> int:
     return _seed(b"%d\n%b" % (seed, digest))
 
 
+def seed_after_pause(seed: int) -> int:
+    """Derive the seed of a run that leaves the queues of limits for a pause. A limit keeps its places under it."""
+    return next_seed(seed, b"pause")
+
+
 def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
     """Return the text that makes a history's step keys differ from those of other histories.
 
