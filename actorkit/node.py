@@ -541,7 +541,7 @@ class ActorSystem:
         """Find runs: `async for run in system.runs(attributes={"customer": "acme"}, phase="waiting")`.
 
         The listing reads the journal and activates no run. It is newest first, with one exception: a `workflow` that
-        is filtered by no more than `phase`, `step` and `started_before` is listed oldest first.
+        is filtered by no more than `phase`, `step` and `started_before` is listed by phase and step, then oldest first.
 
         Args:
             workflow: Only runs of this function marked with `@workflow`, or of this `job` of a step.

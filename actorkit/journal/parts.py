@@ -774,7 +774,7 @@ class Browser(Protocol):
         ...
 
     async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
-        """Return the runs that match ``search``, descending by start time and stream unless it has ``after``."""
+        """Return the runs that match ``search``, descending by start time and stream."""
         ...
 
 

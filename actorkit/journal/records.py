@@ -7,8 +7,7 @@ another, to *settle* is to acknowledge, a *refused* call is a rejected one, and 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from heapq import nlargest, nsmallest
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -681,18 +680,6 @@ class RunSearch(NamedTuple):
     since_us: int = 0
     before: tuple[int, str] = ((1 << 63) - 1, "")
     """Only runs whose start time and stream sort before this pair."""
-    after: RunKey | None = None
-    """If set, the search returns the oldest runs that sort after this pair, in ascending order."""
-
-    @property
-    def start(self) -> RunKey:
-        """The pair after which all matching runs sort."""
-        return max((self.since_us, ""), self.after or (0, ""))
-
-    def first(self, limit: int, runs: Iterable[RunEntry]) -> list[RunEntry]:
-        """Return the first of these runs in the order of the search, each once."""
-        pick = nlargest if self.after is None else nsmallest
-        return pick(limit, {run.stream: run for run in runs}.values(), key=lambda run: (run.begun_us, run.stream))
 
     def includes(self, workflow: str, phase: str, step: str) -> bool:
         """Return whether runs of this workflow, phase and step can match."""

@@ -34,7 +34,7 @@ async def count_runs(store: Store) -> list[RunCount]:
 
 
 async def matching_runs(store: Store, wanted: RunFilter, *, newest_first: bool = False) -> AsyncIterator[ListedRun]:
-    """Yields every matching run, by workflow, then oldest first.
+    """Yields every matching run, by workflow, phase and step, then oldest first.
 
     A search by attributes or links is always newest first.
     """
@@ -45,7 +45,8 @@ async def matching_runs(store: Store, wanted: RunFilter, *, newest_first: bool =
     workflows = [wanted.workflow] if wanted.workflow is not None else {name for name, _ in await store.count_runs()}
     for workflow in sorted(workflows):
         async for run in RunListing(store, msgspec.structs.replace(wanted, workflow=workflow), newest_first=False):
-            yield run
+            if wanted.id_contains in run.id and (wanted.started_since or run.started_at) <= run.started_at:
+                yield run
 
 
 def checked_filter(

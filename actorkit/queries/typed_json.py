@@ -38,7 +38,7 @@ def _dropped(given: Any, value: Any, path: str) -> Iterator[str]:
             if key in members:
                 yield from _dropped(each, members[key], f"{path}.{key}")
             else:
-                yield f"`{path}` has no field {key!r:.80}. Check its spelling"
+                yield f"`{path}` has no field {key!r:.80}. Its fields are: {', '.join(members) or 'none':.500}"
     elif given.__class__ is list and isinstance(value, set | frozenset):
         # A set has lost the order, so an element must suit any one member.
         for each in given:
@@ -57,7 +57,7 @@ def _dropped(given: Any, value: Any, path: str) -> Iterator[str]:
 
 
 def _members(given: dict[str, Any], value: Any) -> dict[str, Any] | None:
-    """Return the parts of a record or a dict under each key that JSON may use, or ``None`` for another value."""
+    """Return the parts of a record or a dict under the keys that were read, or ``None`` for another value."""
     if isinstance(value, dict):
         entries = cast("dict[Any, Any]", value)
         has_text_keys = all(isinstance(key, str) for key in entries)
@@ -65,11 +65,12 @@ def _members(given: dict[str, Any], value: Any) -> dict[str, Any] | None:
     if isinstance(value, msgspec.Struct):
         return _of_struct(value)
     if is_model(value.__class__):
-        members: dict[str, Any] = dict(value)
+        members: dict[str, Any] = dict(value.model_extra or {})
         for name, field in value.__class__.model_fields.items():
-            for alias in getattr(field.validation_alias, "choices", [field.validation_alias or name]):
-                first, *inner = getattr(alias, "path", [alias])
-                members[first] = None if inner else getattr(value, name)
+            # Pydantic reads only the first spelling that it finds. A field with an ``AliasPath`` needs its name.
+            aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+            key = next((alias for alias in aliases if isinstance(alias, str) and alias in given), name)
+            members[key] = getattr(value, name)
         return members
     if fields_of(value.__class__) or hasattr(value, "__dataclass_fields__"):
         return {name: getattr(value, name, None) for name, _ in fields_of(value.__class__)}

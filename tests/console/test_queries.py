@@ -4,7 +4,6 @@ import asyncio
 import random
 from collections import Counter, deque
 from types import SimpleNamespace
-from unittest.mock import patch
 
 import pytest
 
@@ -93,13 +92,6 @@ async def test_an_engines_browser_agrees_with_paging_through_the_store(store):
             rng.choice([(INT64_MAX, ""), (rng.randint(5, 20), rng.choice(streams))]),
         )
         assert await own.newest_runs(search, limit=limit) == await model.newest_runs(search, limit=limit)
-        after = rng.choice([(0, ""), (rng.randint(5, 20), rng.choice(streams))])
-        newest = await own.newest_runs(search, limit=len(appends))
-        oldest = [run for run in reversed(newest) if (run.begun_us, run.stream) > after][:limit]
-        assert await own.newest_runs(search._replace(after=after), limit=limit) == oldest
-        with patch("actorkit.journal.reading.browsing._PAGE", 2):
-            assert await model.newest_runs(search._replace(after=after), limit=limit) == oldest
-            assert await model.newest_runs(search, limit=limit) == newest[:limit]
 
 
 async def test_a_what_if_equals_folding_the_edited_list():

@@ -96,24 +96,26 @@ class Empty:
 
 
 @pytest.mark.parametrize(
-    ("cls", "text"),
+    ("cls", "text", "value"),
     [
-        (Renamed, '{"type": "Renamed", "refundPercent": 1}'),
-        (Aliased, '{"One": 1, "Two": 2}'),
-        (Aliased, '{"one": 1, "all": {"two": 2}}'),
-        (Open, '{"anything": {"at": "all"}}'),
-        (dict[str, Any], '{"anything": [{"at": "all"}]}'),
-        (Short, "[1]"),
+        (Renamed, '{"type": "Renamed", "refundPercent": 1}', Renamed(1)),
+        (Aliased, '{"One": 1, "Two": 2}', Aliased(One=1, Two=2)),
+        (Aliased, '{"one": 1, "two": 2}', Aliased(One=1, Two=2)),
+        (Open, '{"anything": {"at": "all"}}', Open(anything={"at": "all"})),
+        (dict[str, Any], '{"anything": [{"at": "all"}]}', {"anything": [{"at": "all"}]}),
+        (Short, "[1]", Short(1)),
     ],
 )
-def test_every_name_that_a_class_reads_is_accepted(cls, text):
-    assert "100" not in repr(read_typed(text, cls))
+def test_every_name_that_a_class_reads_is_accepted(cls, text, value):
+    assert read_typed(text, cls) == value
 
 
 @pytest.mark.parametrize(
     ("cls", "text", "named"),
     [
         (Renamed, '{"refund_percent": 1}', "refund_percent"),
+        (Aliased, '{"one": 10, "One": 100}', "no field 'one'"),
+        (Aliased, '{"all": {"tow": 2}}', "no field 'all'.*one, two"),
         (Short, "[1, 2]", "at most 1"),
         (Empty, '{"approved": false}', "approved"),
         (TypedRefund, '{"percent": 10, "percent": 100}', "'percent' is given 2 times"),

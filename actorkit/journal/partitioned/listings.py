@@ -133,7 +133,7 @@ class PartitionedBrowser:
 
     async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
         pages = await self._everywhere(lambda each: each.newest_runs(search, limit=limit))
-        return search.first(limit, chain(*pages))
+        return nlargest(limit, chain(*pages), key=lambda run: (run.begun_us, run.stream))
 
 
 def _added(counts: Iterable[dict[_T, int]]) -> dict[_T, int]:

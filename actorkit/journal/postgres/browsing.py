@@ -63,12 +63,12 @@ _NEWEST_RUNS: Final = """
     SELECT newest.* FROM steps CROSS JOIN LATERAL (
         SELECT stream, phase, step, tries, why, begun_us, changed_us FROM run
         WHERE type = steps.type AND phase = steps.phase AND step = steps.step
-            AND (begun_us, stream) > ($4, $9) AND (begun_us, stream) < ($5, $6)
+            AND begun_us >= $4 AND (begun_us, stream) < ($5, $6)
             AND position($7::bytea IN substring(stream FROM length(type) + 2)) > 0
-        ORDER BY begun_us {order}, stream {order} LIMIT $8) AS newest
+        ORDER BY begun_us DESC, stream DESC LIMIT $8) AS newest
     WHERE ($1::bytea IS NULL OR steps.type = $1) AND ($3::bytea IS NULL OR steps.step = $3)
         AND (cardinality($2::bytea[]) = 0 OR steps.phase = ANY($2))
-    ORDER BY begun_us {order}, stream {order} LIMIT $8"""
+    ORDER BY begun_us DESC, stream DESC LIMIT $8"""
 
 
 class PostgresBrowser:
@@ -119,10 +119,8 @@ class PostgresBrowser:
     async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
         workflow, step = (None if text is None else text.encode() for text in (search.workflow, search.step))
         phases, (until_us, stream) = [phase.encode() for phase in search.phases], search.before
-        since_us, after = search.start
-        asked = workflow, phases, step, since_us, until_us, stream.encode(), search.id_contains.encode(), limit
-        statement = _NEWEST_RUNS.format(order="DESC" if search.after is None else "ASC")
-        return list(map(run_of, await self._read(statement, *asked, after.encode())))
+        asked = workflow, phases, step, search.since_us, until_us, stream.encode(), search.id_contains.encode(), limit
+        return list(map(run_of, await self._read(_NEWEST_RUNS, *asked)))
 
 
 def _pending(row: Sequence[Any]) -> PendingRow:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator
+from heapq import nlargest
 from typing import Final
 
 from actorkit.journal.engine.checks import INT64_MAX
@@ -106,30 +107,24 @@ class PagingBrowser:
         )
 
     async def count_steps(self) -> dict[tuple[str, str, str], int]:
-        return dict(Counter([(workflow, run.phase, run.step) async for workflow, run in self._runs()]))
+        return dict(Counter([(workflow, run.phase, run.step) async for workflow, run in self._runs(RunSearch())]))
 
     async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
-        found: list[RunEntry] = []
-        end = search.before
-        for workflow, phase in await self._store.count_runs():
-            after, is_wanted = None, search.includes(workflow, phase, search.step or "")
-            while is_wanted and (
-                page := await self._store.read_runs(workflow, phase, step=search.step, after=after, limit=_PAGE)
-            ):
-                within = (run for run in page if search.start < (run.begun_us, run.stream) < end)
-                found += (run for run in within if search.id_contains in run.stream.partition("/")[2])
-                found = search.first(limit, found)
-                if search.after is not None and 0 < limit == len(found):
-                    end = found[-1].begun_us, found[-1].stream
-                # Skip the runs at this step that are too old or too new.
-                last = page[-1].begun_us, page[-1].stream
-                after = page[-1].step, *max(last, search.start if last < end else (INT64_MAX, ""))
-        return found
+        found = [
+            run
+            async for _, run in self._runs(search)
+            if search.id_contains in run.stream.partition("/")[2]
+            and search.since_us <= run.begun_us
+            and (run.begun_us, run.stream) < search.before
+        ]
+        return nlargest(limit, found, key=lambda run: (run.begun_us, run.stream))
 
-    async def _runs(self) -> AsyncIterator[tuple[str, RunEntry]]:
+    async def _runs(self, search: RunSearch) -> AsyncIterator[tuple[str, RunEntry]]:
         for workflow, phase in await self._store.count_runs():
+            if not search.includes(workflow, phase, search.step or ""):
+                continue
             after = None
-            while page := await self._store.read_runs(workflow, phase, after=after, limit=_PAGE):
+            while page := await self._store.read_runs(workflow, phase, step=search.step, after=after, limit=_PAGE):
                 for run in page:
                     yield workflow, run
                 after = page[-1].step, page[-1].begun_us, page[-1].stream

@@ -7,7 +7,7 @@ follows the rarest condition without any statistics, and no read is longer than 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from heapq import nlargest
 from typing import Final, NamedTuple
 
@@ -26,8 +26,13 @@ class Condition(NamedTuple):
 
     name: str | None
     value: str
+    suits: Callable[[RunEntry], bool] | None = None
+    """A further test of the run's row."""
 
-    def holds(self, attributes: dict[str, str]) -> bool:
+    def holds(self, run: AttributedRun) -> bool:
+        entry, attributes = run
+        if self.suits is not None and not self.suits(entry):
+            return False
         return self.value in attributes.values() if self.name is None else attributes.get(self.name) == self.value
 
 
@@ -95,7 +100,7 @@ async def _pages(
 
 
 async def _runs_with(index: RunAttributes, condition: Condition, search: RunSearch, size: int) -> list[RunKey]:
-    name, value = condition
+    name, value, _ = condition
     if name is not None:
         return await index.runs_with(name, value, since_us=search.since_us, before=search.before, limit=size)
     keys: list[RunKey] = []
@@ -105,9 +110,9 @@ async def _runs_with(index: RunAttributes, condition: Condition, search: RunSear
 
 
 def _matches(run: AttributedRun, search: RunSearch, conditions: Collection[Condition]) -> bool:
-    entry, attributes = run
+    entry = run.entry
     is_included = search.includes(entry.stream.partition("/")[0], entry.phase, entry.step)
-    return is_included and all(condition.holds(attributes) for condition in conditions)
+    return is_included and all(condition.holds(run) for condition in conditions)
 
 
 def _key(entry: RunEntry) -> RunKey:

@@ -6,7 +6,7 @@ import asyncio
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
-from heapq import nlargest, nsmallest
+from heapq import nlargest
 from itertools import starmap
 from typing import Any, Final, TypeVar
 
@@ -56,9 +56,9 @@ _NEXT_STEP: Final = f"""SELECT type, phase, step FROM run WHERE (type, phase, st
 _COUNT_STEP: Final = "SELECT count(*) FROM run WHERE type = ? AND phase = ? AND step = ?"
 _NEWEST_RUNS: Final = """
     SELECT begun_us, stream FROM run WHERE type = ?1 AND phase = ?2 AND step = ?3
-        AND begun_us BETWEEN ?4 AND ?5 AND (begun_us > ?4 OR stream > ?10) AND (begun_us < ?5 OR stream < ?6)
+        AND begun_us BETWEEN ?4 AND ?5 AND (begun_us < ?5 OR stream < ?6)
         AND instr(substr(CAST(stream AS BLOB), ?7), ?8)
-    ORDER BY begun_us {order}, stream {order} LIMIT ?9"""
+    ORDER BY begun_us DESC, stream DESC LIMIT ?9"""
 _RUN: Final = "SELECT stream, phase, step, tries, why, begun_us, changed_us FROM run WHERE stream = ?"
 
 
@@ -111,19 +111,15 @@ class SqliteBrowser:
         return await self._read(lambda db: {key: db.execute(_COUNT_STEP, key).fetchone()[0] for key in _steps(db)})
 
     async def newest_runs(self, search: RunSearch, *, limit: int) -> list[RunEntry]:
-        order, pick = ("DESC", nlargest) if search.after is None else ("ASC", nsmallest)
-
         def read(db: sqlite3.Connection) -> list[RunEntry]:
-            found: list[tuple[int, str]] = []
-            start, end = search.start, search.before
+            newest: list[tuple[int, str]] = []
             for key in _steps(db):
                 if search.includes(*key):
-                    asked = *key, start[0], *end, _id_offset(key[0]), search.id_contains.encode(), limit, start[1]
-                    found = pick(limit, [*found, *db.execute(_NEWEST_RUNS.format(order=order), asked)])
-                    # Once ``limit`` runs are found, only runs that precede the last one can replace them.
-                    if len(found) == limit:
-                        start, end = (found[-1], end) if search.after is None else (start, found[-1])
-            return [RunEntry(*db.execute(_RUN, (stream,)).fetchone()) for _, stream in found]
+                    # Once ``limit`` runs are found, only newer runs can replace them.
+                    since_us = newest[-1][0] if len(newest) == limit else search.since_us
+                    asked = *key, since_us, *search.before, _id_offset(key[0]), search.id_contains.encode(), limit
+                    newest = nlargest(limit, [*newest, *db.execute(_NEWEST_RUNS, asked)])
+            return [RunEntry(*db.execute(_RUN, (stream,)).fetchone()) for _, stream in newest]
 
         return await self._read(read) if limit > 0 else []
 

@@ -22,6 +22,7 @@ _log = structlog.get_logger("actorkit.workflow")
 
 _FACT: Final = "workflows"
 _DECODED_MAX: Final = 16
+_HIDES_MARKS: Final = 4
 
 
 class Versions:
@@ -60,6 +61,10 @@ class Versions:
         others = (member for member in cluster.members if member.node != cluster.myself.node)
         owners = sum(member.owns and member.status is not Status.LEAVING for member in others)
         return owners > len(cluster.facts_of_owners(_FACT))
+
+    def may_mark_runs(self) -> bool:
+        """Return False beside a member of 0.3.0, which would list the mark of a failing step as attributes."""
+        return all(member.protocol >= _HIDES_MARKS for member in self._cluster.members)
 
     def _share(self) -> None:
         self._cluster.share(_FACT, msgspec.json.encode(self._own).decode())

@@ -150,6 +150,7 @@ class RunHost:
                 self.live_run,
                 versions.of_new_run,
                 versions.has_old_owners,
+                versions.may_mark_runs,
                 workers.problem,
                 self.pauses.read,
                 lambda workflow: self.pauses.paused.get(workflow),

@@ -518,8 +518,9 @@ class RunEntity(
         if progress.consumed or state.signals:
             check_signals(state, progress)
         store_progress(state, progress, self.emit)
-        if progress.attributes is not None or now.failing_us != state.failing_us:
-            self._index(now.failing_us)
+        failing_us = now.failing_us if now.failing_us and self._environment.may_mark_runs() else 0
+        if progress.attributes is not None or failing_us != state.failing_us:
+            self._index(failing_us)
         if returned := progress.returned + (state.tickets if progress.phase == Phase.DONE else ()):
             # Sent with this commit, so a worker keeps a result until it is stored.
             self._return_tickets(returned)

@@ -89,6 +89,7 @@ class RunEnvironment:
     """
     has_old_owners: Callable[[], bool]
     """Returns True if a node of 0.2.0 or earlier may take over a run."""
+    may_mark_runs: Callable[[], bool]
     pool_problem: Callable[[tuple[str, ...]], str]
     """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""
     read_pauses: Callable[[], None]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Final
 
+from actorkit.journal.engine.run_attributes import warn_not_indexed
 from actorkit.journal.protocols import RunEntry, Store
 from actorkit.journal.reading.run_search import Condition, attribute_index, search_runs
 from actorkit.journal.records import RunSearch
@@ -13,6 +15,10 @@ from actorkit.workflow.model.state import Phase
 
 FAILING_MAX: Final = 1_000
 _PAGES_MAX: Final = 10
+RETRYING_PHASES: Final = (Phase.RUNNING, Phase.WAITING)
+IS_FAILING: Final = Condition(FAILING, FAILING, lambda run: run.tries > 0 and run.phase in RETRYING_PHASES)
+"""The row is tested too, because a mark stays if the step succeeds on release 0.3.0, after a rollback."""
+_warn_once: Final = cache(warn_not_indexed)
 
 
 async def failing_runs(store: Store, now_us: int) -> list[tuple[int, RunEntry]]:
@@ -21,16 +27,17 @@ async def failing_runs(store: Store, now_us: int) -> list[tuple[int, RunEntry]]:
     A journal without attributes has only the newest open runs checked, and their start stands in for that time.
     """
     until_us = now_us - FAILING_MIN_US
-    search = RunSearch(phases=(Phase.RUNNING, Phase.WAITING), before=(until_us + 1, ""))
+    search = RunSearch(phases=RETRYING_PHASES, before=(until_us + 1, ""))
     if await attribute_index(store) is None:
         newest = await search_runs(store, search, (), limit=FAILING_MAX)
+        if len(newest) == FAILING_MAX:
+            _warn_once(type(store).__name__)
         return [(run.begun_us, run) for run, _ in newest if run.tries]
     found: list[tuple[int, RunEntry]] = []
     for _ in range(_PAGES_MAX):
-        page = await search_runs(store, search, [Condition(FAILING, FAILING)], limit=FAILING_MAX)
+        page = await search_runs(store, search, [IS_FAILING], limit=FAILING_MAX)
         for run, attributes in page:
-            # A node of release 0.3.0 leaves the mark in place when the step succeeds.
-            if int(attributes[FAILING_SINCE]) <= until_us and (run.tries or run.phase == Phase.RUNNING):
+            if int(attributes[FAILING_SINCE]) <= until_us:
                 found.append((int(attributes[FAILING_SINCE]), run))
         if len(page) < FAILING_MAX or len(found) >= FAILING_MAX:
             break

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import warnings
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 
 import msgspec
 
 from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.journal.protocols import RunEntry, Store
-from actorkit.journal.reading.run_search import Condition, search_runs
+from actorkit.journal.reading.run_search import Condition, search_runs, with_attributes
 from actorkit.journal.records import AttributedRun, RunKey, RunSearch
-from actorkit.workflow.model.attributes import FAILING, FORK_OF, PARENT, without_links
-from actorkit.workflow.model.state import Phase
+from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
+from actorkit.workflow.model.state import OPEN_PHASES, Phase
+from actorkit.workflow.storage.failing import IS_FAILING
 
 PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.PAUSED, Phase.DONE, Phase.REFUSED, Phase.STUCK)
 _PAGE_MAX: Final = 1_000
@@ -99,16 +101,14 @@ class RunFilter(msgspec.Struct, frozen=True, kw_only=True):
     def conditions(self) -> list[Condition]:
         """The names and values that the table of attributes must have."""
         pairs = (PARENT, self.parent), (FORK_OF, self.fork_of), *self.attributes.items(), (None, self.attribute_value)
-        if self.is_failing:
-            pairs = *pairs, (FAILING, FAILING)
-        return [Condition(name, value) for name, value in pairs if value is not None]
+        conditions = [Condition(name, value) for name, value in pairs if value is not None]
+        return [*conditions, IS_FAILING] if self.is_failing else conditions
 
 
 class _Cursor(msgspec.Struct, frozen=True, array_like=True):
     phase: str
-    """Empty in a listing that is newest first."""
-    step: Literal[""] | None
-    """``None`` in a listing that is oldest first. Release 0.3.0, which had another order, rejects that."""
+    """Empty, like ``step``, in a listing that is newest first."""
+    step: str
     begun_us: Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
     stream: str
 
@@ -116,7 +116,8 @@ class _Cursor(msgspec.Struct, frozen=True, array_like=True):
 class RunListing:
     """The runs that match a filter. Iterate over all with ``async for``, or fetch one ``page``.
 
-    The order is by start time, so no run is repeated and none that keeps matching is missed while you page.
+    A listing that is newest first has each run once, whatever the runs do while you page. The other order is by phase,
+    then by step, then oldest first. It warns if a run that moves between two pages could be missed or repeated.
     """
 
     def __init__(self, store: Store, wanted: RunFilter, *, newest_first: bool) -> None:
@@ -148,20 +149,46 @@ class RunListing:
         if not 1 <= limit <= _PAGE_MAX:
             raise ValueError(f"A page has 1 to {_PAGE_MAX:,} runs, not {limit}. Use `async for` to get all of them.")
         cursor = None if after is None else self._decode(after)
-        last = None if cursor is None else (cursor.begun_us, cursor.stream)
         # One run more than the page shows whether there is a next page.
         if self._newest_first:
-            runs = await _search(self._store, self._wanted, limit + 1, before=last)
+            before = None if cursor is None else (cursor.begun_us, cursor.stream)
+            runs = await _newest(self._store, self._wanted, limit + 1, before)
         else:
-            runs = await _search(self._store, self._wanted, limit + 1, after=last or (0, ""))
+            runs = await self._by_phase(limit + 1, cursor)
+            has_open = any(phase in OPEN_PHASES for phase in self._phases)
+            can_move = has_open and (len(self._phases) > 1 or self._wanted.step is None)
+            if can_move and cursor is None and len(runs) <= limit:
+                # A run may have moved between the reads of two phases. The order by start time is stable.
+                runs = sorted(await _newest(self._store, self._wanted, 2 * _PAGE_MAX, None), key=_place)[: limit + 1]
+            if can_move and len(runs) > limit and runs[0].entry.phase in OPEN_PHASES:
+                warnings.warn(
+                    f"The runs of {self._wanted.workflow} fill several pages in the order of phase and step, so a run "
+                    "that moves on meanwhile may be missed or repeated. Pass newest_first=True (--since in a command).",
+                    stacklevel=2,
+                )
         following = self._encode(runs[limit - 1].entry) if len(runs) > limit else None
         return RunPage(list(map(_listed, runs[:limit])), following)
 
+    async def _by_phase(self, limit: int, cursor: _Cursor | None) -> list[AttributedRun]:
+        """Read in the order of the table's index. Only the workflow, phases, step and ``started_before`` apply."""
+        wanted, phases, position = self._wanted, self._phases, None
+        assert wanted.workflow is not None
+        if cursor is not None:
+            phases, position = phases[phases.index(cursor.phase) :], (cursor.step, cursor.begun_us, cursor.stream)
+        until_us = None if wanted.started_before is None else _microseconds(wanted.started_before) - 1
+        entries: list[RunEntry] = []
+        for phase in phases:
+            entries += await self._store.read_runs(
+                wanted.workflow, phase, step=wanted.step, until_us=until_us, after=position, limit=limit - len(entries)
+            )
+            if len(entries) == limit:
+                break
+            position = None
+        return await with_attributes(self._store, entries)
+
     def _encode(self, entry: RunEntry) -> str:
-        if self._newest_first:
-            cursor = _Cursor("", "", entry.begun_us, entry.stream)
-        else:
-            cursor = _Cursor(entry.phase, None, entry.begun_us, entry.stream)
+        phase, step = ("", "") if self._newest_first else (entry.phase, entry.step)
+        cursor = _Cursor(phase, step, entry.begun_us, entry.stream)
         return urlsafe_b64encode(msgspec.json.encode(cursor)).decode().rstrip("=")
 
     def _decode(self, after: str) -> _Cursor:
@@ -171,7 +198,6 @@ class RunListing:
             cursor = None
         if (
             cursor is None
-            or (cursor.step is None) == self._newest_first
             or cursor.phase not in ([""] if self._newest_first else self._phases)
             or self._wanted.workflow not in (None, cursor.stream.partition("/")[0])
         ):
@@ -187,19 +213,20 @@ async def newest_runs(store: Store, wanted: RunFilter, *, limit: int, before: Ru
     ``before`` is the start time in microseconds and the name, such as ``order/o-17``, of the previous page's last run.
     Raises ``ConfigurationError`` if the filter has ``conditions``, and the journal keeps no attributes.
     """
-    return list(map(_listed, await _search(store, wanted, limit, before=before)))
+    return list(map(_listed, await _newest(store, wanted, limit, before)))
 
 
-async def _search(
-    store: Store, wanted: RunFilter, limit: int, *, before: RunKey | None = None, after: RunKey | None = None
-) -> list[AttributedRun]:
-    assert after is None or not wanted.conditions, "the index of attributes is read newest first"
+async def _newest(store: Store, wanted: RunFilter, limit: int, before: RunKey | None) -> list[AttributedRun]:
     since_us = 0 if wanted.started_since is None else _microseconds(wanted.started_since)
     end = RunSearch().before if wanted.started_before is None else (_microseconds(wanted.started_before), "")
     search = RunSearch(
-        wanted.workflow, wanted.phases, wanted.step, wanted.id_contains, since_us, min(end, before or end), after
+        wanted.workflow, wanted.phases, wanted.step, wanted.id_contains, since_us, min(end, before or end)
     )
     return await search_runs(store, search, wanted.conditions, limit=limit)
+
+
+def _place(run: AttributedRun) -> tuple[int, str, int, str]:
+    return PHASES.index(run.entry.phase), run.entry.step, run.entry.begun_us, run.entry.stream
 
 
 def _microseconds(time: datetime) -> int:

@@ -232,7 +232,7 @@ class RunTransitions(PersistentActor[S, Any]):
         is_resting = state.phase == Phase.WAITING or (state.phase == Phase.PAUSED and state.pause is None)
         if has_ticket and wakes and is_resting:
             self.emit(Waits(state.waits, False))
-            current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step)))
+            current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step, int(state.failing_us > 0))))
         return has_ticket
 
     def _return_tickets(self, tickets: Iterable[tuple[str, int]], *, may_run: bool = False) -> None:
@@ -278,6 +278,9 @@ class RunTransitions(PersistentActor[S, Any]):
         state, note = self._entity.state, _RUNNING
         if state.phase == Phase.PAUSED:
             note = RunNote(Phase.PAUSED, state.pause is None, state.step, 0, state.why)
+        elif state.failing_us:
+            # A mark counts only beside a failed attempt.
+            note = RunNote(Phase.RUNNING, True, tries=1)
         current_decision().attach(RunRow(note))
 
     def _is_observed(self, observer: str, seed: int) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import (
     Event,
@@ -21,8 +22,9 @@ from actorkit import (
     workflow,
 )
 from actorkit.journal.memory import MemoryJournal
-from actorkit.workflow.storage.failing import failing_runs
+from actorkit.workflow.storage.failing import _warn_once, failing_runs
 from actorkit.workflow.storage.listing import RunFilter, newest_runs
+from actorkit.workflow.storage.transitions import RunTransitions
 from tests.workflow.kit import Approval, reaches
 
 broken = set()
@@ -197,6 +199,61 @@ async def test_a_journal_without_attributes_has_its_newest_open_runs_checked(act
     await system.get(fa_flow, "r").start("plain")
     await asyncio.sleep(70)
     assert list(await failing(system)) == ["fa_flow/r"]
+
+
+async def test_a_check_that_leaves_out_older_runs_is_logged_once(actor_system, monkeypatch):
+    async def has_none(_):
+        return False
+
+    monkeypatch.setattr(MemoryJournal, "has_attribute_table", has_none)
+    monkeypatch.setitem(failing_runs.__globals__, "FAILING_MAX", 2)
+    _warn_once.cache_clear()
+    system = await actor_system()
+    for id in "abc":
+        await system.get(fa_flow, id).start("rare")
+    await asyncio.sleep(70)
+    with capture_logs() as logs:
+        assert len(await failing(system)) == 2
+        await failing(system)
+    (warning,) = logs
+    assert "failing steps" in warning["hint"]
+
+
+@pytest.mark.parametrize("kind", ["plain", "rare"])
+async def test_a_run_stays_reported_while_a_signal_wakes_it(actor_system, kind):
+    system = await actor_system()
+    run = system.get(fa_flow, "r")
+    await run.start(kind)
+    await asyncio.sleep(70)
+    await run.signal("unrelated")
+    for _ in range(10):
+        assert list(await failing(system)) == ["fa_flow/r"]
+        await asyncio.sleep(0.3)
+
+
+@workflow
+async def fa_recovers(run: Run) -> None:
+    await STEPS["plain"]()
+    await fa_sibling()
+    await run.wait(Approval)
+
+
+async def test_a_mark_that_release_0_3_0_has_left_behind_selects_no_run(actor_system, monkeypatch):
+    system = await actor_system()
+    run = system.get(fa_recovers, "r")
+    await run.start()
+    await asyncio.sleep(70)
+    assert len(await marked(system)) == 1
+    monkeypatch.setattr(RunTransitions, "_index", lambda self, failing_us: None)
+    broken.clear()
+    await asyncio.sleep(60)
+    for phase in "running", "waiting":
+        assert [each.phase async for each in system.runs(fa_recovers)] == [phase]
+        assert await marked(system) == []
+        assert await failing(system) == {}
+        await asyncio.sleep(100)
+    await run.terminate()
+    assert await marked(system) == []
 
 
 @step(attempts=1)

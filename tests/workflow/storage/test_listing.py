@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import warnings
+from base64 import urlsafe_b64decode
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -11,8 +13,11 @@ import pytest
 from click.testing import CliRunner
 
 from actorkit import ActorSystem, Rejected, Run, step, workflow
+from actorkit._util.unix_time import to_unix_us
 from actorkit.cli.main import main
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.filterwarnings("ignore:The runs of listed fill several pages")
 
 
 @dataclass
@@ -62,7 +67,7 @@ async def ids(listing):
     return [run.id async for run in listing]
 
 
-async def test_runs_are_listed_oldest_first(system):
+async def test_runs_are_listed_by_phase_step_and_age(system):
     waiting = [run async for run in system.runs(listed, phase="waiting")]
     assert [(run.workflow, run.id, run.phase) for run in waiting] == [
         ("listed", id, "waiting") for id in ("w0", "w1", "w/2 é")
@@ -94,28 +99,48 @@ async def test_a_run_that_ends_between_two_pages_hides_no_other(system):
 
 @workflow(name="listed-moving")
 async def moving(run: Run) -> None:
-    await run.wait(str)
     await run.wait(Approval)
 
 
-@pytest.mark.parametrize("limit", [1, 2, 3])
-async def test_runs_that_change_their_step_and_phase_between_pages_are_listed_once(system, limit):
-    names = [f"m{number}" for number in range(7)]
-    for name in names:
-        await system.get(moving, name).start()
-    pages = [await system.runs(moving).page(limit)]
-    for name in "m0", "m6":
-        await system.get(moving, name).signal("next")
-        await until(lambda name=name: has_id(system.runs(moving, step="signal Approval"), name))
-    for name in "m1", "m5":
-        await system.get(moving, name).terminate()
-    while pages[-1].next is not None:
-        pages.append(await system.runs(moving).page(limit, after=pages[-1].next))
-    assert [run.id for page in pages for run in page.runs] == names
+async def test_a_run_that_ends_while_a_page_is_read_is_listed_once(system, monkeypatch):
+    for id in "m0", "m1", "m2":
+        await system.get(moving, id).start()
+    waiting = system.runs(moving, phase="waiting")
+    await until(lambda: has_ids(waiting, ["m0", "m1", "m2"]))
+    read_runs = type(system.store).read_runs
+
+    async def end_one_meanwhile(store, workflow, phase, **options):
+        if phase == "held":
+            await system.get(moving, "m0").terminate()
+        return await read_runs(store, workflow, phase, **options)
+
+    monkeypatch.setattr(type(system.store), "read_runs", end_one_meanwhile)
+    assert await ids(system.runs(moving)) == ["m1", "m2", "m0"]
 
 
-async def has_id(listing, id):
-    return id in await ids(listing)
+async def has_ids(listing, expected):
+    return await ids(listing) == expected
+
+
+async def test_only_pages_between_which_a_run_can_move_cause_a_warning(system):
+    warnings.simplefilter("error", UserWarning)
+    for filters in {}, {"phase": "waiting"}, {"step": "signal Approval"}:
+        with pytest.warns(UserWarning, match="newest_first"):
+            assert (await system.runs(listed, **filters).page(1)).next
+    for filters in (
+        {"newest_first": True},
+        {"phase": ["done", "refused"]},
+        {"phase": "waiting", "step": "signal Approval"},
+    ):
+        assert (await system.runs(listed, **filters).page(1)).next
+    assert (await system.runs(listed).page()).next is None
+
+
+async def test_a_cursor_has_the_format_of_release_0_3_0(system):
+    waiting = system.runs(listed, phase="waiting", step="signal Approval")
+    first = await waiting.page(1)
+    place = ["waiting", "signal Approval", to_unix_us(first.runs[0].started_at), "listed/w0"]
+    assert json.loads(urlsafe_b64decode(first.next + "==")) == place
 
 
 async def test_a_wrong_filter_or_cursor_is_named(actor_system):
@@ -133,7 +158,7 @@ async def test_a_wrong_filter_or_cursor_is_named(actor_system):
     for listing, after in [
         *((system.runs(listed), after) for after in ("", "x", "é", "W10", cursor[:-3])),
         (system.runs(listed_too), cursor),
-        (system.runs(listed, phase="stuck"), cursor),
+        (system.runs(listed, phase="done"), cursor),
     ]:
         with pytest.raises(ValueError, match=r"after=.*cursor"):
             await listing.page(after=after)
