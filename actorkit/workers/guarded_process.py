@@ -65,12 +65,14 @@ class GuardedProcess:
             theirs.callback(os.close, memory := shared_file())
             self.cells = ProgressCells(memory, launch.setup.slots.slots_per_process)
             ours.callback(self.cells.close)
+            self._busy_since = shared_file()
+            ours.callback(os.close, self._busy_since)
             passed = f"{link},{memory}"
             slot = [sys.executable, *["-O"] * sys.flags.optimize, "-c", _PROGRAM, passed, *launch.path]
             self._guard = subprocess.Popen(  # noqa: S603 - this interpreter, with our own programs
-                [sys.executable, "-I", "-S", _GUARD, str(os.getpid()), passed, *slot],
+                [sys.executable, "-I", "-S", _GUARD, str(os.getpid()), str(self._busy_since), passed, *slot],
                 stdin=lifeline,
-                pass_fds=(link, memory),
+                pass_fds=(link, memory, self._busy_since),
                 cwd=launch.directory,
                 env={**launch.environment, "ACTORKIT_SLOT": str(index)},
                 start_new_session=True,
@@ -84,6 +86,11 @@ class GuardedProcess:
     def pid(self) -> int | None:
         """The id of the slot process and of its group, once the guard has reported it."""
         return int(self._report.split()[0]) if self._report else None
+
+    def set_busy_since(self, ticks: int) -> None:
+        """Tell the guard when the oldest running attempt began. 0 means that none is running."""
+        if not self.is_dying:
+            os.pwrite(self._busy_since, ticks.to_bytes(8), 0)
 
     def send(self, message: Message) -> None:
         if not self.is_dying:

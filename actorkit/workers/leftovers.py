@@ -41,7 +41,7 @@ def has_programs() -> bool:
 
     POSIX cannot list a group. So the process moves to its guard's group for a moment, and sees if its own still exists.
     """
-    if children_of(os.getpid(), os.getppid()) - {os.getpid()}:
+    if children_of(os.getpid(), os.getppid()).keys() - {os.getpid()}:
         return True
     try:
         os.setpgid(0, os.getsid(0))

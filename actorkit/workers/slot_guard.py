@@ -2,9 +2,10 @@
 
 A slot that holds the GIL cannot notice the death of its worker, and a dead slot cannot kill its programs.
 
-The worker runs this file as a script, in a new session: ``slot_guard.py WORKER_PID FD,FD,... PROGRAM ARGUMENT...``.
+The worker runs this file as a script, in a new session: ``slot_guard.py WORKER_PID FD FD,FD,... PROGRAM ARGUMENT...``.
 Standard input is a socket to the worker, which gets two lines: the slot's process id and its exit status. A third
-line means that some program could not be killed.
+line means that some program could not be killed. The first ``FD`` is a file with the time at which the slot's oldest
+running attempt began, in ``ticks``. An older program outside of the slot's group is a daemon, and is left alone.
 """
 
 import ctypes
@@ -29,7 +30,8 @@ def _main() -> None:
     if sys.platform == "linux":
         # A program that has left the slot's process group becomes a child of this process when its parent dies.
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    worker, descriptors, *command = sys.argv[1:]
+    worker, busy_since, descriptors, *command = sys.argv[1:]
+    os.set_inheritable(int(busy_since), False)
     empty_input = (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)
     slot = os.posix_spawn(command[0], command, os.environ, file_actions=[empty_input], setpgroup=0)
     try:
@@ -43,32 +45,43 @@ def _main() -> None:
     finally:
         with suppress(OSError):
             os.killpg(slot, signal.SIGKILL)
-        _kill_orphans()
+        if since := int.from_bytes(os.pread(int(busy_since), 8, 0)):
+            _kill_orphans(slot, since)
         # The slot joins this group for a moment to look for its programs, and may have started one just then.
         os.killpg(os.getpid(), signal.SIGKILL)
 
 
-def children_of(*parents: int) -> set[int]:
-    """Return the ids of the children of these processes. Without Linux's ``/proc``, none is found."""
-    children: set[int] = set()
+def ticks() -> int:
+    """Return the time in the unit of Linux's start times of processes, or 0 on another system."""
+    if sys.platform == "linux":
+        return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
+    return 0
+
+
+def children_of(*parents: int) -> dict[int, int]:
+    """Map the children of these processes to their start times. Without Linux's ``/proc``, none is found."""
+    children: dict[int, int] = {}
     for pid in filter(str.isdecimal, os.listdir("/proc") if sys.platform == "linux" else ()):
         with suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb") as stat:
-            if int(stat.read().rpartition(b")")[2].split()[1]) in parents:
-                children.add(int(pid))
+            fields = stat.read().rpartition(b")")[2].split()
+            if int(fields[1]) in parents:
+                children[int(pid)] = int(fields[19])
     return children
 
 
-def _kill_orphans() -> None:
+def _kill_orphans(slot: int, since: int) -> None:
     """Kill one generation after the other. Only this process reaps its children, so none of their ids is reused."""
     deadline_s = time.monotonic() + _ORPHANS_DYING_MAX_S
-    with suppress(OSError):  # No child is left.
-        while time.monotonic() < deadline_s:
-            if not os.waitpid(-1, os.WNOHANG)[0]:
-                for pid in children_of(os.getpid()):
-                    with suppress(PermissionError):
-                        os.kill(pid, signal.SIGKILL)
-                time.sleep(_POLL_S)
-        _report(0)
+    while time.monotonic() < deadline_s:
+        orphans = [pid for pid, began in children_of(os.getpid()).items() if began >= since or os.getpgid(pid) == slot]
+        if not orphans:
+            return
+        for pid in orphans:
+            with suppress(PermissionError):
+                os.kill(pid, signal.SIGKILL)
+            os.waitpid(pid, os.WNOHANG)
+        time.sleep(_POLL_S)
+    _report(0)
 
 
 def _watch(worker: int, slot: int) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 from actorkit.logs import get_logger
 from actorkit.workers import slot_messages as messages
 from actorkit.workers.guarded_process import GuardedProcess, Launch
+from actorkit.workers.slot_guard import ticks
 from actorkit.workers.slots import AttemptListener
 from actorkit.workflow.attempt.pools import AttemptEnd, RejectedChannel, StepCall
 
@@ -33,6 +34,7 @@ class ProcessAttempt:
         self.rejected: dict[str, RejectedChannel] = {}
         self.cell = 0
         self.progress_number = 0
+        self.began_ticks = 0
         self.unaccepted_s: float | None = 0.0
         """The time for which the process has not accepted the attempt, without the worker's own stalls."""
         self.is_stopped = False
@@ -88,10 +90,15 @@ class SlotProcess:
     def start(self, attempt: ProcessAttempt) -> None:
         self.attempts[attempt.id] = attempt
         attempt.process, attempt.cell = self, self._free_cells.pop()
+        attempt.began_ticks = ticks()
+        self._tell_guard()
         self.child.send(messages.Start(attempt.id, attempt.cell, attempt.call))
         for channel in attempt.rejected.values():
             self.child.send(messages.Reject(attempt.id, channel))
         self._ticker = self._ticker or self._loop.call_later(_TICK_S, self._tick)
+
+    def _tell_guard(self) -> None:
+        self.child.set_busy_since(next((each.began_ticks for each in self.attempts.values()), 0))
 
     def stop(self, attempt: ProcessAttempt) -> None:
         if attempt.id in self.attempts:
@@ -186,6 +193,7 @@ class SlotProcess:
         if attempt.deadline is not None:
             attempt.deadline.cancel()
         del self.attempts[attempt.id]
+        self._tell_guard()
         self._free_cells.append(attempt.cell)
         attempt.listener.ended(end)
 

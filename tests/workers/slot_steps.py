@@ -221,3 +221,10 @@ def slot_starts_a_session(is_orphan: bool, ending: str) -> None:
         os._exit(1)
     while ending == "ignores" or not step_cancelled():
         time.sleep(0.01)
+
+
+@step(on=pool)
+def slot_starts_a_daemon() -> int:
+    leaked.append(subprocess.Popen(["sleep", "60"], start_new_session=True))
+    time.sleep(0.02)  # Start times have a resolution of 10 ms.
+    return leaked[-1].pid

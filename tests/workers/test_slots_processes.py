@@ -261,3 +261,13 @@ async def test_a_program_that_leaves_the_process_group_dies_with_its_step(is_orp
         else:
             assert await attempt.stopped()
         assert are_dead(pids)
+
+
+@pytest.mark.parametrize("later", ["the worker stops", "another step crashes"])
+async def test_the_daemon_of_a_finished_step_outlives_the_slot(later):
+    async with processes() as slots:
+        daemon = await Watched(slots, steps.slot_starts_a_daemon).result()
+        if later == "another step crashes":
+            assert (await Watched(slots, steps.slot_starts_a_session, True, "crash").end).kind == "crashed"
+    assert not are_dead([daemon])
+    os.kill(daemon, signal.SIGKILL)
