@@ -250,6 +250,7 @@ async def assemble(
 
     # 5. Register the entity types, and join the cluster. Shards are acquired from here on.
     region.start()
+    runner.ends.chosen = options.entities
     for cls in options.entities:
         region.register(cls)
     for declared in types:

@@ -15,7 +15,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.signatures import Signature
-from actorkit.workflow.function.variables import attributes
+from actorkit.workflow.function.variables import ATOMS, attributes
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
@@ -119,23 +119,29 @@ class Workflow(Generic[P, R]):
         return f"<workflow {self.name}>"
 
 
-def check_same(kept: Workflow[..., Any], other: Workflow[..., Any]) -> None:
-    """Raise ``DeclarationError`` unless two workflows of one name have the same code and have captured equal values."""
-    if _definition(kept.function) != _definition(other.function):
-        raise DeclarationError(
-            f"Two different workflows are named {kept.name!r}, and a node can run only one of them. Give each its own "
-            "@workflow(name=...), or pass what differs as an argument."
-        )
+def is_same(one: Any, other: Any, depth: int = 3) -> bool | None:
+    """Compare two functions and the values that they have captured. ``None`` means that only objects differ.
 
-
-def _definition(value: Any, depth: int = 3) -> object:
-    value = attributes(value).get("__wrapped__", value)
-    if isinstance(value, FunctionType):
-        cells = [attributes(cell).get("cell_contents") for cell in value.__closure__ or ()]
-        captured = [*cells, *(value.__defaults__ or ())] if depth else []
-        return [value.__code__, *(_definition(each, depth - 1) for each in captured)]
+    Two calls of a factory may each make a client or a cache, which are unequal but serve the same purpose.
+    """
+    one = attributes(one).get("__wrapped__", one)
+    other = attributes(other).get("__wrapped__", other)
+    if one is other:
+        return True
+    if isinstance(one, ATOMS) and isinstance(other, ATOMS):
+        return one == other
+    if isinstance(one, FunctionType) and isinstance(other, FunctionType):
+        if one.__code__ != other.__code__:
+            return False
+        parts = set(map(partial(is_same, depth=depth - 1), _captured(one), _captured(other))) if depth else {True}
+        return False if False in parts else all(parts) or None
     # Each call of a factory makes these anew.
-    return repr(cast("object", value)) if isinstance(value, Workflow | type) else value
+    return (isinstance(one, Workflow | type) and repr(cast("object", one)) == repr(other)) or None
+
+
+def _captured(function: FunctionType) -> list[object]:
+    cells = [attributes(cell).get("cell_contents") for cell in function.__closure__ or ()]
+    return [*cells, *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
 
 
 def name_of(workflow: object) -> str:

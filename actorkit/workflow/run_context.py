@@ -283,7 +283,8 @@ class Run:
 
         Use it in long-lived runs to keep the history short ("continue as new"). Completed steps are not compensated,
         and unconsumed signals carry over. This method does not return: it raises an exception that must reach the
-        workflow function. So call it there, in a `TaskGroup`, or in a task whose result is awaited.
+        workflow function. So call it there, in a `TaskGroup`, or in a task whose result is awaited. Otherwise the run
+        is held.
 
         Args:
             workflow: The workflow that is running.
@@ -291,7 +292,10 @@ class Run:
             **kwargs: The new keyword arguments.
         """
         self._execution.check_place("run.again()")
-        raise Again(workflow.beginning(*args, **kwargs))
+        again = Again(workflow.beginning(*args, **kwargs))
+        loop = self._execution.loop
+        loop.again_us = loop.again_us or loop.now_us
+        raise again
 
     def commit(self) -> None:
         """Mark the point of no return. Completed steps will not be compensated, and the run can no longer be

@@ -29,14 +29,16 @@ async def test_a_retry_that_may_repeat_a_change_of_deps_is_logged(actor_system, 
     assert [each["event"] for each in logs].count("workflow.deps_change_may_repeat") == warnings
 
 
-async def test_a_run_that_waits_for_an_agents_own_limit_is_held_with_the_remedy(actor_system, monkeypatch):
+@pytest.mark.parametrize("timeout_s", [None, 3600])
+async def test_a_run_that_waits_for_an_agents_own_limit_is_held_with_the_remedy(actor_system, monkeypatch, timeout_s):
     async def work() -> None:
         await asyncio.sleep(60)
 
     agent = agent_of(model(("work", {})), tools=[work], max_concurrency=1)
 
     async def body(run):
-        return (await agent.run("hi")).output
+        async with asyncio.timeout(timeout_s):
+            return (await agent.run("hi")).output
 
     monkeypatch.setattr(kit, "body", body)
     system = await actor_system()

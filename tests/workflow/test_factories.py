@@ -1,8 +1,10 @@
 """Workflows and steps that a function declares and returns."""
 
 import gc
+import weakref
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import Run, step, workflow
 from actorkit.errors import DeclarationError
@@ -59,3 +61,33 @@ async def test_two_different_workflows_of_one_name_are_refused(actor_system):
     assert await system.get(greeter("north", "factory-shared"), "1")() == "north"
     with pytest.raises(DeclarationError, match="factory-shared"):
         system.get(greeter("south", "factory-shared"), "2")
+
+
+def with_a_client(name):
+    client, cache = object(), {}
+
+    @workflow(name=name)
+    async def fetch(run: Run) -> bool:
+        return cache.setdefault("client", client) is client
+
+    return fetch
+
+
+async def test_a_factory_may_be_called_for_each_request(actor_system):
+    system = await actor_system()
+    made = weakref.WeakSet()
+    with capture_logs() as logs:
+        for number in range(5):
+            made.add(fetch := with_a_client("factory-per-request"))
+            assert await system.get(fetch, str(number))()
+    assert [each["event"] for each in logs].count("workflow.declared_again") == 1
+    del fetch
+    gc.collect()
+    assert len(made) == 1
+
+
+async def test_another_workflow_may_describe_the_calls_of_the_one_that_the_node_was_given(actor_system):
+    north, south = greeter("north", "factory-chosen"), greeter("south", "factory-chosen")
+    system = await actor_system(north.runs)
+    assert await system.get(north, "1")() == "north"
+    assert await system.get(south, "2")() == "north"

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
-from types import CellType
+from types import CellType, coroutine
 from typing import Any
 
 from actorkit.errors import DeclarationError
@@ -14,8 +14,6 @@ from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.work import FunctionCall, check_limits
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.guards import Guards
-from actorkit.workflow.function.step_inputs import VALUES_MAX
-from actorkit.workflow.function.variables import Snapshot
 
 
 def closure_call(
@@ -50,19 +48,40 @@ async def guarded(
     """Call a closure, and raise ``HoldRun`` if it has changed one of the workflow function's ``variables``."""
     guards = execution.guards = execution.guards or Guards()
     key = object()
-    guards.snapshots[key] = Snapshot(execution.memory, variables, places_max=VALUES_MAX)
     guards.running[key] = variables
     try:
-        result = await function()
+        result = await _resuming(_awaited(function), partial(guards.copy, execution.memory, key))
     except Exception:
-        guards.check(key)
+        guards.check(key, None)
         raise
     else:
-        guards.check(key)
+        guards.check(key, None)
         return result
     finally:
         del guards.running[key]
         guards.snapshots.pop(key, None)
+        if not guards.running:
+            guards.snapshots.clear()
+
+
+async def _awaited(function: Callable[[], Awaitable[Any]]) -> Any:
+    return await function()
+
+
+@coroutine
+def _resuming(work: Coroutine[Any, Any, Any], before: Callable[[], None]) -> Generator[Any, None, Any]:
+    """Await ``work``, and call ``before`` whenever it is about to run."""
+    resume: Callable[[], Any] = partial(work.send, None)
+    while True:
+        before()
+        try:
+            awaited = resume()
+        except StopIteration as stop:
+            return stop.value
+        try:
+            resume = partial(work.send, (yield awaited))
+        except BaseException as error:  # noqa: BLE001 - it is raised in the closure
+            resume = partial(work.throw, error)
 
 
 @lru_cache(maxsize=1024)

@@ -101,6 +101,8 @@ class DeterministicLoop(BareLoop):
         self.now_us = 0
         self.ahead_us = 0
         """How far ``now_us`` is ahead of a wall clock that was set back. New timers are due that much earlier."""
+        self.again_us: int | None = None
+        """The time at which a task first called ``run.again``."""
         self.on_clock: Callable[[], None] = _nothing
         """Called when the workflow function reads the loop's time."""
         self.on_error: Callable[[BaseException], None] = _nothing

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from asyncio import CancelledError
 from collections.abc import Iterator
-from typing import Any, Protocol, TypeAlias, cast
+from typing import Any, Final, Protocol, TypeAlias, cast
 
 import msgspec
 
@@ -15,6 +15,11 @@ from actorkit.workflow.function.compensations import Compensations
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, encode_checked_rejection
 from actorkit.workflow.model.rejections import as_rejection
+
+AGAIN_IS_LOST: Final = (
+    "run.again() was called in a task whose result the workflow function does not await, or its exception was caught. "
+    "Await that task at the place where this run is held, or create it in a TaskGroup."
+)
 
 
 class Returned(msgspec.Struct, frozen=True):
@@ -77,6 +82,9 @@ def function_ended(execution: Execution, main: asyncio.Task[Any]) -> None:
         return
     error = CancelledError() if main.cancelled() else main.exception()
     ending: Ending
+    if error is None and execution.loop.again_us is not None:
+        execution.ending = Failed(RuntimeError(AGAIN_IS_LOST))
+        return
     if error is None:
         ending = Returned(main.result())
     elif all(isinstance(each, Again) for each in leaves(error)):

@@ -7,7 +7,7 @@ own event loop would run its ``finally`` block outside of the run, where a step 
 from __future__ import annotations
 
 import gc
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Any, TypeAlias
 from weakref import ref
 
@@ -40,6 +40,9 @@ class Generators:
     def __bool__(self) -> bool:
         return bool(self._started)
 
+    def __iter__(self) -> Iterator[Any]:
+        return filter(None, [get() for get in self._started.copy().values()])
+
     def started(self, generator: AnyGenerator) -> None:
         """Record a generator at its first iteration. This is the ``firstiter`` hook of ``sys.set_asyncgen_hooks``."""
         if _Collector.note not in gc.callbacks:
@@ -57,5 +60,6 @@ class Generators:
 
     def take_all(self) -> list[AnyGenerator]:
         """Return the generators that still exist, and forget them."""
-        started, self._started = self._started, {}
-        return [generator for get in started.values() if (generator := get()) is not None]
+        alive = list(self)
+        self._started = {}
+        return alive

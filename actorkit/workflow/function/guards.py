@@ -16,7 +16,10 @@ from actorkit.workflow.function.step_inputs import VALUES_MAX
 from actorkit.workflow.function.variables import Memory, Snapshot
 
 _COPIED_MAX: Final = 32
-"""The variables of so many closures, oldest first, are copied again. This bounds the cost of an outcome."""
+"""The variables of so many closures, oldest first, are copied after each outcome. This bounds its cost.
+
+Those of any other closure are copied when it resumes.
+"""
 
 
 class Guards:
@@ -25,19 +28,26 @@ class Guards:
     def __init__(self) -> None:
         self.running: dict[object, Sequence[tuple[str, CellType]]] = {}
         self.snapshots: dict[object, Snapshot] = {}
-        """The copy that each closure is compared with. Those that began before the newest outcome share one."""
+        """The copies since the newest outcome, by closure. That of the oldest closures has the key ``None``."""
         self.agent_steps = 0
         """The number of an agent's open steps that may change its ``deps``. Those changes are stored, and allowed."""
 
     def check(self, *keys: object) -> None:
         """Raise ``HoldRun`` if a variable of these closures has changed."""
-        for snapshot in () if self.agent_steps else {self.snapshots[key] for key in keys if key in self.snapshots}:
+        for snapshot in () if self.agent_steps else filter(None, map(self.snapshots.get, keys)):
             for place, _, _ in snapshot.changes():
                 raise HoldRun(
                     f"A closure has changed the workflow function's variable `{place}`. A replay does not call the "
                     "closure, so the change would be lost. Return the value, and assign it in the workflow function."
                 )
 
+    def copy(self, memory: Memory, key: object) -> None:
+        """Copy those variables of a closure that have no copy yet."""
+        if key not in self.snapshots:
+            copied = self.snapshots[None].places if None in self.snapshots else ()
+            variables = [(name, cell) for name, cell in self.running[key] if id(cell) not in copied]
+            self.snapshots[key] = Snapshot(memory, variables, places_max=VALUES_MAX)
+
     def copy_again(self, memory: Memory) -> None:
-        oldest = dict(islice(self.running.items(), _COPIED_MAX))
-        self.snapshots = dict.fromkeys(oldest, Snapshot(memory, chain(*oldest.values()), places_max=VALUES_MAX))
+        oldest = chain(*islice(self.running.values(), _COPIED_MAX))
+        self.snapshots = {None: Snapshot(memory, oldest, places_max=VALUES_MAX)}

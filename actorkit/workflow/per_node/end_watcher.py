@@ -10,6 +10,7 @@ of the new run, its *replacement*.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -18,11 +19,12 @@ import msgspec
 
 from actorkit.errors import DeclarationError, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
+from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.declaration import Workflow, check_same
+from actorkit.workflow.declaration import Workflow, is_same
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.per_node.answer_watcher import AnswerWatcher
@@ -31,6 +33,8 @@ from actorkit.workflow.replaying.forking import fork
 from actorkit.workflow.replaying.rewinding import rewind
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
+
+_log = get_logger("actorkit.workflow")
 
 _ASK_FIRST_S: Final = 0.25
 _ASK_MAX_S: Final = 5.0
@@ -97,7 +101,9 @@ class EndWatcher(Follower):
         self.pages = streamer.pages
         self._journal = streamer.journal
         self._loop = asyncio.get_running_loop()
-        self._kept: dict[str, Workflow[..., Any]] = {}
+        self.chosen: Collection[type[Any]] = ()
+        """The classes in ``ActorSystem(entities=...)``. Another workflow of the same name only describes the calls."""
+        self._warned: set[str] = set()
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers on this node that wait for a run's end, by the run's stream."""
         self._timers: dict[float, tuple[asyncio.TimerHandle, dict[_Waiter, None]]] = {}
@@ -112,14 +118,23 @@ class EndWatcher(Follower):
         )
 
     def keep(self, workflow: Workflow[..., Any]) -> None:
-        kept = self._kept.get(workflow.name)
-        if kept is None:
-            # If the node has chosen another workflow of this name, this one only describes the calls.
-            with suppress(DeclarationError):
-                self._region.register(workflow.runs)
-                self._kept[workflow.name] = workflow
-        elif kept is not workflow:
-            check_same(kept, workflow)
+        try:
+            self._region.register(workflow.runs)
+        except DeclarationError:
+            kept = self._region.known(workflow.name).cls
+            if kept not in self.chosen:
+                self._compare(getattr(kept, "workflow", None), workflow)
+
+    def _compare(self, kept: Workflow[..., Any] | None, other: Workflow[..., Any]) -> None:
+        remedy = "Give each its own name=..., or pass what differs as an argument."
+        same = kept is not None and is_same(kept.function, other.function)
+        if same is False:
+            raise DeclarationError(
+                f"Two different workflows are named {other.name!r}, and a node can run only one of them. {remedy}"
+            ) from None
+        if same is None and other.name not in self._warned:
+            self._warned.add(other.name)
+            _log.warning("workflow.declared_again", workflow=other.name, action=remedy)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         return self._region.begin(call)

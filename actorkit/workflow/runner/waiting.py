@@ -7,6 +7,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from actorkit.workflow.function.deterministic_loop import NEVER_US
+from actorkit.workflow.function.endings import AGAIN_IS_LOST
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.signals import Signals, waiting_for
 from actorkit.workflow.model.queueing import is_permit
@@ -16,6 +17,8 @@ from actorkit.workflow.runner.pooled_step import ASK_AGAIN_S, PooledStep
 from actorkit.workflow.runner.progress_saver import ProgressFields
 from actorkit.workflow.runner.retry_delays import describe_delays
 
+_AGAIN_MAX_US: Final = 60 * 10**6
+"""How long a workflow function may sleep before it awaits the task that has called ``run.again``."""
 _ASKED_LINGER_S: Final = 1.0
 """A run stays in memory for so long after a request. The next one then shares its commit with its answer."""
 _CHILDREN_MAX: Final = 1_000
@@ -25,6 +28,7 @@ _POLL_MIN_US, _POLL_MAX_US = 600 * 10**6, 86_400 * 10**6
 
 Polling is needed because a node of release 0.1.1 does not wake the parent when a child ends.
 """
+_USE_A_LIMIT: Final = "Replace a lock or semaphore that runs share, such as Agent(max_concurrency=...), with a Limit."
 
 
 class WaitingSteps(NamedTuple):
@@ -80,10 +84,12 @@ def plan_wait(
     for step in steps.delayed:
         timer_us = min(step.due_us, timer_us or NEVER_US)
     why_held = "" if queued else steps.why_exhausted
+    if not (count or steps.delayed or why_held) and _has_lost_again(execution):
+        return Hold(AGAIN_IS_LOST)
     if timer_us is None and not execution.waits and not count and not why_held:
         return Hold(
             "The workflow function waits for something that can never happen. It may await only steps, signals and "
-            "timers. Replace a lock or semaphore that runs share, such as Agent(max_concurrency=...), with a Limit."
+            f"timers. {_USE_A_LIMIT}"
         )
     if timer_us is not None and timer_us - now_us < linger_s * 1e6:
         return Stay(is_awaited=True)
@@ -94,9 +100,31 @@ def plan_wait(
     if count > _CHILDREN_MAX or idle_s < linger_s * lingering:
         # Each wake-up queries all children, so a parent of many children stays in memory for longer.
         return Stay(is_awaited=False)
+    if execution.loop.generators and _waits_for_another_runs_agent(execution):
+        return Hold(f"An agent waits for its limiter, and the run that holds it cannot wake this one. {_USE_A_LIMIT}")
     wake_us = _wake_us(steps, timer_us, now_us, waited_us=now_us - execution.loop.now_us)
     tickets = tuple(filter(None, (step.ticket for step in queued)))
     return Passivate(wake_us, tuple(dict.fromkeys(steps.children)), tickets, why_held)
+
+
+def _has_lost_again(execution: FunctionExecution) -> bool:
+    """Return True if ``run.again`` was called, and the function goes on waiting instead of cleaning up."""
+    loop = execution.loop
+    if loop.again_us is None or execution.winds_up_since is not None:
+        return False
+    pending = [*execution.open.values(), *(timer for _, _, timer in loop.timers if not timer.cancelled())]
+    is_late = (loop.next_timer_us or NEVER_US) - loop.again_us > _AGAIN_MAX_US
+    return is_late and not any(each.in_handler for each in pending)
+
+
+def _waits_for_another_runs_agent(execution: FunctionExecution) -> bool:
+    """Pydantic AI has no hook for this. Its context manager awaits the limiter, and yields while it holds it."""
+    awaited: set[int] = set()
+    held: set[int] = set()
+    for generator in execution.loop.generators:
+        if (frame := generator.ag_frame) and frame.f_globals.get("__name__") == "pydantic_ai.concurrency":
+            (held if generator.ag_await is None else awaited).add(id(frame.f_locals.get("limiter")))
+    return not awaited <= held
 
 
 def plan_pause(

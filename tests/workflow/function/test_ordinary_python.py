@@ -84,6 +84,52 @@ async def test_an_error_of_another_task_goes_before_again(started, error, phase)
     assert "of the task" in (await reaches(await started(body), phase)).why
 
 
+@pytest.mark.parametrize("then", ["waits", "polls", "returns"])
+async def test_again_in_a_task_that_nobody_awaits_holds_the_run(started, then):
+    async def body(run, total):
+        async def restart():
+            await asyncio.sleep(10)
+            run.again(any_run, 1)
+
+        if total:
+            return "restarted"
+        task = asyncio.create_task(restart())
+        if then == "returns":
+            await asyncio.sleep(20)
+        if not deployed["is_broken"]:
+            await task
+        while then == "polls":
+            await asyncio.sleep(100)
+        return await waits(run) if then == "waits" else "not restarted"
+
+    run = await started(body)
+    assert_names((await reaches(run, "held")).why, "run.again", "TaskGroup")
+    deployed["is_broken"] = False
+    await run.resume()
+    await reaches(run, "done")
+    assert await run.result() == "restarted"
+
+
+@pytest.mark.parametrize("delay", ["a step", "a short sleep", "a cleanup"])
+async def test_again_may_reach_the_function_later(started, delay):
+    async def body(run, total):
+        async def restart():
+            run.again(any_run, 1)
+
+        if total:
+            return "restarted"
+        task = asyncio.create_task(restart())
+        await (slow("first", 100) if delay == "a step" else asyncio.sleep(30))
+        try:
+            await task
+        finally:
+            await asyncio.sleep(100 if delay == "a cleanup" else 0)
+
+    run = await started(body)
+    await reaches(run, "done")
+    assert await run.result() == "restarted"
+
+
 def bug():
     if deployed["is_broken"]:
         raise KeyError("typo")
@@ -223,3 +269,21 @@ async def test_the_function_may_collect_the_results_of_many_closures_that_read_t
     run = await started(body)
     await reaches(run, "done")
     assert await run.result() == "50"
+
+
+async def test_the_youngest_closure_of_a_fan_out_is_checked_too(started):
+    async def body(run, _):
+        async def one(number):
+            item = {}
+
+            async def fill():
+                await asyncio.sleep(2 if number == 49 else 10)
+                if number == 49:
+                    item["price"] = 1
+                return len(item)
+
+            await run.step("fill", fill, about=number)
+
+        await asyncio.gather(slow("other", 1), *map(one, range(50)))
+
+    assert_names((await reaches(await started(body), "held")).why, "HoldRun", "`item`")
