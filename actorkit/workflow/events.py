@@ -21,6 +21,8 @@ PIECE_BYTES: Final = 1 << 19
 
 Restarts: TypeAlias = dict[str, tuple[int, bytes]]
 """Maps the stream of a child run to the ``Began.at`` of its void history, and its own encoded ``Restarts``."""
+FOREIGN: Final = (0, b"")
+"""The entry in ``Restarts`` of a child whose effect and compensation belong to another run."""
 
 
 class PendingSignal(msgspec.Struct, frozen=True):

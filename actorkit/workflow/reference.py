@@ -372,7 +372,8 @@ class RunReference(Generic[P, R]):
             step: The first step to run again, named as for `rewind`, or the step at which the run has stopped. The
                 fork copies the outcomes before it, at most 1 MB. By default it copies none.
             force: Fork although this run is still open, may have reversed steps that the fork copies, or has handed
-                them to another fork. Also let later steps use the fork's `run.id` without a check.
+                them to another fork. Also repeat SQL steps and uncompensated steps, and let later steps use the fork's
+                `run.id` without a check.
             idempotency_key: Determines the id if none is given, so a repeated call makes no second fork.
 
         Returns:

@@ -1,9 +1,9 @@
-"""The bytecode shows which awaits are in a ``finally`` block."""
+"""The bytecode shows which awaits are in a ``finally`` block, and which conditions may test a result."""
 
 import types
 from contextlib import asynccontextmanager, suppress
 
-from actorkit.workflow.function.finally_blocks import in_finally
+from actorkit.workflow.function.finally_blocks import _conditions, in_finally
 
 
 def test_only_awaits_in_cleanup_code_count():
@@ -37,3 +37,32 @@ def test_only_awaits_in_cleanup_code_count():
             coroutine.send(None)
     # Entering a block shares its line with leaving it.
     assert [name for name in found if name != "enter"] == ["exit", "finally"]
+
+
+async def _tests_results(run, amount):
+    if not await run.charge():
+        await run.give_back()
+    if (receipt := await run.charge()) is None:
+        return
+    amount = await run.quote(receipt)
+    if amount > 1:
+        await run.give_back()
+
+
+async def _tests_none(run, is_gift):
+    async with run.limit():
+        receipt = await run.charge()
+    if not receipt:
+        raise ValueError(receipt)
+    try:
+        await run.ship(receipt)
+    except OSError:
+        return
+    if is_gift:
+        await run.wrap()
+
+
+def test_only_conditions_that_may_test_a_result_count():
+    assert len(_conditions(_tests_results.__code__, True)) == 3
+    assert _conditions(_tests_none.__code__, True) == []
+    assert len(_conditions(_tests_none.__code__, False)) == 1

@@ -524,7 +524,7 @@ class Model:
             run.seat = original.seat
             run.price = original.price
             run.result = original.result
-            run.pays_again = step == "collect" and original.step == "notify"
+            run.pays_again = step == "collect" and original.step == "notify" and original.style == "except"
             run.shares_seat = original.shares_seat or original.stage == "done" or run.pays_again
 
     def rewind_to(self, run: Run, step: str) -> None:

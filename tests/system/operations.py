@@ -394,12 +394,12 @@ async def toggle_repairs(model: Model, real: Deployment) -> None:
 async def fork(model: Model, real: Deployment, repair: str, id: str, step: str | None) -> None:
     """Forks from the start if the original has not reached the step.
 
-    The copied bill has the original's `run.id`, and the later steps have the fork's. That needs force.
+    A fork from a step needs force: it repeats the bill's SQL step, or copies a bill with the original's `run.id`.
     """
     original = model.journal.runs[f"{app.REPAIR}/{repair}"]
     step = step if step in original.fork_points else None
     for _ in range(2):
-        await real.node.run(app.REPAIR, repair).fork(id, step=step, force=step == "order_spare")
+        await real.node.run(app.REPAIR, repair).fork(id, step=step, force=step is not None)
     model.fork(original.name, id, step)
 
 
@@ -687,6 +687,7 @@ async def _fork(model: Model, real: Deployment, original: Run, id: str, step: st
             raise
     else:
         assert is_possible
+        assert (step, original.step) != ("transfer_out", "notify"), "The fork repeats a committed SQL step."
         model.fork_from(original, id, step)
 
 

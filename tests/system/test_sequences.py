@@ -103,7 +103,7 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
     "a rewind or a fork repeats a SQL step under the right key": [
         op.pay_out("payout-1", 10, "notify fails"), op.rewind_payout("payout-1", 20, "notify fails"),
         op.rewind_payout("payout-1", 10, ""), op.fork_payout("payout-1", "payout-2", "transfer_out", 30),
-        op.fork_payout("payout-2", "payout-3", "notify", 30),
+        op.fork_payout("payout-1", "payout-2", "quote", 30), op.fork_payout("payout-2", "payout-3", "notify", 30),
     ],
     "the seat of a terminated booking has one owner": [
         op.book("undo", "collect fails"), op.give_up("booking-1", "terminate"),

@@ -123,12 +123,14 @@ class Step(Generic[T]):
 
     __slots__ = (
         "asked_at",
+        "branch",
         "committed",
         "compensates",
         "depends_on",
         "digest",
         "earlier_digests",
         "future",
+        "has_undo",
         "in_finally",
         "in_handler",
         "is_command",
@@ -197,7 +199,10 @@ class Step(Generic[T]):
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
         self.in_finally = False
-        """True for a step function in a ``finally`` block without an error, and for a wait in one with an error."""
+        """True for a wait in a ``finally`` block through which an error passes."""
+        self.branch = 0
+        """The result of ``current_branch`` when the step was requested."""
+        self.has_undo = False
         self.objection = ""
         """The reason that the step holds its run instead of starting, if any."""
         self.trace = NO_TRACE

@@ -82,6 +82,9 @@ class Captures:
             is_argument = any(name in each.co_varnames[: each.co_argcount + each.co_kwonlyargcount] for each in helpers)
             for value in attributes(cell).values():
                 is_subject = is_local and (not is_argument or is_constant(value))
+                if "id" in code.co_names and hasattr(class_of(value), "__note_id__"):
+                    # A fork checks the use of ``run.id`` before the closure runs, and a replay never runs it.
+                    value.__note_id__()
                 self._add(value, is_subject=is_subject)
                 if is_subject:
                     self.variables.append((name, cell))

@@ -39,7 +39,7 @@ from actorkit.workflow.function.children import Child
 from actorkit.workflow.function.compensations import Compensation, Compensations
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop, Scheduled, function_loop
 from actorkit.workflow.function.endings import Ending, Failed, function_ended, leaves
-from actorkit.workflow.function.finally_blocks import in_finally
+from actorkit.workflow.function.finally_blocks import current_branch, in_finally
 from actorkit.workflow.function.guards import Guards
 from actorkit.workflow.function.permits import Permits
 from actorkit.workflow.function.step_inputs import Matcher
@@ -517,11 +517,12 @@ class FunctionExecution(Follower):
         if (error := loop.handled_error()) is not None:
             step.in_finally = isinstance(work, Wait) and in_finally()
             self._asked_in_handler(step, error)
-        elif self.outcome_count and isinstance(work, FunctionCall):
-            step.in_finally = in_finally()
+        elif self.outcome_count and self._main is not None:
+            step.branch = current_branch(self.function, self._main.get_coro())
         for check in self.step_checks:
             check(step)
         if self._claim is not None:
+            step.has_undo = True
             self.compensations.begun(self._claim, step)
             self._claim = None
         return step

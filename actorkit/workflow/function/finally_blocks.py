@@ -1,14 +1,23 @@
-"""Tells whether a workflow function is in a ``finally`` block, even if no error passes through it. Does no I/O."""
+"""Tells from the bytecode whether a workflow function is in a ``finally`` block or behind an ``if``. Does no I/O."""
 
 from __future__ import annotations
 
 import dis
 import inspect
+from bisect import bisect
 from collections import Counter
 from functools import lru_cache
+from itertools import pairwise
 from types import CodeType, FrameType
+from typing import Any, Final
+from zlib import crc32
 
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
+from actorkit.workflow.model.outcomes import CLEANUP
+
+_LIBRARIES: Final = ("actorkit.", "anyio.", "asyncio.", "contextlib", "pydantic_")
+_CONSUMING: Final = ("POP_", "STORE_", "RETURN_", "CHECK_E", "WITH_EXCEPT")
+"""The instructions after which a jump no longer tests the values that were loaded before."""
 
 
 def in_finally(frame: FrameType | None = None) -> bool:
@@ -20,6 +29,56 @@ def in_finally(frame: FrameType | None = None) -> bool:
             return True
         frame = frame.f_back
     return False
+
+
+def current_branch(function: object, main: Any) -> int:
+    """Return ``CLEANUP`` as for ``in_finally``, or else a hash of the conditions that precede the current await.
+
+    ``main`` is the coroutine of the workflow ``function``. In another task, the place at which it waits counts too.
+    """
+    frames: list[FrameType] = []
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
+        if not frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
+            frames.append(frame)
+        frame = frame.f_back
+    while getattr(main, "cr_frame", None) and not main.cr_running:
+        if not main.cr_frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
+            frames.append(main.cr_frame)
+        main = main.cr_await
+    branch = 0
+    for each in frames:
+        code = each.f_code
+        if code.co_exceptiontable and (lines := _cleanup_lines(code)) and each.f_lineno in lines:
+            return CLEANUP
+        if count := bisect(_conditions(code, code is getattr(function, "__code__", None)), each.f_lasti):
+            branch += crc32(code.co_name.encode(), count)
+    return branch & 0xFFFF
+
+
+@lru_cache(maxsize=4096)
+def _conditions(code: CodeType, is_workflow: bool) -> list[int]:
+    """Return the offsets of the jumps that may test a step's result, except those that only lead to ``raise``."""
+    instructions = list(dis.get_instructions(code))
+    fixed = set(code.co_varnames[: code.co_argcount + code.co_kwonlyargcount] if is_workflow else ())
+    fixed -= {name for each in instructions if each.opname.startswith("STORE_") for name in each.argrepr.split(", ")}
+    offsets: list[int] = []
+    has_result = is_bare = False
+    for previous, each in pairwise(instructions):
+        name = each.opname
+        if "JUMP" in name and "_IF_" in name:
+            is_bare = has_result
+            if has_result:
+                offsets.append(each.offset)
+        elif name == "RAISE_VARARGS" and is_bare:
+            offsets.pop()
+        if name.startswith(("GET_AWAITABLE", "JUMP", "RAISE", "RETURN")):
+            is_bare = False
+        if "LOAD_FAST" in name or name == "LOAD_DEREF" or (name == "GET_AWAITABLE" and not each.arg):
+            has_result = has_result or each.argrepr not in fixed
+        elif name.startswith(_CONSUMING) and previous.opname != "COPY":
+            has_result = False
+    return offsets
 
 
 @lru_cache(maxsize=4096)

@@ -27,6 +27,8 @@ REWOUND: Final = "rewound"
 
 The outcome holds the history's new random seed.
 """
+CLEANUP: Final = -1
+"""The ``branch`` of a step in an ``except`` or ``finally`` block."""
 FORKED: Final = 1
 """The ``number`` of the ``REWOUND`` outcome that follows the copied outcomes of a fork."""
 GIVEN_MAX_BYTES: Final = CONTENT_MAX_BYTES - 1_000
@@ -77,10 +79,12 @@ class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of failed attempts."""
     compensates: str = ""
     """If this step is part of a compensation, the key of the step that is being compensated."""
-    is_cleanup: bool = False
-    """True if the step was requested in an ``except`` or ``finally`` block. Only forks and rewinds read this."""
+    branch: int = 0
+    """``CLEANUP``, or a hash of the conditions that precede the step in the code. Only forks and rewinds read this."""
     is_sql: bool | None = None
     """True if the step has a transaction in the user's database, or ``None`` if 0.3.0 or earlier has stored it."""
+    has_undo: bool = False
+    """True if the step was given a compensation. Release 0.3.0 does not store this."""
 
     @property
     def is_time(self) -> bool:

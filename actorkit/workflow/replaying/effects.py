@@ -9,7 +9,8 @@ import msgspec
 
 from actorkit.errors import ConfigurationError, StepFailed
 from actorkit.sharding.region import Region
-from actorkit.workflow.model.outcomes import StepOutcome, decode_rejection
+from actorkit.workflow.background_jobs import JOB_PREFIX, JOB_STEPS
+from actorkit.workflow.model.outcomes import CLEANUP, StepOutcome, decode_rejection
 from actorkit.workflow.model.step_names import called, called_stream, is_transaction, stored_label
 
 OF_LIMITS: Final = ("actorkit.limit/", "signal Permit(")
@@ -23,6 +24,14 @@ def is_command(region: Region, outcome: StepOutcome) -> bool:
     except ConfigurationError:
         # This program does not know the class, so the call may have been a command.
         return True
+
+
+def is_sql(outcome: StepOutcome) -> bool | None:
+    """Return True for a SQL step, or ``None`` if release 0.3.0 has stored a step that this program does not know."""
+    if outcome.is_sql is not None or called(outcome) or outcome.request is not None:
+        return bool(outcome.is_sql)
+    steps = JOB_STEPS.get(JOB_PREFIX + outcome.name)
+    return any(each.transaction is not None for each in steps.values()) if steps else None
 
 
 def has_effect(region: Region, outcome: StepOutcome) -> bool:
@@ -56,13 +65,15 @@ def reversals(
     dropped = [each for each in outcomes[keep:] if not each.is_rewind]
     # More steps of the same kind, as in a loop, continue the work.
     labels = set(map(stored_label, outcomes[:keep] + dropped[:1]))
+    branches = {0, *(each.branch for each in outcomes[:keep] + dropped[:1])}
     found: list[str] = []
     has_failed = any(map(is_failure, dropped[:1]))
     for each in dropped[1:]:
         if has_effect(region, each) and not each.compensates and called_stream(each) not in restarted:
             # A step without a duration was abandoned, and so is older than the failure.
             reacts = has_failed and each.took_us is not None if each.rejection else has_failed or not has_succeeded
-            if each.is_cleanup or called_stream(each) in entities or (reacts and stored_label(each) not in labels):
+            is_reaction = (reacts or each.branch not in branches) and stored_label(each) not in labels
+            if is_reaction or each.branch == CLEANUP or called_stream(each) in entities:
                 found.append(each.key)
         has_failed |= is_failure(each)
     return found

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.workflow.attempt.work import ChildWait, FunctionCall, Step, Wait
-from actorkit.workflow.events import Began, Restarts, Segment
+from actorkit.workflow.events import FOREIGN, Began, Restarts, Segment
+from actorkit.workflow.function.deterministic_loop import function_loop
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.attributes import FORK_OF
 from actorkit.workflow.model.beginnings import Beginning
@@ -29,34 +30,42 @@ _log = structlog.get_logger("actorkit.workflow")
 class _ForkRun(Run):
     """The ``Run`` of a fork. It holds a step that has the fork's ``run.id`` if an earlier step had another one."""
 
-    __slots__ = ("_current_id", "_own_id", "_read_ids", "_user")
+    __slots__ = ("_current_id", "_is_just_read", "_is_read", "_own_id", "_user")
 
     def __init__(self, execution: FunctionExecution, first: Segment, version: int, own_id: str) -> None:
         super().__init__(execution, first.id, version, first.seed)
         self._own_id = own_id
-        self._read_ids: set[str] = set()
         self._user = ""
         """The first step that had an earlier id."""
 
-    @property
-    def id(self) -> str:  # type: ignore[misc]
-        self._read_ids.add(self._current_id)
+    @property  # type: ignore[misc]
+    def id(self) -> str:  # pyright: ignore[reportIncompatibleVariableOverride, reportGeneralTypeIssues]
+        if function_loop() is self._execution.loop:
+            self.__note_id__()
         return self._current_id
 
     @id.setter
-    def id(self, id: str) -> None:  # type: ignore[misc]
+    def id(self, id: str) -> None:  # pyright: ignore[reportIncompatibleVariableOverride, reportGeneralTypeIssues]
         self._current_id = id
+        self._is_read = self._is_just_read = False
+
+    def __note_id__(self) -> None:
+        self._is_read = self._is_just_read = True
 
     def __check_id__(self, only_warns: bool, step: Step[Any]) -> None:
         id, started = self._current_id, self._execution.started
-        if id not in self._read_ids or step.name.startswith("actorkit."):
+        pid = getattr(step.work, "pid", None)
+        if not self._is_read or step.name.startswith("actorkit.") or (inputs := _inputs(step, started)) is None:
             return
-        text = ascii(_inputs(step, started))
-        has_id = ascii(id)[1:-1] in text or ascii(id.encode())[2:-1] in text
+        # The first step after a read may have the id in any form, such as a hash, unless the id only names a child.
+        has_id = self._is_just_read and not (pid is not None and id in pid.id)
+        self._is_just_read = False
+        text = ascii(inputs)
+        has_id = has_id or ascii(id)[1:-1] in text or ascii(id.encode())[2:-1] in text
         if id != self._own_id:
             self._user = self._user or (step.key if has_id else "")
             return
-        user, pid = self._user if has_id else "", getattr(step.work, "pid", None)
+        user = self._user if has_id else ""
         if pid is not None and pid not in started:
             namesake = started.get(PersistenceId(pid.type, pid.id.replace(id, self.original_id)))
             user = user if namesake is None else namesake.key
@@ -65,7 +74,7 @@ class _ForkRun(Run):
             _log.warning("workflow.fork_id_changed", run=self._execution.name, step=step.key, copied_step=user)
         elif user:
             step.objection = (
-                f"{step.key} would get the fork's run.id {id!r}, but {user} got the original's. If they belong "
+                f"{step.key} may depend on the fork's run.id {id!r}, and {user} on the original's. If they belong "
                 "together, deploy code that uses run.original_id. Otherwise terminate the fork, and fork it with force."
             )
 
@@ -74,7 +83,7 @@ def _inputs(step: Step[Any], children: Container[PersistenceId]) -> object:
     """Return the step's arguments, and the ids of the entities that it calls. A child's own id is left out."""
     work = step.work
     if isinstance(work, FunctionCall):
-        return work.given and work.given[1]
+        return work.given[1] if work.given else ()
     if not isinstance(work, Call):
         return None if isinstance(work, Wait) or work.pid in children else work.pid.id
     if work.pid in children or any(isinstance(each, Beginning) for each in work.args):
@@ -115,9 +124,16 @@ def _hold_cleanup(step: Step[Any]) -> None:
 
 
 def _restart_child(execution: FunctionExecution, restarts: Restarts, step: Step[Any]) -> None:
-    """Have the wait for a child that failed or was compensated in the original restart that child."""
+    """Have the wait for a void child restart that child, and hold a step whose child is another run's."""
     work = step.work
-    if isinstance(work, ChildWait) and str(work.pid) in restarts and work.pid in execution.started:
+    if not isinstance(work, ChildWait | Call) or str(work.pid) not in restarts:
+        return
+    if restarts[str(work.pid)] == FOREIGN:
+        step.objection = (
+            f"The child {work.pid} has a compensation, and belongs to the fork's original or to another fork, which "
+            "may rely on it or have reversed it. Terminate this fork. Then fork the child's owner, or use force."
+        )
+    elif isinstance(work, ChildWait) and work.pid in execution.started:
         beginning = cast("Call[Any]", execution.started[work.pid].work).args[0]
         step.work = replace(work, has_ended=True, restart=(*restarts[str(work.pid)], beginning))
 

@@ -18,12 +18,13 @@ from msgspec.structs import replace
 
 from actorkit._util.unix_time import from_unix_us
 from actorkit.call_context import capture
+from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, Rejected, RunCancelled
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.sharding.region import Region
 from actorkit.workflow.background_jobs import JOB_PREFIX
-from actorkit.workflow.events import Began, Ended, Paused, Restarts, RunHeld, Segment, Waits
+from actorkit.workflow.events import FOREIGN, Began, Ended, Paused, Restarts, RunHeld, Segment, Waits
 from actorkit.workflow.model.attributes import FORK_OF, without_links
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.causes import trace_of_run
@@ -31,7 +32,7 @@ from actorkit.workflow.model.messages import ForkPlan, HistorySummary
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES, StepOutcome, decode_rejection, encode_outcomes
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.model.step_names import called, called_stream, stored_label
-from actorkit.workflow.replaying.effects import has_effect, is_failure, reversals
+from actorkit.workflow.replaying.effects import has_effect, is_failure, is_sql, reversals
 from actorkit.workflow.replaying.replay import HistoryReader
 from actorkit.workflow.replaying.rewinding import is_step, listed, place_of
 from actorkit.workflow.storage.calls import run_call
@@ -41,6 +42,8 @@ from actorkit.workflow.storage.listing import RunFilter, RunListing
 _PREFIX_MAX_BYTES: Final = 160
 _STARTS: Final = ("start", "start_with", "replace")
 _HEIR_POLLS: Final = 30
+_CHECKS_FORKS: Final = 4
+"""The first protocol version whose nodes record heirs and apply the checks in a plan."""
 
 
 class _Original(HistoryReader):
@@ -68,6 +71,9 @@ class _Original(HistoryReader):
     @property
     def is_terminated(self) -> bool:
         return self.ended is not None and self.ended.terminated
+
+    def has_undo(self, outcome: StepOutcome) -> bool:
+        return outcome.has_undo or outcome.key in self.compensations
 
     def _note(self, event: object) -> None:
         super()._note(event)
@@ -103,7 +109,15 @@ async def fork(
         if (await run_call(region, new, RunEntity.status)).fork_of == str(pid):
             return new
         raise
-    if owner is not None and not status.phase:
+    members = region.services.provided(Cluster).members
+    if older := [str(each.node) for each in members if each.owns and each.protocol < _CHECKS_FORKS]:
+        if not force and (owner is not None or plan.restarts or plan.id_check):
+            raise Rejected(
+                f"Nodes of an earlier release ({listed(older)}) cannot keep a fork of {pid} from misusing the effects "
+                "of its original. Fork it after the upgrade, or use force to fork it as that release does."
+            )
+        plan = replace(plan, restarts={})
+    elif owner is not None and not status.phase:
         handing = run_call(region, owner.pid, RunEntity.hand_over, owner.summary.began_at, str(new), plan)
         handing.trace = capture.trace()
         await handing
@@ -144,10 +158,22 @@ async def _plan(
     if pid.type.startswith(JOB_PREFIX) and not keep:
         arguments = _with_remaining_delay(began, region.services.clock.wall_us())
     restarts = await _restarts(region, original, keep, force=force or step is None)
+    copies_effects = any(has_effect(region, each) for each in outcomes[:keep])
+    shared = _shared_children(original, keep)
+    owner, taken_over = None, None
+    if original.has_failed and (copies_effects or shared):
+        try:
+            owner = await _last_owner(region, journal, original)
+        except Rejected as rejection:
+            taken_over = rejection
+    foreign = [child for child, entry in (began.restarts or {}).items() if entry == FOREIGN]
+    if owner is None:
+        foreign += shared
     beginning = Beginning(began.version, arguments, began.digest)
-    plan = ForkPlan(beginning, began.sent_digest, attributes, context, restarts=restarts)
+    children = restarts if force else restarts | dict.fromkeys(foreign, FOREIGN)
+    plan = ForkPlan(beginning, began.sent_digest, attributes, context, restarts=children)
     if not keep:
-        return plan, None
+        return plan, owner
     # The plan must fit into one message between nodes.
     if len(copy := encode_outcomes(outcomes[:keep])) + len(began.arguments) > GIVEN_MAX_BYTES:
         raise Rejected(
@@ -160,22 +186,20 @@ async def _plan(
             "from an earlier step or the start, or use force."
         )
     await _check_children(region, pid, outcomes, keep)
-    owner = None
-    copies_effects = any(has_effect(region, each) for each in outcomes[:keep])
-    if copies_effects:
-        if (reversing := _reversing(region, original, keep, restarts)) and not force:
+    if copies_effects and not force:
+        if reversing := _reversing(region, original, keep, restarts):
             raise Rejected(
                 f"Run {pid} may have reversed steps that its fork would take as done ({listed(reversing)}). Fork from "
                 "a later step or the start. Use force if you have checked that their effects remain."
             )
-        try:
-            owner = await _last_owner(region, journal, original) if original.has_failed else None
-        except Rejected:
-            if not force:
-                raise
+        if taken_over is not None:
+            raise taken_over
+        if lasting := _lasting(original, keep):
+            raise Rejected(
+                f"A fork of {pid} would repeat SQL steps or steps with a compensation ({listed(lasting)}), whose first "
+                "effects would remain. Fork from a later step, or reverse them and then use force."
+            )
     hands_over = original.is_terminated and owner is not None and not compensated
-    if hands_over and not force:
-        _check_left_behind(original, keep)
     commit = original.committed_after
     plan = replace(
         plan,
@@ -183,7 +207,7 @@ async def _plan(
         outcomes=copy,
         rules=summary.rules,
         committed_after=commit if commit is not None and 0 <= commit <= keep else None,
-        id_check="" if force else "hold" if original.has_failed else "warn",
+        id_check="" if force or not copies_effects else "hold" if original.has_failed else "warn",
         shares_steps=copies_effects and not force and _has_built_on(region, original, keep),
     )
     return plan, owner
@@ -201,15 +225,22 @@ def _has_built_on(region: Region, original: _Original, keep: int) -> bool:
     return any(has_effect(region, each) for each in repeated)
 
 
-def _check_left_behind(original: _Original, keep: int) -> None:
-    """Raise ``Rejected`` if the fork would take over the compensations of only some finished steps."""
-    compensated = {each.compensates for each in original.steps}
-    finished = [each.key for each in original.steps[keep:] if not each.rejection and each.key not in compensated]
-    if left := [key for key in finished if original.compensations.get(key)]:
-        raise Rejected(
-            f"Run {original.pid} has finished steps that nobody would compensate ({listed(left)}), although its fork "
-            "could compensate the earlier ones. Fork from a later step, or reverse them and then use force."
-        )
+def _lasting(original: _Original, keep: int) -> list[str]:
+    """Return the later steps whose effect is known to remain."""
+    void = {each.compensates for each in original.steps}
+    failed = {each.name for each in original.steps if is_failure(each)}
+    stands = (each for each in original.steps[keep:] if not each.rejection and each.key not in void)
+    known = (each for each in stands if original.has_undo(each) or is_sql(each))
+    return [each.key for each in known if f"{called_stream(each)} ends" not in failed and not each.compensates]
+
+
+def _shared_children(original: _Original, keep: int) -> list[str]:
+    """Return the later children that have a compensation, and that a fork may start under the same id."""
+    starts = (each for each in original.steps[keep:] if _is_start(each) and original.has_undo(each))
+    id = original.pid.id
+    # Only a fork from the start never sees the original's id, unless the arguments have it.
+    is_id_new = not keep and id not in str(msgspec.msgpack.decode(original.began.arguments))
+    return [child for child in map(called_stream, starts) if not (is_id_new and id in child.partition("/")[2])]
 
 
 def _with_remaining_delay(began: Began, now_us: int) -> bytes:

@@ -10,13 +10,12 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.persistence.stream_starts import DELETED
 from actorkit.sharding.region import Region
-from actorkit.workflow.background_jobs import JOB_PREFIX, JOB_STEPS
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.model.answers import REQUEST
-from actorkit.workflow.model.outcomes import StepOutcome
+from actorkit.workflow.model.outcomes import CLEANUP, StepOutcome
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.model.step_names import called, called_stream, stored_label
-from actorkit.workflow.replaying.effects import OF_LIMITS, has_effect, is_command
+from actorkit.workflow.replaying.effects import OF_LIMITS, has_effect, is_command, is_sql
 from actorkit.workflow.replaying.replay import HistoryReader
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
@@ -58,7 +57,7 @@ async def rewind(
             "effects would remain. Rewind to a later step, or use force."
         )
     kept = {each.key for each in outcomes[:keep] if has_effect(region, each)}
-    cleanups = [each for each in dropped[1:] if each.is_cleanup or each.compensates in kept]
+    cleanups = [each for each in dropped[1:] if each.branch == CLEANUP or each.compensates in kept]
     reversing = [each.key for each in cleanups if has_effect(region, each)]
     if kept and reversing and not force:
         raise Rejected(
@@ -115,13 +114,8 @@ def place_of(step: str, outcomes: list[StepOutcome]) -> int:
 
 
 def _is_lasting(region: Region, outcome: StepOutcome) -> bool:
-    """Return True for an entity command, and for a SQL step that has committed."""
-    is_sql = outcome.is_sql
-    if is_sql is None and not called(outcome) and outcome.request is None:
-        # A step that this program does not know may have had a transaction.
-        steps = JOB_STEPS.get(JOB_PREFIX + outcome.name)
-        is_sql = not steps or any(each.transaction is not None for each in steps.values())
-    return is_command(region, outcome) or bool(is_sql and has_effect(region, outcome))
+    """Return True for an entity command, and for a committed step that is or may be a SQL step."""
+    return is_command(region, outcome) or (is_sql(outcome) is not False and has_effect(region, outcome))
 
 
 async def _check_removals(region: Region, dropped: list[StepOutcome]) -> None:

@@ -21,7 +21,7 @@ from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.failures import EXHAUSTED, FAILING_MIN_US
 from actorkit.workflow.model.identity import step_key
 from actorkit.workflow.model.messages import Activity
-from actorkit.workflow.model.outcomes import StepOutcome, rejection_as_stored
+from actorkit.workflow.model.outcomes import CLEANUP, StepOutcome, rejection_as_stored
 from actorkit.workflow.model.texts import storable
 from actorkit.workflow.output import Channels
 from actorkit.workflow.per_node.services import RunServices
@@ -572,8 +572,9 @@ class StepDispatcher:
                 took_us,
                 pending.failed,
                 step.compensates,
-                step.in_handler or step.in_finally,
+                CLEANUP if step.in_handler else step.branch,
                 isinstance(step.work, FunctionCall) and step.work.transaction is not None,
+                step.has_undo,
             )
         )
 

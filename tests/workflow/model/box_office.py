@@ -14,7 +14,10 @@ from hypothesis import strategies as st
 from actorkit import Rejected, Run, StepFailed, step, workflow
 from tests.workflow.kit import restarted
 
-STYLES = ("undo", "undo by result", "except", "except with run.id", "finally", "if", "child", "shared child")
+STYLES = (
+    *("undo", "undo by result", "refund", "child", "shared child"),
+    *("except", "except with run.id", "finally", "if", "if by result"),
+)
 """The ways in which an order gives its seats back."""
 
 
@@ -46,16 +49,23 @@ async def give_back(name: str) -> None:
 
 
 @step(name="office-charge", attempts=1)
-async def charge() -> bool:
+async def charge(raises: bool = True) -> bool:
     await asyncio.sleep(1)
     while ledger.bank == "stalls":
         await asyncio.sleep(5)
     if ledger.bank == "down":
         raise OSError("the bank is down")
     if ledger.bank == "declines":
-        raise Rejected("declined")
+        if raises:
+            raise Rejected("declined")
+        return False
     ledger.charges += 1
     return True
+
+
+@step(name="office-refund")
+async def refund(is_paid: bool) -> None:
+    ledger.charges -= is_paid
 
 
 @workflow(name="office-order", keep=timedelta(hours=1))
@@ -63,6 +73,10 @@ async def order(run: Run, style: str) -> None:
     name = run.id
     if style == "undo":
         await run.do(hold(name), undo=give_back(name))
+    elif style == "refund":
+        await run.do(hold(name), undo=give_back)
+        await run.do(charge(), undo=refund)
+        return
     elif style == "undo by result":
         await run.do(hold(name), undo=give_back)
     elif style == "child":
@@ -84,6 +98,9 @@ async def _order_without_undo(run, style):
         finally:
             if not is_paid:
                 await give_back(name)
+    elif style == "if by result":
+        if not await charge(raises=False):
+            await give_back(name)
     elif style == "if":
         with suppress(Rejected, StepFailed):
             is_paid = await charge()
@@ -121,7 +138,7 @@ async def faults_after(actor_system, style, first_bank, script):
             system = await restarted(actor_system, system, down_s=7 * 86_400 * (kind == "expire"))
         else:
             with suppress(Rejected):
-                await _act(system.get(order, ids[which % len(ids)]), kind, number, ids)
+                await _act(system.get(order, ids[which % len(ids)]), kind, number, ids, style)
         await asyncio.sleep(10)
         # No action here takes new seats, so there are those of one order at most.
         if ledger.charges > len(ledger.holds) or len(ledger.holds) > 1:
@@ -130,13 +147,13 @@ async def faults_after(actor_system, style, first_bank, script):
     return ledger.faults
 
 
-async def _act(run, kind, number, ids):
+async def _act(run, kind, number, ids, style):
     if kind == "rewind":
         await run.rewind("office-charge")
     elif not kind.startswith("fork"):
         await getattr(run, kind)()
-    elif (await run.status()).phase != "done" or not ledger.charges:
-        # To fork a run from a charge that has succeeded is to ask for a second one.
+    elif style == "refund" or (await run.status()).phase != "done" or not ledger.charges:
+        # To fork a run from a successful charge without a compensation is to ask for a second one.
         new = [f"order-{number}{letter}" for letter in ("ab" if kind == "fork twice" else "a")]
         forks = await asyncio.gather(*(run.fork(id, step="office-charge") for id in new), return_exceptions=True)
         for id, fork in zip(new, forks, strict=True):

@@ -48,6 +48,8 @@ async def _any_owner(_region, _journal, _original):
     [
         ("_last_owner", _any_owner, "except", "stalls", [("fork", 0, "declines"), ("fork", 0, "up")]),
         ("reversals", lambda *_, **__: [], "except", "down", [("fork", 0, "up")]),
+        ("reversals", lambda *_, **__: [], "if by result", "declines", [("fork", 0, "up")]),
+        ("_lasting", lambda *_: [], "refund", "up", [("fork", 0, "up")]),
         ("_compensated", lambda *_: [], "undo", "declines", [("fork", 0, "up")]),
     ],
 )

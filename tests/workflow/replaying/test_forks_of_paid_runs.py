@@ -1,6 +1,7 @@
 """A fork does not give back the seats that another run's payment stands for."""
 
 import asyncio
+from hashlib import sha256
 
 import pytest
 
@@ -78,11 +79,169 @@ async def test_force_lets_the_fork_of_a_successful_run_handle_an_error(actor_sys
     assert effects == ["seats", "charged", "not seats"]
 
 
-async def test_such_a_fork_still_compensates_its_own_steps(actor_system):
+async def test_a_forced_second_charge_is_all_that_the_fork_compensates(actor_system):
     run = await paid(await actor_system(), "undo", "done")
     bank["declines"] = False
-    fork = await run.fork(step="paid-charge")
+    with pytest.raises(Rejected, match=r"repeat.*paid-charge#1"):
+        await run.fork(step="paid-charge")
+    fork = await run.fork(step="paid-charge", force=True)
     await reaches(fork, "waiting")
     await fork.cancel()
     await reaches(fork, "refused")
     assert effects == ["seats", "charged", "charged", "not charged"]
+
+
+@workflow(name="paid-quick")
+async def quick(run: Run) -> None:
+    await act("seats")
+    await act("price")
+    await run.do(charge(), undo=take_back("charged"))
+    run.commit()
+
+
+async def test_a_compensation_counts_although_it_was_never_stored_as_pending(actor_system):
+    run = (await actor_system()).get(quick, "order-1")
+    await run()
+    with pytest.raises(Rejected, match=r"repeat.*paid-charge#1"):
+        await run.fork(step="act")
+    await (await run.fork()).result()
+    assert effects == ["seats", "price", "charged"] * 2
+
+
+@step(name="paid-ask")
+async def ask_bank() -> str:
+    return "declined" if bank["declines"] else "paid"
+
+
+async def _give_back():
+    await take_back("seats")
+
+
+async def _by_if(run):
+    if await ask_bank() == "declined":
+        await asyncio.sleep(1)
+        await _give_back()
+
+
+async def _by_return(run):
+    if await ask_bank() == "paid":
+        return
+    await take_back("seats")
+
+
+async def _in_task(run):
+    if await ask_bank() == "declined":
+        await asyncio.gather(_give_back())
+
+
+async def _by_child(run):
+    if await ask_bank() == "declined":
+        await run.get(take_back, run.id)("seats")
+
+
+async def _guarded(run):
+    if not await ask_bank():
+        raise Rejected("no answer")
+    await take_back("reminder")
+
+
+async def _after_handler(run):
+    try:
+        await ask_bank()
+    except Rejected:
+        return
+    await take_back("reminder")
+
+
+_ENDS = {each.__name__: each for each in (_by_if, _by_return, _in_task, _by_child, _guarded, _after_handler)}
+
+
+@workflow(name="paid-branching")
+async def branching(run: Run, end: str) -> None:
+    await act("seats")
+    if end:
+        await _ENDS[end](run)
+
+
+@pytest.mark.parametrize("end", ["_by_if", "_by_return", "_in_task", "_by_child"])
+async def test_a_step_behind_a_condition_may_have_reversed_a_copied_one(actor_system, end):
+    run = (await actor_system(take_back.job.runs)).get(branching, "order-1")
+    bank["declines"] = True
+    await run(end)
+    with pytest.raises(Rejected, match=r"reversed.*take_back"):
+        await run.fork(step="paid-ask")
+
+
+@pytest.mark.parametrize("end", ["_guarded", "_after_handler"])
+async def test_a_step_that_every_successful_run_takes_is_no_reversal(actor_system, end):
+    run = (await actor_system()).get(branching, "order-1")
+    await run(end)
+    await (await run.fork(step="paid-ask")).result()
+    assert effects == ["seats", "not reminder", "not reminder"]
+
+
+@workflow(name="paid-hidden-id")
+async def hidden_id(run: Run, how: str) -> None:
+    async def use(function):
+        if how == "hash":
+            await function(sha256(run.id.encode()).hexdigest())
+        elif how == "variable":
+            name = run.id
+            await run.step(function.name, lambda: function.declared(name))
+        else:
+            await run.step(function.name, lambda: function.declared(run.id))
+
+    await use(act)
+    await run.wait(Approval)
+    await use(take_back)
+
+
+@pytest.mark.parametrize("how", ["hash", "variable", "attribute"])
+async def test_a_hashed_or_captured_id_holds_the_fork(actor_system, how):
+    run = (await actor_system()).get(hidden_id, "order-1")
+    await run.start(how)
+    await reaches(run, "waiting")
+    await run.terminate()
+    fork = await run.fork("order-2", step="signal Approval")
+    await fork.signal(Approval())
+    assert "run.original_id" in (await reaches(fork, "held")).why
+    assert len(effects) == 1
+
+
+@workflow(name="paid-sharing")
+async def sharing(run: Run, child: str) -> None:
+    await run.do(run.get(act, child or f"{run.id}-seats")("seats"), undo=take_back)
+    await run.wait(Approval)
+    await charge()
+
+
+async def decided(run, *, declines):
+    bank["declines"] = declines
+    await run.signal(Approval())
+    await asyncio.sleep(20)
+    return await run.status()
+
+
+@pytest.mark.parametrize("child", ["seats", "order-1"])
+async def test_only_one_fork_from_the_start_gets_a_shared_child(actor_system, child):
+    run = (await actor_system()).get(sharing, "order-1")
+    await run.start(child)
+    await reaches(run, "waiting")
+    await run.terminate()
+    first = await run.fork()
+    assert (await decided(first, declines=True)).phase == "refused"
+    for _ in range(2):
+        run = await run.fork()
+        assert f"job.act/{child}" in (await decided(run, declines=False)).why
+        await run.terminate()
+    assert (await decided(await first.fork(), declines=False)).phase == "done"
+    assert effects == ["seats", "not seats", "seats", "charged"]
+
+
+@pytest.mark.parametrize(("child", "phase"), [("seats", "held"), ("", "refused")])
+async def test_a_fork_never_compensates_the_child_of_a_successful_run(actor_system, child, phase):
+    run = (await actor_system()).get(sharing, "order-1")
+    await run.start(child)
+    await decided(run, declines=False)
+    assert (await decided(await run.fork("order-2"), declines=True)).phase == phase
+    assert effects.count("seats") - effects.count("not seats") == 1
