@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import timedelta
 from functools import partial
 from inspect import Parameter
@@ -23,9 +23,10 @@ from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
+from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.follower import Follower
-from actorkit.workflow.model.queueing import check_turn
-from actorkit.workflow.reference import RunReference
+from actorkit.workflow.model.queueing import check_turn, with_job_turn
+from actorkit.workflow.reference import RunCommand, RunReference
 from actorkit.workflow.run_context import Run
 
 P = ParamSpec("P")
@@ -113,9 +114,11 @@ def delay_in_seconds(step: str, delay: object) -> float:
 class JobWithOptions(Generic[P, R]):
     """A job with a key, a priority or a delay. Pass it to `get`."""
 
-    def __init__(self, workflow: Workflow[P, R], options: JobOptions) -> None:
+    def __init__(self, workflow: Workflow[P, R], options: JobOptions, given: Sequence[str] = ()) -> None:
         self._workflow: Workflow[..., R] = workflow
         self._options = options
+        self._resets = {name: getattr(_DEFAULTS, name) for name in given if not getattr(options, name)}
+        """The options that are given with their default. Only ``replace`` stores those, as it keeps the others."""
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
@@ -123,7 +126,22 @@ class JobWithOptions(Generic[P, R]):
         beginning: Callable[..., Any] = partial(workflow.beginning, **self._options._asdict())
         if isinstance(target, Follower):
             target.keep(workflow)
-        return RunReference(target, PersistenceId.checked(workflow.name, id), beginning, workflow.signature.reply)
+        pid = PersistenceId.checked(workflow.name, id)
+        reference = _JobReference[P, R](target, pid, beginning, workflow.signature.reply)
+        reference.resets = self._resets
+        return reference
+
+
+class _JobReference(RunReference[P, R]):
+    __slots__ = ("resets",)
+    resets: dict[str, object]
+
+    @property
+    def replace(self) -> RunCommand[P]:
+        def beginning(*args: P.args, **kwargs: P.kwargs) -> Beginning:
+            return with_job_turn(self._beginning(*args, **kwargs), msgspec.msgpack.encode(self.resets))
+
+        return RunReference[P, R](self._target, self._pid, beginning, self._reply).replace
 
 
 class _Job(Workflow[..., Any]):

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from copy import copy
 from datetime import timedelta
 from functools import partial, update_wrapper
 from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, cast, overload, runtime_checkable
+
+import msgspec
 
 from actorkit._util.introspection import signature_of, visible_names
 from actorkit.errors import DeclarationError
@@ -36,6 +38,7 @@ from actorkit.workflow.reference import RunReference
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_UNSET: Final[Any] = msgspec.UNSET
 _DECLARING_JOB: Final = threading.RLock()
 """The threads that share a ``Client`` may use a job for the first time at once."""
 
@@ -152,11 +155,11 @@ class StepFunction(Generic[P, R]):
         """
         return self.options().delayed(delay)
 
-    def options(self, *, key: str = "", priority: int = 0) -> StepWithOptions[P, R]:
+    def options(self, *, key: str = _UNSET, priority: int = _UNSET) -> StepWithOptions[P, R]:
         """Return this step with a key and a priority for its pool: `await transcode.options(key=customer)(source)`.
 
         They are not part of a workflow's history, and have no effect on a step without `on=`. For a background job,
-        pass the result to `get`.
+        pass the result to `get`. The defaults are `""` and 0, except that `replace` keeps an option that you omit.
 
         Args:
             key: The tenant, user or resource, in up to 256 characters. Keys take turns.
@@ -166,8 +169,11 @@ class StepFunction(Generic[P, R]):
             TypeError: `key` is not a `str`, or `priority` is not an `int`.
             ValueError: `key` or `priority` is out of range.
         """
+        given = [name for name, each in (("job_key", key), ("job_priority", priority)) if each is not _UNSET]
+        key = "" if key is _UNSET else key
+        priority = 0 if priority is _UNSET else priority
         check_turn(f"step {self.name!r}", key, priority)
-        return StepWithOptions(self, str.__str__(key), int(priority))
+        return StepWithOptions(self, str.__str__(key), int(priority), given)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         return tracked(self.name, self._call(*args, **kwargs))
@@ -280,8 +286,9 @@ class StepFunction(Generic[P, R]):
 class StepWithOptions(Generic[P, R]):
     """A step with a key and a priority, as `StepFunction.options` returns it."""
 
-    def __init__(self, step: StepFunction[P, R], key: str, priority: int) -> None:
+    def __init__(self, step: StepFunction[P, R], key: str, priority: int, given: Sequence[str] = ()) -> None:
         self._step = step
+        self._given = given
         self._key = key
         self._priority = priority
         self.__name__ = step.declared.__name__
@@ -289,12 +296,12 @@ class StepWithOptions(Generic[P, R]):
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
-        return JobWithOptions(self._step.job, JobOptions(self._key, self._priority)).reference(target, id)
+        return JobWithOptions(self._step.job, JobOptions(self._key, self._priority), self._given).reference(target, id)
 
     def delayed(self, delay: timedelta) -> JobWithOptions[P, R]:
         """Return a job with this key and priority that waits for `delay`, as `StepFunction.delayed` does."""
         options = JobOptions(self._key, self._priority, delay_in_seconds(self._step.name, delay))
-        return JobWithOptions(self._step.job, options)
+        return JobWithOptions(self._step.job, options, self._given)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         return tracked(self._step.name, self._call(*args, **kwargs))

@@ -4,14 +4,18 @@ import asyncio
 from contextlib import suppress
 from datetime import timedelta
 
+import msgspec
 import pytest
 
-from actorkit import Limit, Rule, Run, SystemSettings, Worker, Workers, step, workflow
+from actorkit import HoldRun, Limit, Rule, Run, SystemSettings, Worker, Workers, step, workflow
 from actorkit.cluster.cluster import Cluster
 from actorkit.limits import entity as limits
 from actorkit.limits import read_limit
 from actorkit.workers import read_pool
+from actorkit.workflow.model.beginnings import earlier_beginnings
+from actorkit.workflow.model.queueing import with_job_turn
 from actorkit.workflow.per_node import pauses
+from actorkit.workflow.storage.stored_state import stored_state
 from tests.workflow.kit import assert_names, effects, no_effects, reaches, restarted, settings  # noqa: F401
 
 mail = Workers("owned-mail", total=Rule(per_second=0.2))
@@ -230,6 +234,65 @@ async def test_jobs_that_start_during_a_pause_keep_their_order_and_leave_when_th
     assert effects == list("ecba")
 
 
+async def test_jobs_whose_delay_ends_during_a_pause_queue_in_that_order(actor_system):
+    system = await actor_system()
+    async with Worker(system, {serial.name: 2}):
+        for id, delay_s in (("b", 300), ("d", 100), ("cancelled", 50)):
+            await system.get(push.delayed(timedelta(seconds=delay_s)), id).start(id)
+        await system.pause(push.job)
+        for id, delay_s in (("a", 400), ("c", 200), ("e", 1)):
+            await system.get(push.delayed(timedelta(seconds=delay_s)), id).start(id)
+        await system.get(push, "cancelled").cancel()
+        await asyncio.sleep(500)
+        assert effects == []
+        assert (await system.get(push, "cancelled").status()).phase == "paused"
+        await system.resume(push.job)
+        await asyncio.sleep(100)
+    assert effects == list("edcba")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_runs_that_are_paused_one_by_one_keep_their_places_in_a_limit(actor_system, monkeypatch, restarts):
+    monkeypatch.setattr(limits, "_CHECKPOINT_EVENTS", -100)
+    system = await actor_system()
+    await system.get(locked, "holder").start(100)
+    for id in "edcba":
+        await system.get(locked, id).start(1)
+    await asyncio.sleep(10)
+    for id in "dba":
+        await system.get(locked, id).pause()
+        await reaches(system.get(locked, id), "paused")
+    await asyncio.sleep(1)
+    assert (await read_limit(system.store, lock.name)).waiting == 2
+    if restarts:
+        system = await restarted(actor_system, system)
+    for id in "abd":
+        await system.get(locked, id).resume()
+        await asyncio.sleep(1)
+    await asyncio.sleep(200)
+    assert [each for each in effects if len(each) == 1] == list("edcba")
+    assert not (await stored_state(system.store, limits.LimitEntity, f"actorkit.limit/{lock.name}")).kept_places
+
+
+async def test_a_permit_that_crosses_the_pause_is_given_back(actor_system, monkeypatch):
+    system = await actor_system()
+    await system.get(locked, "holder").start(20)
+    await system.get(update, "u").start("limit")
+    await asyncio.sleep(1)
+    await system.pause(update)
+    await reaches(system.get(update, "u"), "paused")
+    with monkeypatch.context() as patch:
+        patch.setattr(limits.Turns, "fits", lambda *_: False)
+        patch.setattr(limits.Turns, "_admits", lambda *_: True)
+        await system.get(locked, "holder").result()
+        await asyncio.sleep(1)
+    async with asyncio.timeout(5):
+        await system.get(locked, "other")(0)
+    assert "u" not in effects
+    await system.resume(update)
+    await system.get(update, "u").result()
+
+
 async def test_a_placement_that_crosses_the_pause_returns_to_its_place(actor_system, monkeypatch):
     system = await actor_system()
     async with Worker(system, {serial.name: 2}):
@@ -300,6 +363,35 @@ async def test_a_terminated_run_keeps_its_permit_until_its_step_has_stopped(acto
         assert effects == ["a", "a stopped", "b"]
 
 
+@workflow(name="owned-buggy")
+async def buggy(run: Run) -> None:
+    async with lock(run):
+        await local("first")
+        pushing = asyncio.ensure_future(push("a", 1000))
+        await breaks()
+        await pushing
+
+
+@step(name="owned-breaks")
+async def breaks() -> None:
+    await asyncio.sleep(5)
+    raise HoldRun("broken")
+
+
+@pytest.mark.parametrize("action", ["terminate", "rewind"])
+async def test_a_run_that_is_held_for_long_keeps_its_permit_until_its_step_has_stopped(actor_system, action):
+    system = await actor_system()
+    async with Worker(system, {serial.name: 2}):
+        run = system.get(buggy, "a")
+        await run.start()
+        await reaches(run, "held")
+        await system.get(locked, "b").start(100)
+        await asyncio.sleep(120)
+        await (run.terminate() if action == "terminate" else run.rewind(local.name, force=True))
+        await asyncio.sleep(3)
+        assert effects == ["first", "a", "a stopped", "b"]
+
+
 async def test_the_permit_of_a_terminated_run_does_not_outlast_its_node(actor_system):
     system = await actor_system(settings=settings(stop_timeout_s=0))
     await system.get(locked, "a").start(1000)
@@ -312,8 +404,14 @@ async def test_the_permit_of_a_terminated_run_does_not_outlast_its_node(actor_sy
 
 @pytest.mark.parametrize(
     ("again", "expected"),
-    [(push, ("acme", 3)), (push.options(priority=5), ("acme", 5)), (push.options(key="other"), ("other", 3))],
-    ids=["no options", "a priority", "a key"],
+    [
+        (push, ("acme", 3)),
+        (push.options(priority=5), ("acme", 5)),
+        (push.options(key="other"), ("other", 3)),
+        (push.options(priority=0), ("acme", 0)),
+        (push.options(key="", priority=1).delayed(timedelta()), ("", 1)),
+    ],
+    ids=["no options", "a priority", "a key", "the default priority", "the default key"],
 )
 @pytest.mark.parametrize("has_ended", [False, True])
 async def test_a_job_that_runs_again_keeps_its_key_and_priority(actor_system, again, expected, has_ended):
@@ -327,3 +425,11 @@ async def test_a_job_that_runs_again_keeps_its_key_and_priority(actor_system, ag
     await asyncio.sleep(1)
     assert [(each.key, each.priority) for each in (await read_pool(system.store, serial.name)).queue] == [expected]
     assert not await system.get(push, "j").start("second")
+
+
+def test_a_replace_that_resets_an_option_repeats_that_of_an_earlier_release():
+    """Release 0.3.0 left out an option that had its default. Its histories and keys must still match."""
+    earlier = push.job.beginning("a", job_key="acme")
+    now = with_job_turn(earlier, msgspec.msgpack.encode({"job_priority": 0}))
+    assert now != earlier
+    assert earlier in earlier_beginnings(push.job.signature, now)

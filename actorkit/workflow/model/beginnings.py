@@ -17,6 +17,8 @@ from actorkit.serialization.values import EXACT
 
 _VERSIONS_BELOW, _VERSIONS_ABOVE = 64, 8
 """To recognize a repeated ``start``, this many older and newer workflow versions are tried."""
+_JOB_RESETS = ("job_key", msgspec.msgpack.encode("")), ("job_priority", msgspec.msgpack.encode(0))
+"""The options of a job that the ``replace`` of release 0.3.0 left out."""
 
 
 class Beginning(msgspec.Struct, frozen=True):
@@ -73,6 +75,9 @@ def _shorter_arguments(signature: Signature, beginning: Beginning) -> Iterator[b
     yield beginning.arguments
     with suppress(TypeError, msgspec.MsgspecError):
         members = msgspec.msgpack.decode(beginning.arguments, type=dict[str, msgspec.Raw])
+        kept = {name: raw for name, raw in members.items() if (name, bytes(raw)) not in _JOB_RESETS}
+        if len(kept) < len(members):
+            yield msgspec.msgpack.encode(kept)
         while members:
             members.popitem()
             arguments = msgspec.msgpack.encode(members)

@@ -5,20 +5,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from actorkit.errors import CallError
 from actorkit.ids import PersistenceId
-from actorkit.sharding.region import Region
+from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
+
+_POLL_S: Final = 0.25
+_ON_WORKER_MAX_S: Final = 30.0
+"""The longest time that a run keeps its permits for an attempt that its worker has not stopped."""
 
 
 class Stopping:
     """The runs of this node that have such attempts. Nothing is stored, so a permit does not outlast the node."""
 
-    def __init__(self, region: Region, begin_task: Callable[[Coroutine[Any, Any, None]], object]) -> None:
-        self._region = region
+    def __init__(
+        self, links: WorkerLinks, begin_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    ) -> None:
+        self._links = links
         self._begin_task = begin_task
         self._attempts: dict[str, set[asyncio.Task[None]]] = {}
         self._observers: dict[str, dict[tuple[str, int], None]] = {}
@@ -29,6 +35,21 @@ class Stopping:
             self._begin_task(self._wait(run))
         if attempts:
             self._attempts[run].update(attempts)
+
+    def add_tickets(self, run: str, tickets: tuple[tuple[str, int], ...]) -> None:
+        """Add the attempts of these tickets. A pool drops a returned ticket when its attempt has stopped."""
+        self.add(run, [self._begin_task(self._wait_until_dropped(list(tickets)))])
+
+    async def _wait_until_dropped(self, tickets: list[tuple[str, int]]) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ON_WORKER_MAX_S):
+                while tickets:
+                    pool, id = tickets[-1]
+                    with suppress(CallError):
+                        if (await self._links.call(pool, "find", id)).kind == "absent":
+                            tickets.pop()
+                            continue
+                    await asyncio.sleep(_POLL_S)
 
     def defer(self, run: str, observer: str, seed: int) -> bool:
         """Return False if the run has no such attempt. Otherwise repeat the limit's ``observe`` when all have ended."""
@@ -43,4 +64,6 @@ class Stopping:
         for observer, seed in self._observers.pop(run, ()):
             # The run's reminder makes up for a call that fails.
             with suppress(CallError):
-                await run_call(self._region, PersistenceId.parse(run), RunEntity.observe, observer, seed, 0, False)
+                await run_call(
+                    self._links.region, PersistenceId.parse(run), RunEntity.observe, observer, seed, 0, False
+                )

@@ -113,7 +113,7 @@ class RunCoordinator:
         self._saver = ProgressSaver(services.region, pid, fence, channels)
         self._steps = StepDispatcher(services, self._stream, fence, self._saver, channels)
         self._steps.changed, self._steps.proceed_after = self._proceed, self._proceed_after
-        self._delivery = Delivery(self._steps)
+        self._delivery = Delivery(self._steps, is_job=not workflow.has_versions)
         self._signals = self._delivery.signals
         self._execution: FunctionExecution | None = None
         self._replayed_count = 0
@@ -387,9 +387,10 @@ class RunCoordinator:
         current = (step.ticket for step in self._steps.pooled.values())
         return (*filter(None, current), *((pool, id) for id, pool in self._saver.returning.items()))
 
-    def track_attempts(self) -> None:
-        if self._execution is not None and self._execution.permits is not None:
+    def track_attempts(self) -> bool:
+        if uses_limits := self._execution is not None and self._execution.permits is not None:
             self._steps.track_attempts()
+        return uses_limits
 
     def verify_history(self) -> None:
         """Replay the run if this node may have missed a commit that ended, restarted, paused or resumed it."""
@@ -525,9 +526,9 @@ class RunCoordinator:
             self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
-        elif steps.is_paused and not steps.has_attempts:
+        elif self._delivery.must_pause:
             self._pause(execution)
-        elif steps.is_busy or steps.is_paused:
+        elif steps.is_busy or (steps.is_paused and steps.has_attempts):
             self._stay_in_memory(execution, is_awaited=bool(steps.blocked))
         else:
             self._wait_or_passivate(execution)
@@ -680,4 +681,4 @@ class RunCoordinator:
         self._steps.halt()
         self.track_attempts()
         step = now.step or ("" if self._execution is None else self._execution.last_label)
-        self._save(Phase.HELD, Activity(step, now.attempt, now.error, why, (), now.failures))
+        self._save(Phase.HELD, Activity(step, now.attempt, now.error, why, (), now.failures), tickets=self.tickets())

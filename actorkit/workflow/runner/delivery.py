@@ -41,7 +41,8 @@ NEVER: Final = 1 << 62
 class Delivery:
     """Chooses the next outcome of one run, gives it to the saver, and delivers it to the workflow function."""
 
-    def __init__(self, steps: StepDispatcher) -> None:
+    def __init__(self, steps: StepDispatcher, *, is_job: bool) -> None:
+        self._is_job = is_job
         self._steps = steps
         self._services = steps.services
         self._saver = steps.saver
@@ -60,6 +61,13 @@ class Delivery:
         self.was_asked = False
         """True once a request has reached the run."""
 
+    @property
+    def must_pause(self) -> bool:
+        """True if the run is paused and has no attempt in flight. A job's delay still ends, so that it queues."""
+        steps = self._steps
+        is_delayed_job = self._is_job and steps.keeps_places and not steps.open and not self.signals.pending
+        return steps.is_paused and not steps.has_attempts and not is_delayed_job
+
     def deliver(self, execution: FunctionExecution, after_rewind: AfterRewind | None) -> None:
         """Deliver all outcomes that are ready, and pass the requested and the abandoned steps to the dispatcher."""
         steps, signals = self._steps, self.signals
@@ -75,7 +83,7 @@ class Delivery:
             if execution.ending is not None or self.suspects.unchecked:
                 return
             delivery = None
-            if steps.is_paused and not steps.outcomes and not steps.has_attempts:
+            if steps.is_paused and not steps.outcomes and self.must_pause:
                 return
             if signals.pending or (execution.loop.timers and not steps.outcomes):
                 delivery = signals.next_outcome(

@@ -7,7 +7,6 @@ finds the attempt by asking the pool. ``actorkit.workers`` explains the protocol
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -42,8 +41,6 @@ _log = structlog.get_logger("actorkit.workflow")
 ASK_AGAIN_S: Final = 15.0
 """How often a step in memory repeats its request, if it is attached to a worker or has no ticket yet."""
 _RETRY_FIRST_S, _RETRY_MAX_S = 0.05, 1.0
-_STOPPING_MAX_S: Final = 30.0
-"""The longest time that a run keeps its permits for an attempt that its worker has not stopped."""
 _RETRIES_IN_TURN: Final = 3
 """So many retries keep the step's turn. Later ones go to the end of the queue, or they could starve all other steps."""
 _ABSENT: Final = Place("absent")
@@ -130,20 +127,6 @@ class PooledStep(OpenStep):
     @property
     def _must_leave(self) -> bool:
         return self.is_stopped or (self.dispatcher.is_paused and not self.dispatcher.keeps_places)
-
-    def attempt_in_flight(self) -> asyncio.Task[None] | None:
-        if not self.place.token:
-            return None
-        return self.dispatcher.services.begin_task(self._wait_until_dropped(self._id))
-
-    async def _wait_until_dropped(self, id: int) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_STOPPING_MAX_S):
-                while True:
-                    with suppress(CallError):
-                        if (await self._links.call(self._on.pool, "find", id)).kind == "absent":
-                            return
-                    await asyncio.sleep(_RETRY_MAX_S / 4)
 
     def called_streams(self) -> list[str]:
         return [] if self.place.token else [self._pool_stream]

@@ -57,6 +57,7 @@ from actorkit.workflow.model.attributes import FORK_OF, PARENT
 from actorkit.workflow.model.beginnings import Beginning, earlier_beginnings, has_digest
 from actorkit.workflow.model.causes import encode_cause
 from actorkit.workflow.model.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING
+from actorkit.workflow.model.identity import seed_after_pause
 from actorkit.workflow.model.messages import (
     TOO_LONG,
     Activity,
@@ -287,10 +288,8 @@ class RunEntity(
         for key, compensation in pending[:_LISTED_MAX]:
             self.emit(NotCompensated(key, f"{compensation} did not run"))
         why = ": ".join(filter(None, ("the run was terminated", storable(reason))))
-        if live is not None:
-            live.track_attempts()
+        self._stop_attempts()
         self._wake_watchers()
-        self._return_tickets(self.state.tickets + (() if live is None else live.tickets()), may_run=True)
         self._close_requests((), "was terminated")
         if self.state.failing_us:
             self._index(failing_us=0)
@@ -393,7 +392,9 @@ class RunEntity(
                 f"The history of run {self._entity.pid} has changed meanwhile. Check its status, and rewind again."
             )
         cuts = tuple(msgspec.structs.replace(cut, at=self.version) for cut in cuts)
-        seed = self._leave_limits() if returns_permits else 0
+        seed = self._random_seed() if returns_permits else 0
+        self._stop_attempts()
+        self._void_tickets(state.observers if returns_permits else {})
         self.emit(Rewound(keep, signals, cuts=cuts, seed=seed))
         if returns_permits:
             self._add_seed(seed)
@@ -439,6 +440,8 @@ class RunEntity(
     def grant(self, observer: str, seed: int, name: str, value: bytes) -> None:
         """Store the signal by which a limit grants a permit. Unlike ``signal``, it is never rejected."""
         if self._is_observed(observer, seed):
+            if self._rests_with_workflow:
+                self.emit(Waits(self.state.waits, False))
             self._add_signal(name, value)
             self._wake()
 
@@ -543,6 +546,9 @@ class RunEntity(
             # Keep the first digest, because a repeated ``start`` has the run's first arguments.
             self._begin(progress.again, first_digest=state.digest)
             return True
+        if progress.phase == Phase.HELD and not set(progress.tickets).issubset(state.tickets):
+            # Attempts on workers go on, and a later ``terminate`` or ``rewind`` must wait for them.
+            self.emit(Waits(progress.waits, True, (), step, 0, progress.tickets))
         if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
             self.emit(RunHeld(now.why, step, now.attempt, now.error))
         phase = progress.phase
@@ -555,7 +561,7 @@ class RunEntity(
             takes_signals and (progress.resumes != state.resumes or any(map(self._is_awaited, state.signals)))
         ):
             phase = Phase.RUNNING
-        elif progress.tickets and self._has_lost_ticket:
+        elif is_waiting and progress.tickets and self._has_lost_ticket:
             # This save may have crossed ``ticket_dropped``, which no pool repeats. An active run outlasts a crash.
             phase, self._has_lost_ticket = Phase.RUNNING, False
         if progress.wake_us:
@@ -577,13 +583,15 @@ class RunEntity(
         """
         now, step = progress.activity, progress.activity.step[:_STEP_MAX_CHARS]
         is_paused = bool(now.why) if self.state.pause is None else not progress.keeps_places
-        seed = self._leave_limits() if is_paused and progress.leaves_limits else 0
+        seed = seed_after_pause(self.state.seed) if is_paused and progress.leaves_limits else 0
+        observers = self.state.observers if seed else {}
         if seed:
             self._add_seed(seed)
         tickets = progress.tickets if is_paused else ()
         self.emit(Waits(progress.waits, bool(tickets), now.waiting_for, step, progress.wake_us, tickets))
         if is_paused:
             self._store_pause(now.why, step, seed)
+            self._void_tickets(observers)
         else:
             self._wake()
         return not is_paused

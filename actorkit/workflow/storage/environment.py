@@ -65,8 +65,8 @@ class LiveRun(Protocol):
         """Return the outcomes that follow the history with this hash, or ``None`` if some are being saved."""
         ...
 
-    def track_attempts(self) -> None:
-        """Keep the run's permits until its attempts in flight have stopped, even if the run ends before."""
+    def track_attempts(self) -> bool:
+        """Keep the run's permits until its attempts on this node have stopped. Return False if it uses no limit."""
         ...
 
     def activity(self) -> Activity: ...
@@ -98,6 +98,8 @@ class RunEnvironment:
     """Takes the name of a workflow, and returns the reason for its pause, if it has one."""
     defer_end: Callable[[str, str, int], bool]
     """As ``Stopping.defer``."""
+    track_tickets: Callable[[str, tuple[tuple[str, int], ...]], None]
+    """As ``Stopping.add_tickets``."""
     requests_max: int
     sweep: Callable[[PersistenceId, str, int], None]
     """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""

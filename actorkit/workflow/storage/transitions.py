@@ -31,7 +31,7 @@ from actorkit.workflow.model.answers import closing_answers
 from actorkit.workflow.model.attributes import PARENT
 from actorkit.workflow.model.beginnings import Beginning, exact_digest
 from actorkit.workflow.model.causes import encode_cause
-from actorkit.workflow.model.identity import first_seed, key_scope, next_seed
+from actorkit.workflow.model.identity import first_seed, key_scope, next_seed, seed_after_pause
 from actorkit.workflow.model.lineage import mark_of
 from actorkit.workflow.model.messages import (
     ForkPlan,
@@ -94,11 +94,6 @@ class RunTransitions(PersistentActor[S, Any]):
         # The runs of a paused workflow stay active, so that nodes find them when the pause ends.
         current_decision().attach(RunRow(RunNote(Phase.PAUSED, own is None, step, 0, why)))
 
-    def _leave_limits(self) -> int:
-        """Give back all permits, and return a new seed. That voids all tickets, even those still being requested."""
-        self._void_tickets()
-        return self._random_seed()
-
     def _add_seed(self, seed: int, number: int = 0) -> None:
         outcome = StepOutcome(REWOUND, number, b"", current_decision().time_us, msgspec.msgpack.encode(seed))
         self.emit(Progressed(1, encode_outcomes([outcome]), RULES))
@@ -160,7 +155,7 @@ class RunTransitions(PersistentActor[S, Any]):
         sent_digest = digest if version < beginning.version or exact != digest else b""
         removals = self.removals if is_first else state.removals
         if not is_first:
-            self._void_tickets()
+            self._void_tickets(state.observers)
             seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
         elif removals is None:
             seed = self._random_seed()
@@ -203,9 +198,9 @@ class RunTransitions(PersistentActor[S, Any]):
             self.emit(Progressed(0, b"", RULES, failing_us=failing_us))
         current_decision().attach(RunAttributes(self.state.indexed_attributes))
 
-    def _void_tickets(self) -> None:
-        """Notify limits that the run's current history has ended. They then drop the run's permits and requests."""
-        for observer, observed in self.state.observers.items():
+    def _void_tickets(self, observers: dict[str, int]) -> None:
+        """Notify limits that the run's seed has changed. That voids all tickets, even those still being requested."""
+        for observer, observed in observers.items():
             if observed:
                 self._report_end(observer, observed)
 
@@ -216,8 +211,10 @@ class RunTransitions(PersistentActor[S, Any]):
             observe = entity_of(self).entity_type.by_stored_name["observe"]
             again: Call[None] = Call(NOWHERE, self._entity.pid, observe, (observer, seed, 0, False))
             self.remind(f"{observer} {seed}", again, after=_OBSERVE_AGAIN)
-        else:
-            self.send(run_ended(observer, stream, seed))
+            return
+        if self.state.seed == seed_after_pause(seed):
+            self.send(run_ended(observer, stream, -seed))
+        self.send(run_ended(observer, stream, seed))
 
     def _notify_step(self, id: int, place: Place | None, *, wakes: bool) -> bool:
         """Pass news to the step that has this ticket of a pool. Return False if there is certainly no such step."""
@@ -228,12 +225,24 @@ class RunTransitions(PersistentActor[S, Any]):
             has_ticket = coordinator.placed(id, place)
         else:
             has_ticket = state.phase != Phase.WAITING or any(each == id for _, each in state.tickets)
-        # After a resume, the pool may be quicker than the node's search for the runs of the workflow.
-        is_resting = state.phase == Phase.WAITING or (state.phase == Phase.PAUSED and state.pause is None)
-        if has_ticket and wakes and is_resting:
+        if has_ticket and wakes and (state.phase == Phase.WAITING or self._rests_with_workflow):
             self.emit(Waits(state.waits, False))
             current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step, int(state.failing_us > 0))))
         return has_ticket
+
+    @property
+    def _rests_with_workflow(self) -> bool:
+        """True if only its workflow has paused the run. It must wake to use a slot or a permit, or to give it back."""
+        return self.state.phase == Phase.PAUSED and self.state.pause is None
+
+    def _stop_attempts(self) -> None:
+        """Return all tickets of pools. The run keeps its permits until its attempts have stopped."""
+        live = self._live()
+        tickets = self.state.tickets + (() if live is None else live.tickets())
+        may_hold = self.state.phase in (Phase.RUNNING, Phase.HELD) if live is None else live.track_attempts()
+        if tickets and may_hold:
+            self._environment.track_tickets(self._entity.stream, tickets)
+        self._return_tickets(tickets, may_run=True)
 
     def _return_tickets(self, tickets: Iterable[tuple[str, int]], *, may_run: bool = False) -> None:
         for message in leave_messages(tickets, may_run=may_run):
