@@ -160,8 +160,8 @@ class FunctionExecution(Follower):
         """
         self._last_ordinary: Step[Any] | None = None
         """Like ``last_step``, but never a step that has cleaned up after an error."""
-        self._rejected: WeakValueDictionary[Step[Any], Rejected] | None = None
-        """The rejections of steps that the function still refers to."""
+        self._rejected: WeakValueDictionary[tuple[str, str], Rejected] | None = None
+        """The rejections that the function still refers to, by their step's key and label. A step would keep them."""
         self.open: dict[tuple[str, int], Step[Any]] = {}
         """The requested steps that have no outcome yet. A cancelled ``run.wait`` is not included."""
         self.waits: dict[tuple[str, bytes], dict[Step[Any], int]] = {}
@@ -234,10 +234,13 @@ class FunctionExecution(Follower):
         """The label of ``last_step`` as storable text, or ""."""
         return "" if self.last_step is None else storable(self.last_step.label)
 
-    def failed_at(self, rejection: Rejected) -> Step[Any] | None:
-        """Return the step at which the run has failed with ``rejection``. Cleanup and other tasks may end later."""
-        rejected = () if self._rejected is None else self._rejected.items()
-        return next((step for step, each in rejected if each is rejection), self._last_ordinary or self.last_step)
+    def failed_at(self, rejection: Rejected) -> tuple[str, bool]:
+        """Return the label of the step that has failed the run with ``rejection``, and True if it has no outcome."""
+        for (_, label), each in (self._rejected or {}).items():
+            if each is rejection:
+                return label, False
+        step = self._last_ordinary or self.last_step
+        return ("", False) if step is None else (step.label, step.outcome is None)
 
     @property
     def memory(self) -> Memory:
@@ -388,7 +391,7 @@ class FunctionExecution(Follower):
             if not future.done():
                 rejection = decode_rejection(outcome.rejection)
                 self._rejected = self._rejected or WeakValueDictionary()
-                self._rejected[step] = rejection
+                self._rejected[step.key, step.label] = rejection
                 future.set_exception(rejection)
         else:
             try:

@@ -667,8 +667,9 @@ class RunCoordinator:
             self._hold(f"The run's result or rejection cannot be stored: {error}")
             return
         activity = Activity()
-        if isinstance(ending, FunctionRejected) and (failed := execution.failed_at(ending.rejection)) is not None:
-            activity = Activity(storable(failed.label), attempt=int(failed.outcome is None))
+        if isinstance(ending, FunctionRejected):
+            label, is_unfinished = execution.failed_at(ending.rejection)
+            activity = Activity(storable(label), attempt=int(is_unfinished))
         self._save(Phase.DONE, activity, **more)
 
     def _hold(self, why: str) -> None:

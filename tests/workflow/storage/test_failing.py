@@ -1,6 +1,7 @@
 """Operators find the runs whose step keeps failing, and the step at which a run has failed."""
 
 import asyncio
+import gc
 from contextlib import suppress
 
 import pytest
@@ -300,3 +301,31 @@ async def test_a_failed_run_is_listed_at_the_step_that_failed_it(actor_system, h
         await system.get(fa_upgrade, "u")(how)
     listed = [run.step async for run in system.runs(fa_upgrade, phase="refused")]
     assert listed == ["fa_unlock" if how == "cleanup fails" else "fa_migrate"]
+
+
+class FaBusy(Rejected):
+    pass
+
+
+@step
+async def fa_poll() -> None:
+    raise FaBusy("try later")
+
+
+@step
+async def fa_count_rejections() -> int:
+    gc.collect()
+    return sum(type(each) is FaBusy for each in gc.get_objects())
+
+
+@workflow
+async def fa_polling(run: Run) -> int:
+    for _ in range(100):
+        with suppress(FaBusy):
+            await fa_poll()
+    return await fa_count_rejections()
+
+
+async def test_a_run_keeps_no_rejection_that_its_function_has_dropped(actor_system):
+    system = await actor_system()
+    assert await system.get(fa_polling, "p")() < 5
