@@ -677,3 +677,6 @@ class Model:
         self.has_lost_segments |= self.journal.has_archive
         self.lost_seats |= self.seats_since_backup
         self.journal, self.projections_may_stop = deepcopy(self.backup), True
+        for run in self.runs(PAYOUT, "held"):
+            if run.step == "transfer_out":
+                run.stage = "ready"  # a starting node tries again, and the stored outcome may have changed

@@ -98,7 +98,7 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
     "a SQL step with another argument is held after a restore, and pays again only if it is told to": [
         op.back_up(), op.pay_out("payout-1", 10, ""), op.pay_out("payout-2", 10, ""),
         op.restore_and_pay_out("payout-1", 20), op.pay_out("payout-2", 30, ""), op.rewind_payout("payout-2", 20, ""),
-        op.resolve_payout("payout-1", "pay too"), op.resolve_payout("payout-2", "accept"),
+        op.resolve_payout("payout-1", "pay too"), op.back_up(), op.resolve_payout("payout-2", "accept"), op.restore(),
     ],
     "a rewind or a fork repeats a SQL step under the right key": [
         op.pay_out("payout-1", 10, "notify fails"), op.rewind_payout("payout-1", 20, "notify fails"),
