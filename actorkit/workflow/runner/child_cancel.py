@@ -33,7 +33,7 @@ class ChildCancel(EntityStep):
         dispatcher = self.dispatcher
         (child,) = self.called_streams()
         try:
-            answer = await self._is_own(child)
+            answer: bool | ActorkitError = await self._is_own(child)
         except ActorkitError as error:
             answer = error
         dispatcher.remote -= 1

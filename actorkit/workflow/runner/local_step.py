@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -67,9 +66,6 @@ class LocalStep(TaskStep):
             self.cancel()
         elif self.current is not None:
             self.current.is_cancelled = True
-
-    def attempt_in_flight(self) -> asyncio.Task[None] | None:
-        return self.task
 
     def interrupt(self) -> bool:
         """Cancel an attempt that has outlasted the grace period of its shard. Return False if there is none."""

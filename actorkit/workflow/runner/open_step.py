@@ -138,10 +138,6 @@ class OpenStep:
         """Return the streams of the entities whose reply the step may be waiting for."""
         return []
 
-    def attempt_in_flight(self) -> asyncio.Task[None] | None:
-        """Return a task that ends when the step function has stopped, if it may be running."""
-        return None
-
     @property
     def only_queues(self) -> bool:
         """True if starting the step only takes a place in a queue, for as long as its workflow is paused."""

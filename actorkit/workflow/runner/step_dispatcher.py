@@ -342,8 +342,7 @@ class StepDispatcher:
         return [pending for pending in self.open.values() if isinstance(pending, LocalStep)]
 
     def track_attempts(self) -> None:
-        attempts = [pending.attempt_in_flight() for pending in self.open.values()]
-        self.services.stopping.add(self.stream, list(filter(None, attempts)))
+        self.services.stopping.add(self.stream, [pending.task for pending in self._local_steps() if pending.task])
 
     def set_paused(self, workflow: str, has_own_pause: bool) -> bool:
         """Stop or continue starting attempts, and return True if that is a change. Those in flight go on."""

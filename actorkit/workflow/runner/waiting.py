@@ -112,9 +112,10 @@ def _has_lost_again(execution: FunctionExecution) -> bool:
     loop = execution.loop
     if loop.again_us is None or execution.winds_up_since is not None:
         return False
-    pending = [*execution.open.values(), *(timer for _, _, timer in loop.timers if not timer.cancelled())]
+    in_handler = any(step.in_handler for step in execution.open.values())
+    in_handler |= any(timer.in_handler for _, _, timer in loop.timers if not timer.cancelled())
     is_late = (loop.next_timer_us or NEVER_US) - loop.again_us > _AGAIN_MAX_US
-    return is_late and not any(each.in_handler for each in pending)
+    return is_late and not in_handler
 
 
 def _waits_for_another_runs_agent(execution: FunctionExecution) -> bool:
