@@ -11,6 +11,7 @@ from actorkit._postgres.dsn import PasswordSource, postgres_body
 from actorkit._util.redaction import redact
 from actorkit.errors import ConfigurationError
 from actorkit.journal.settings import PostgresSettings
+from actorkit.projection.isolation import add_authorizer
 
 _LOCKED_MAX_S: Final = 30.0
 """The longest time that SQLite waits for other writers."""
@@ -28,6 +29,7 @@ def engine_of(url: str, *, password: PasswordSource | None = None) -> AsyncEngin
             f"{redact(url)!r} is not a database URL for projections. Use sqlite:///file.db or postgresql://host/db."
         )
     engine = create_async_engine(f"sqlite+aiosqlite://{rest}", connect_args={"timeout": _LOCKED_MAX_S})
+    event.listen(engine.sync_engine, "do_connect", add_authorizer)
     event.listen(engine.sync_engine, "connect", _set_up_sqlite)
     return engine
 

@@ -251,10 +251,16 @@ class _Statements(Output):
         if not records:
             return {}
         await db.execution_options(**{RUNNING: self.name})
-        isolation = None if is_shown else await db.run_sync(Isolation, self.name, self.version, self.tables)
-        failures = await self._take(db, records, isolation)
-        if isolation is not None:
-            await db.run_sync(isolation.end)
+        if is_shown:
+            return await self._take(db, records, None)
+        info = db.info
+        isolation = await db.run_sync(Isolation, self.name, self.version, self.tables)
+        info[Isolation] = isolation
+        try:
+            failures = await self._take(db, records, isolation)
+        finally:
+            info.pop(Isolation, None)
+        await db.run_sync(isolation.end)
         return failures
 
     async def _take(
@@ -287,6 +293,8 @@ class _Statements(Output):
                 await db.run_sync(isolation.check)
 
         error = await _failure_of(db, self.tables.values(), handle)
+        if error is not None and isolation is not None:
+            error = isolation.explained(error)
         return None if error is None else FailedEvent(record, error)
 
 

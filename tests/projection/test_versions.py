@@ -87,6 +87,18 @@ async def test_a_write_into_the_shown_version_becomes_a_dead_letter(system, url,
     assert await run(system, url, release(2, declared(), adds_to()), "SELECT n FROM tally_1") == [(3,)]
 
 
+@pytest.mark.parametrize("name", ["{schema}.tally", "report"])
+async def test_a_read_of_the_shown_version_through_a_view_becomes_a_dead_letter(system, url, name):
+    def statement(own, event):
+        source = name.format(schema="main" if url.startswith("sqlite") else "public")
+        return sa.text(f"INSERT INTO {own} SELECT 'rows before', count(*) FROM {source}")
+
+    await run(system, url, release(1, declared(), adds_to()), "CREATE VIEW report AS SELECT * FROM tally")
+    [(error,)] = await run(system, url, release(2, declared(), statement), "SELECT error FROM actorkit_dead_letter")
+    assert "another version" in error
+    assert await run(system, url, release(2, declared(), statement), "SELECT n FROM report") == [(3,)]
+
+
 @on_postgres
 async def test_without_the_right_to_temporary_views_the_plain_name_is_refused(system, url, postgres):
     role = postgres.new_schema()
