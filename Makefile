@@ -47,7 +47,7 @@ SIMULATE_ARGS ?=
 MINUTES ?= 10
 SYSTEM_MINUTES ?= 120
 NEMESIS_ARGS ?=
-LINTED := actorkit examples tests bench docs .ci _actorkit_main.py hatch_build.py pytest_actorkit.py
+LINTED := actorkit examples tests bench docs .ci _actorkit_alembic.py _actorkit_main.py hatch_build.py pytest_actorkit.py
 PYTEST := -m pytest -n $(WORKERS) --dist worksteal
 LONG := test-seeds test-repeats test-system nemesis test-newest test-lowest coverage
 ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)

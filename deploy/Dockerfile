@@ -2,7 +2,7 @@
 FROM python:3.12-slim
 
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE _actorkit_main.py pytest_actorkit.py ./
+COPY pyproject.toml README.md LICENSE _actorkit_alembic.py _actorkit_main.py pytest_actorkit.py ./
 COPY actorkit actorkit
 COPY examples/capacity_service examples/capacity_service
 RUN pip install --no-cache-dir '.[postgres]' && useradd --uid 10001 node

@@ -4,7 +4,7 @@
 FROM python:3.12-slim
 
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE _actorkit_main.py pytest_actorkit.py ./
+COPY pyproject.toml README.md LICENSE _actorkit_alembic.py _actorkit_main.py pytest_actorkit.py ./
 COPY actorkit actorkit
 # Part of the package, for `actorkit demo`.
 COPY examples/capacity_service examples/capacity_service

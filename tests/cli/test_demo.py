@@ -62,7 +62,7 @@ def install_wheel(directory: Path) -> Path:
     [wheel] = directory.glob("*.whl")
     with zipfile.ZipFile(wheel) as archive:
         top_level = {name.partition("/")[0] for name in archive.namelist() if ".dist-info/" not in name}
-    assert top_level == {"actorkit", "_actorkit_main.py", "pytest_actorkit.py"}
+    assert top_level == {"actorkit", "_actorkit_alembic.py", "_actorkit_main.py", "pytest_actorkit.py"}
     venv.create(directory / "env", symlinks=True)
     pip = [sys.executable, "-m", "pip", "--python", directory / "env/bin/python"]
     subprocess.run([*pip, "install", "--no-deps", "--no-index", "--ignore-installed", wheel], check=True)

@@ -1,28 +1,37 @@
-"""The plugin for Alembic, with stand-ins for Alembic's context and operations."""
+"""Alembic loads the plugin by itself, and its autogenerate leaves the table of outcomes alone."""
 
-import tomllib
-from importlib.metadata import EntryPoint
+import subprocess
+import sys
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
 
 import pytest
-from sqlalchemy import MetaData, Table
 
-from actorkit.sql.with_alembic import keep_table
+from actorkit.sql import CREATE_STATEMENTS
+from tests.support.waiting import PATIENCE_S
+
+AUTOGENERATE = """
+import sys
+from alembic.autogenerate import compare_metadata
+from alembic.migration import MigrationContext
+from sqlalchemy import Column, MetaData, Table, Text, create_engine
+
+with create_engine("sqlite://").begin() as connection:
+    for statement in sys.argv[1:]:
+        connection.exec_driver_sql(statement)
+    for declared in ("orders", "actorkit_step_outcomes"):
+        models = Table(declared, MetaData(), Column("note", Text)).metadata
+        changes = compare_metadata(MigrationContext.configure(connection), models)
+        print(sorted({change[0] for change in changes}), [each[1].name for each in changes if "table" in each[0]])
+print("actorkit" in sys.modules)
+"""
 
 
-@pytest.mark.parametrize(("declared", "left"), [("orders", 1), ("actorkit_step_outcomes", 2)])
-def test_autogenerate_leaves_the_table_unless_the_models_declare_it(declared, left):
-    context = SimpleNamespace(table_key_to_table={declared: Table(declared, MetaData())})
-    operations = [SimpleNamespace(table_name=name) for name in ("carts", "actorkit_step_outcomes")]
-    upgrade = SimpleNamespace(ops=operations)
-    keep_table(context, upgrade)
-    assert upgrade.ops == operations[:left]
-
-
-def test_the_entry_point_is_both_a_module_and_a_collection_of_modules():
-    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
-    [(name, value)] = project["entry-points"]["alembic.plugins"].items()
-    plugin = EntryPoint(name, value, "alembic.plugins").load()
-    assert isinstance(plugin, ModuleType)
-    assert list(plugin) == [plugin]
+@pytest.mark.slow
+def test_autogenerate_leaves_the_table_unless_the_models_declare_it():
+    command = [sys.executable, "-c", AUTOGENERATE, *CREATE_STATEMENTS, "CREATE TABLE carts (id INT)"]
+    done = subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, text=True, timeout=PATIENCE_S)
+    assert done.stdout.splitlines() == [
+        "['add_table', 'remove_table'] ['orders', 'carts']",
+        "['add_column', 'remove_column', 'remove_index', 'remove_table'] ['carts']",
+        "False",
+    ], done.stderr

@@ -1,4 +1,7 @@
-"""A plugin that Alembic loads by itself. It keeps autogenerate from dropping the table of step outcomes."""
+"""A plugin that Alembic loads by itself. It keeps autogenerate from dropping the table of step outcomes.
+
+It is outside the package, so that Alembic starts without importing actorkit.
+"""
 
 from __future__ import annotations
 
