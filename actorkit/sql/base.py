@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary
 
 from actorkit.errors import DeclarationError, Rejected
 from actorkit.journal.protocols import Store
@@ -17,6 +18,7 @@ from actorkit.sql.faults import explaining_misuse
 from actorkit.sql.once import Once
 from actorkit.sql.places import Place
 from actorkit.sql.table import Entry, NoTable, Outcome, Table
+from actorkit.workflow.attempt.dependencies import step_dependencies
 from actorkit.workflow.attempt.scope import Attempt
 from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.steps import step_key
@@ -38,6 +40,7 @@ class SqlTransaction(StepTransaction[T]):
         if not isinstance(keep, timedelta) or keep < timedelta(days=1):
             raise DeclarationError(f"{self.name} has keep={keep!r}. Pass a timedelta of at least one day.")
         self._keep_s = int(keep.total_seconds())
+        self._schemas = WeakKeyDictionary[object, set[str]]()
 
     @abstractmethod
     async def _with_table(self, action: Callable[[Table], R]) -> R:
@@ -48,8 +51,9 @@ class SqlTransaction(StepTransaction[T]):
         assert claim is not None
         timeout_s = None if attempt.limit is None else attempt.limit.timeout_s
         digest = next(iter(attempt.digests()))
+        schemas = self._schemas.setdefault(step_dependencies.get(), set())
         entry = Entry(
-            claim.journal, step_key(), attempt.run, claim.history, self._keep_s, claim.now_s, digest, timeout_s
+            claim.journal, step_key(), attempt.run, claim.history, self._keep_s, claim.now_s, digest, timeout_s, schemas
         )
         return Once(entry, attempt, reply, claim.failure)
 

@@ -7,7 +7,9 @@ row. So the first attempt to commit decides for all others, whether it stores a 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 from actorkit.errors import HoldRun, Rejected
@@ -51,7 +53,8 @@ class Once:
 
     def deliver(self, outcome: Outcome) -> object:
         """Return or raise a committed outcome."""
-        if outcome.arguments not in (None, self.entry.arguments) and outcome.arguments not in self.attempt.digests():
+        digests = chain([self.entry.arguments], self.attempt.digests())
+        if outcome.arguments and not any(_matches(outcome.arguments, each) for each in digests):
             raise HoldRun(
                 f"Step {self.attempt.step!r} already has an outcome for other arguments, probably from before a "
                 f"restore or a deploy. In {outcome.table}, delete one row of journal {self.entry.journal!r}: "
@@ -97,3 +100,9 @@ class Once:
 
     def _unstorable(self, error: Exception) -> HoldRun:
         return HoldRun(f"Step {self.attempt.step!r} was rolled back, because its outcome cannot be stored: {error}")
+
+
+def _matches(stored: bytes, asked: bytes) -> bool:
+    """Compare the 16 bytes of declared arguments, and the 8 of each captured value. A deploy may add or drop these."""
+    old, new = (Counter(each[at : at + 8] for at in range(16, len(each), 8)) for each in (stored, asked))
+    return stored[:16] == asked[:16] and not (old - new and new - old)

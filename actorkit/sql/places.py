@@ -6,13 +6,20 @@ A database may have several: release 0.3.0 created one in the current schema of 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from actorkit.errors import HoldRun
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.reading.identity import journal_id
 
 Execute: TypeAlias = Callable[[str, Mapping[str, object]], Sequence[Sequence[Any]]]
 """Executes a statement with ``:name`` parameters, and returns its rows."""
+
+IN_MEMORY: Final = journal_id(MemoryJournal())
+"""The id of all journals in memory. Tests keep their outcomes apart by a schema each."""
+COMMENT: Final = "Step outcomes of actorkit, first of journal "
+"""With a journal's id, this comment tells every role whose table it is."""
 
 _PLACES: Final = """
 SELECT nspname, (
@@ -45,21 +52,24 @@ class Place(NamedTuple):
         return f'U&"{escaped}".actorkit_step_outcomes' if escaped else "actorkit_step_outcomes"
 
 
-def find_places(execute: Execute, journal: str) -> list[Place]:
-    """Return the tables that the login can use, oldest first. The others belong to other applications."""
+def find_places(execute: Execute, journal: str, used: Collection[str], *, before_creating: bool) -> list[Place]:
+    """Return the tables that the login can use, oldest first. Hold the run if another may have the journal's rows.
+
+    A journal in memory has only the table that the connection sees, and those in the schemas that it has ``used``.
+    """
     places = [Place(*row) for row in execute(_PLACES, {})]
+    if journal == IN_MEMORY:
+        places = [place for place in places if place.is_visible or place.schema in used]
     for place in places:
-        if place.role is None and (place.is_visible or place.comment == comment_for(journal)):
+        is_ours = place.is_visible or place.comment == COMMENT + journal
+        is_unknown = not place.is_empty and not (place.comment or "").startswith(COMMENT)
+        if place.role is None and (is_ours or (is_unknown and before_creating)):
             raise HoldRun(
                 f"This database role may not use the table {place.schema}.actorkit_step_outcomes. Grant it USAGE on "
-                "the schema, and SELECT, INSERT, UPDATE and DELETE on the table. Then resume the run."
+                "the schema, and SELECT, INSERT, UPDATE and DELETE on the table. If the table is another "
+                "application's, create your own with actorkit.sql.CREATE_STATEMENTS. Then resume the run."
             )
     return [place for place in places if place.role is not None]
-
-
-def comment_for(journal: str) -> str:
-    """Return the comment by which every role can tell that a table was created for this journal."""
-    return f"Step outcomes of actorkit, first of journal {journal}"
 
 
 def default_place(execute: Execute) -> Place:

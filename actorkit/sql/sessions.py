@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import inspect
+from collections import deque
 from collections.abc import Callable
+from copy import copy
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, get_type_hints
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import HoldRun
@@ -20,13 +22,16 @@ _log = get_logger("actorkit.workflow")
 
 SESSION_OPTIONS: Final[dict[str, Any]] = {"join_transaction_mode": "create_savepoint", "expire_on_commit": False}
 """The session's ``commit`` and ``rollback`` act on a savepoint, so they cannot separate the effects from the row."""
+_COLLECTIONS: Final[tuple[type, ...]] = (list, set, dict, deque)
+_Note: TypeAlias = tuple[dict[Any, Any], Any, Any]
+"""``session.info`` or the session's attributes, a key in them, and a copy of its value."""
 
 
 def annotated_class(function: Callable[..., Any], parameter: str, base: type[Any]) -> type[Any]:
     """Return the parameter's annotation if that is a session class with the usual arguments, and otherwise ``base``."""
     annotated = SimpleNamespace(__annotations__={"session": signature_of(function).parameters[parameter].annotation})
     try:
-        declared = get_type_hints(annotated, inspect.unwrap(function).__globals__)["session"]
+        declared: type[Any] = get_type_hints(annotated, inspect.unwrap(function).__globals__)["session"]
         if not issubclass(declared, base):
             return base
         signature_of(declared).bind(bind=None, **SESSION_OPTIONS)
@@ -35,41 +40,87 @@ def annotated_class(function: Callable[..., Any], parameter: str, base: type[Any
     return declared
 
 
-def confine(session: Session, connection: Connection, step: str) -> None:
-    """Send all of the session's statements through ``connection``, and keep its ``after_commit`` listeners waiting."""
-    choose = session.get_bind
+class Confined:
+    """Sends a session's statements through ``connection``, and keeps its ``after_commit`` listeners waiting.
 
-    def get_bind(*args: Any, **kwargs: Any) -> Connection:
-        engine = choose(*args, **kwargs).engine
-        if engine is not connection.engine:
-            raise HoldRun(
-                f"The session of step {step!r} sends a statement to another engine, {engine}, which would commit "
-                "separately. Give the step a session with one engine."
-            )
-        return connection
+    SQLAlchemy has no public way to postpone an event, so this object takes the listeners' place in ``dispatch``. A
+    listener of our own holds the run if they are called early all the same.
+    """
 
-    patched: Any = session
-    patched.get_bind = get_bind
-    patched.dispatch.after_commit = _Deferred(patched.dispatch.after_commit.for_modify(patched.dispatch))
+    def __init__(self, session: Any, connection: Connection, attempt: Attempt) -> None:
+        from sqlalchemy import event
 
+        self._session = session
+        self._connection = connection
+        self._attempt = attempt
+        self._has_committed = False
+        self._commits: list[list[_Note]] = []
+        """For each ``session.commit()``, what the application had noted for its listeners."""
+        self._choose = session.get_bind
+        session.get_bind = self._get_bind
+        event.listen(session, "after_commit", self._check_committed)
+        self._listeners = session.dispatch.after_commit
+        session.dispatch.after_commit = self
 
-def announce_commit(session: Session, attempt: Attempt) -> None:
-    """Call the ``after_commit`` listeners of a confined session, whose transaction has now really committed."""
-    patched: Any = session
-    try:
-        patched.dispatch.after_commit.listeners(session)
-    except Exception as error:  # noqa: BLE001 - no error can change the outcome of a step that has committed
-        _log.error("workflow.after_commit_failed", run=attempt.run, step=attempt.step, exc_info=error)
+    def needs_commit(self) -> bool:
+        """Return False if the step has ended with a ``commit()`` of its own."""
+        return bool(self._session.in_transaction() or (self._session.autobegin and not self._commits))
 
+    def announce(self, session: Session) -> None:
+        """Call the listeners after the real commit, and once more for each ``commit()`` whose notes are gone."""
+        self._has_committed = True
+        self._forget_intact()
+        for lost in [*filter(None, self._commits[:-1]), *self._commits[-1:]]:
+            present = [(space, key, space[key]) for space, key, _ in lost if key in space]
+            for space, key, value in lost:
+                space[key] = value
+            try:
+                self._listeners(session)
+            except Exception as error:  # noqa: BLE001 - no error can change the outcome of a step that has committed
+                attempt = self._attempt
+                _log.error("workflow.after_commit_failed", run=attempt.run, step=attempt.step, exc_info=error)
+            for space, key, value in present:
+                space[key] = value
 
-class _Deferred:
-    """Stands in for an event's listeners, because SQLAlchemy has no option to postpone an event."""
+    def __call__(self, session: Session) -> None:
+        """Copy the notes at a commit, because a later rollback or commit may clear or replace them."""
+        from sqlalchemy.orm import Session
 
-    def __init__(self, listeners: Any) -> None:
-        self.listeners = listeners
-
-    def __call__(self, _: Session) -> None:
-        """Ignore the release of a savepoint."""
+        if not session.in_nested_transaction():
+            self._forget_intact()
+            notes = [(session.info, key) for key in session.info]
+            notes += [(vars(session), key) for key in vars(session).keys() - {*dir(Session), *vars(Session())}]
+            self._commits.append([(space, key, _copy(space[key])) for space, key in notes])
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self.listeners, name)
+        return getattr(self._listeners, name)
+
+    def _forget_intact(self) -> None:
+        for notes in self._commits[-1:]:
+            notes[:] = [(space, key, value) for space, key, value in notes if _ids(value) - _ids(space.get(key))]
+
+    def _check_committed(self, _: Session) -> None:
+        if not self._has_committed:
+            raise HoldRun(
+                f"Step {self._attempt.step!r} was rolled back, because this version of SQLAlchemy has called "
+                "after_commit before the real commit. Upgrade actorkit, or install the previous SQLAlchemy."
+            )
+
+    def _get_bind(self, *args: Any, **kwargs: Any) -> Connection:
+        engine = self._choose(*args, **kwargs).engine
+        if engine is not self._connection.engine:
+            raise HoldRun(
+                f"The session of step {self._attempt.step!r} sends a statement to another engine, {engine}, which "
+                "would commit separately. Give the step a session with one engine."
+            )
+        return self._connection
+
+
+def _copy(value: Any) -> Any:
+    return copy(value) if issubclass(value.__class__, _COLLECTIONS) else value
+
+
+def _ids(value: Any) -> set[int]:
+    """Return the identities of a collection's items, or of any other value."""
+    items = [*value, *value.values()] if issubclass(value.__class__, dict) else value
+    return set(map(id, items if isinstance(value, _COLLECTIONS) else [value]))

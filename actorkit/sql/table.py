@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from hashlib import blake2b
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
 from actorkit.errors import HoldRun
-from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.reading.identity import journal_id
 from actorkit.sql.faults import incurable, is_refused
-from actorkit.sql.places import Execute, Place, comment_for, default_place, find_places
+from actorkit.sql.places import COMMENT, IN_MEMORY, Execute, Place, default_place, find_places
 
 CREATE_STATEMENTS: Final = (
     """CREATE TABLE IF NOT EXISTS actorkit_step_outcomes (
@@ -35,14 +33,14 @@ CREATE_STATEMENTS: Final = (
 _CHECK_EVERY_S: Final = 86_400
 _ROW: Final = "journal = :journal AND step_key = :key"
 _COLUMNS: Final = "journal, step_key, run, history, keep_s, check_at_s"
+_TABLES_AT_ONCE: Final = 50
 _TIMEOUT_MAX_MS: Final = 2**31 - 1
 _LOCK_AND_LIMIT: Final = """
 SELECT pg_try_advisory_xact_lock(:lock),
     CASE WHEN CAST(:timeout AS text) IS NOT NULL AND CAST(current_setting('statement_timeout') AS interval)
             NOT BETWEEN '1 ms' AND CAST(CAST(:timeout AS text) AS interval)
         THEN set_config('statement_timeout', :timeout, true) END,
-    CASE WHEN current_setting('client_connection_check_interval', true) = '0'
-            AND version() !~* 'windows|visual c|mingw|msvc'
+    CASE WHEN current_setting('client_connection_check_interval', true) = '0' AND version() ~* 'linux'
         THEN set_config('client_connection_check_interval', '1s', true) END"""
 """Takes the step's lock. It also makes the server end a query that is too slow, or whose process has been killed."""
 
@@ -64,6 +62,8 @@ class Entry(NamedTuple):
     now_s: int
     arguments: bytes
     timeout_s: float | None
+    schemas: set[str]
+    """The schemas whose tables this system has used."""
 
 
 class Outcome(NamedTuple):
@@ -90,10 +90,10 @@ class Table:
         self._send = execute
         self._claimed: list[Place] = []
 
-    def places(self, journal: str) -> list[Place]:
+    def places(self, journal: str, used: Collection[str] = (), *, before_creating: bool = False) -> list[Place]:
         """Return all tables that may have rows of this journal."""
         if self._is_postgres:
-            return find_places(self._execute, journal)
+            return find_places(self._execute, journal, used, before_creating=before_creating)
         return [Place()]
 
     def create(self, journal: str) -> None:
@@ -102,18 +102,17 @@ class Table:
                 # IF NOT EXISTS fails if two transactions create the table at once.
                 self._send(f"SELECT pg_advisory_xact_lock({_lock('actorkit_step_outcomes')})", {})
                 place = default_place(self._send)
-                if self._homes(self.places(journal)):
+                if self._homes(self.places(journal, before_creating=True)):
                     return
-                if place.role is not None:
+                if place.role is not None and journal != IN_MEMORY:
                     self._send(
                         "SELECT set_config('role', :role, true), set_config('search_path', quote_ident(:schema), true)",
                         place._asdict(),
                     )
             for statement in CREATE_STATEMENTS:
                 self._send(statement, {})
-            # Unrelated journals in memory have the same id.
-            if self._is_postgres and journal != journal_id(MemoryJournal()):
-                self._send(f"COMMENT ON TABLE actorkit_step_outcomes IS '{comment_for(journal)}'", {})
+            if self._is_postgres:
+                self._send(f"COMMENT ON TABLE actorkit_step_outcomes IS '{COMMENT}{journal}'", {})
         except Exception as error:
             if not is_refused(error):
                 raise
@@ -128,17 +127,22 @@ class Table:
         # The primary key alone would be safe, but would make this attempt wait for a frozen one without a bound.
         if self._is_postgres and not self._execute(_LOCK_AND_LIMIT, values)[0][0]:
             raise TimeoutError("An earlier attempt of this step still has its transaction open.")
-        places = self.places(entry.journal)
+        places = self.places(entry.journal, entry.schemas)
         homes = self._homes(places)
         if not homes:
             raise NoTable("The table actorkit_step_outcomes does not exist.")
+        entry.schemas.update(place.schema for place in homes)
         others = [place for place in places if not place.is_empty and place != homes[0]]
-        for role, alike in groupby(others, lambda place: place.role):
-            group = list(alike)
-            selects = (f"SELECT {number} FROM {place.name} WHERE {_ROW}" for number, place in enumerate(group))
+        for (role, _), alike in groupby(enumerate(others), lambda each: (each[1].role, each[0] // _TABLES_AT_ONCE)):
+            selects = (f"SELECT {number} FROM {place.name} WHERE {_ROW}" for number, place in alike)
             with self._acting_as(role):
-                if found := self._execute(" UNION ALL ".join(selects), values):
-                    return self._stored(group[int(found[0][0])], values)
+                # The rollback releases the locks, of which the server has only a few thousand.
+                self._execute("SAVEPOINT actorkit", {})
+                found = self._execute(" UNION ALL ".join(selects), values)
+                self._execute("ROLLBACK TO SAVEPOINT actorkit", {})
+                self._execute("RELEASE SAVEPOINT actorkit", {})
+                if found:
+                    return self._stored(others[int(found[0][0])], values)
         for place in homes:
             with self._acting_as(place.role):
                 if not self._execute(

@@ -13,7 +13,7 @@ from actorkit.serialization.encoding import Encoding
 from actorkit.sql.base import KEEP, SqlTransaction, run_blocking
 from actorkit.sql.faults import explaining_misuse
 from actorkit.sql.once import Once
-from actorkit.sql.sessions import SESSION_OPTIONS, annotated_class, announce_commit, confine
+from actorkit.sql.sessions import SESSION_OPTIONS, Confined, annotated_class
 from actorkit.sql.table import NoTable, Outcome, Table
 from actorkit.workflow.attempt.dependencies import Dependency
 from actorkit.workflow.attempt.scope import Attempt
@@ -71,22 +71,22 @@ class Transaction(SqlTransaction[S]):
         make_session = factory or annotated_class(function, parameter, Session)
 
         def run(*args: Any, **kwargs: Any) -> object:
-            finished: list[Session] = []
+            finished: list[Callable[[], None]] = []
 
             def call(connection: Connection) -> object:
                 session = sessions.enter_context(make_session(bind=connection, **SESSION_OPTIONS))
-                confine(session, connection, attempt.step)
+                confined = Confined(session, connection, attempt)
                 with _guarded(connection, once):
                     result = function(*args, **kwargs, **{parameter: session})
-                    if session.autobegin or session.in_transaction():
+                    if confined.needs_commit():
                         session.commit()
-                finished.append(session)
+                finished.append(partial(confined.announce, session))
                 return result
 
             with ExitStack() as sessions:
                 result = run_blocking(once, partial(_begin, engine), call)
-                for session in finished:
-                    announce_commit(session, attempt)
+                for announce in finished:
+                    announce()
                 return result
 
         return run
@@ -139,15 +139,15 @@ class AsyncTransaction(SqlTransaction[A]):
                             return outcome
                         session = await sessions.enter_async_context(make_session(bind=connection, **SESSION_OPTIONS))
                         assert connection.sync_connection is not None
-                        confine(session.sync_session, connection.sync_connection, attempt.step)
+                        confined = Confined(session.sync_session, connection.sync_connection, attempt)
                         with _guarded(connection.sync_connection, once):
                             result = await function(*args, **kwargs, **{parameter: session})
-                            if session.sync_session.autobegin or session.in_transaction():
+                            if confined.needs_commit():
                                 await session.commit()
                         outcome = await connection.run_sync(lambda _: once.returned(table, result))
                 except Rejected as rejection:
                     return await self._with_table(partial(once.rejected, rejection=rejection))
-                await session.run_sync(announce_commit, attempt)
+                await session.run_sync(confined.announce)
                 return outcome
 
         async def run(*args: Any, **kwargs: Any) -> object:

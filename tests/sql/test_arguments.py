@@ -63,6 +63,30 @@ async def test_captured_variables_count_as_arguments(blocking):
     assert blocking.payments == [30]
 
 
+async def test_a_deploy_may_capture_another_variable(blocking):
+    releases = [False, True]
+
+    @workflow
+    async def sql_captures_more(run: Run, cents: int, note: str) -> int:
+        @step(name="pay")
+        def pay(session: Session = inject(db), shop: Shop = inject(the_shop)) -> int:
+            return shop.pay(session, cents)
+
+        before = pay
+
+        @step(name="pay")
+        def pay(session: Session = inject(db), shop: Shop = inject(the_shop)) -> int:
+            return shop.pay(session, cents + len(note))
+
+        return await (pay if releases[0] else before)()
+
+    while releases:
+        async with blocking.system() as system:
+            assert await system.get(sql_captures_more, "r")(30, "tea") == 30
+        del releases[0]
+    assert blocking.payments == [30]
+
+
 @dataclass
 class Basket:
     prices: dict[str, int]

@@ -1,4 +1,4 @@
-"""Steps among schemas, roles and time limits. A second journal in memory is like a restored backup of the first."""
+"""Steps among schemas, roles and time limits. Each ``Backup`` is like a restored backup of one journal."""
 
 import os
 import subprocess
@@ -20,6 +20,10 @@ from tests.support.waiting import PATIENCE_S, until
 pytestmark = pytest.mark.slow
 
 ODD = '"bolt: 100% ""é"""'
+
+
+class Backup(MemoryJournal):
+    secret = b"shop" * 8
 
 
 @pytest.fixture
@@ -46,8 +50,8 @@ def schemas_with_the_table(shop):
     return shop.sql("SELECT schemaname FROM pg_tables WHERE tablename = 'actorkit_step_outcomes' ORDER BY 1")
 
 
-async def pay(shop, id="r", journal="memory://"):
-    async with shop.system(journal) as system:
+async def pay(shop, id="r", journal=None):
+    async with shop.system(journal or Backup()) as system:
         return await system.get(shop.step("single"), id)(5)
 
 
@@ -105,11 +109,62 @@ async def test_a_login_that_cannot_read_its_journals_table_makes_no_other(tenant
     assert await pay(tenants, journal=f"sqlite:///{tmp_path}/another-application.db") == 5
 
 
+@pytest.mark.verifies("P26")
+async def test_a_new_login_creates_no_table_beside_one_of_an_unknown_journal(tenants, role):
+    await pay(tenants)
+    tenants.sql("COMMENT ON TABLE actorkit_step_outcomes IS NULL; ALTER TABLE actorkit_step_outcomes SET SCHEMA acme")
+    tenants.sql(f"CREATE SCHEMA AUTHORIZATION {role}")
+    tenants.url = tenants.url.replace("postgres@", f"{role}@")
+    async with tenants.system(Backup()) as system:
+        run = system.get(tenants.step("single"), "r")
+        await run.start(5)
+        assert "acme.actorkit_step_outcomes" in await held(run)
+        tenants.sql(f"GRANT USAGE ON SCHEMA acme TO {role}; GRANT ALL ON acme.actorkit_step_outcomes TO {role}")
+        await run.resume()
+        assert await run.result() == 5
+    assert tenants.payments == [5]
+
+
+async def test_journals_in_memory_need_only_a_schema_each(tenants):
+    for schema in ("acme", ODD, "acme"):
+        leave_on_connections(tenants, f"SET search_path TO {schema}, public")
+        await pay(tenants, journal="memory://")
+    assert tenants.payments == [5, 5]
+
+
+@pytest.mark.verifies("P26")
+async def test_a_journal_in_memory_finds_its_outcome_under_another_search_path(tenants):
+    def checkout(connection, *_):
+        connection.cursor().execute(f"SET search_path TO {ODD if tenants.calls else 'acme'}, public")
+        connection.commit()
+
+    tenants.options, tenants.loses_ack = {"pool_events": [(checkout, "checkout")]}, True
+    assert await pay(tenants, journal="memory://") == 5
+    assert tenants.payments == [5]
+
+
+@pytest.mark.parametrize("is_async", [False])
+async def test_a_step_keeps_no_locks_on_the_tables_of_many_tenants(tenants):
+    await pay(tenants, "first")
+    copy = "CREATE SCHEMA t{0}; CREATE TABLE t{0}.actorkit_step_outcomes AS TABLE actorkit_step_outcomes;"
+    tenants.sql("".join(map(copy.format, range(120))) + "DELETE FROM actorkit_step_outcomes")
+    tenants.sql("".join(f"DELETE FROM t{number}.actorkit_step_outcomes;" for number in range(119)))
+    assert await pay(tenants, "first") == 5
+    count = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()"
+    tenants.script = [lambda session: session.scalar(text(count))]
+    assert await pay(tenants, "second") < 30
+    assert tenants.payments == [5, 5]
+
+
 RELEASED = """
 import asyncio, sys
 from sqlalchemy import create_engine, text
 from actorkit import ActorSystem, dependency, inject, step
+from actorkit.journal.memory import MemoryJournal
 from actorkit.sql import Transaction
+
+class Backup(MemoryJournal):
+    secret = b"shop" * 8
 
 @dependency
 def engine():
@@ -121,7 +176,7 @@ def sql_single(cents: int, session=inject(Transaction(engine))) -> int:
     return -5
 
 async def main():
-    async with ActorSystem("memory://", operations="") as system:
+    async with ActorSystem(Backup(), operations="") as system:
         print(await system.get(sql_single, "new")(5), await system.get(sql_single, "old")(5))
 
 asyncio.run(main())
@@ -152,7 +207,7 @@ async def test_rows_in_a_tenants_schema_are_found_and_swept(tenants):
     await pay(tenants)
     assert tenants.payments == [5]
     for day in (100, 200):
-        async with tenants.system(MemoryJournal(), clock=Later(day)) as system:
+        async with tenants.system(Backup(), clock=Later(day)) as system:
             await system.get(tenants.step(), f"day{day}")(0)
             await until(lambda: float("inf") not in system.runner.services.sweeps_due_s.values())
     assert tenants.sql(f"SELECT run FROM {ODD}.actorkit_step_outcomes") == []

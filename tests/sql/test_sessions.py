@@ -103,6 +103,61 @@ async def test_after_commit_fires_once_after_the_real_commit(shop):
     assert seen == [("committed", [5, 1]), "the session's own listener"]
 
 
+def commits_twice_and_rolls_back(note):
+    def act(session):
+        for name, end in (("a", session.commit), ("b", session.commit), ("c", session.rollback), ("d", session.commit)):
+            session.execute(text("SELECT 1"))
+            note(session, name)
+            end()
+        session.execute(text("SELECT 1"))
+        note(session, "e")
+        session.rollback()
+
+    return act
+
+
+NOTES = {
+    "list": lambda session, name: session.info.setdefault("names", []).append(name),
+    "dict": lambda session, name: session.info.setdefault("names", {}).update({name: True}),
+    "value": lambda session, name: session.info.update(names=name),
+    "attribute": lambda session, name: setattr(session, "names", [name]),
+}
+
+
+@pytest.mark.parametrize("kind", NOTES)
+@pytest.mark.parametrize("clearing", ["after_rollback", "after_transaction_end"])
+async def test_each_commit_is_announced_once_whatever_clears_its_notes(on_sqlite, kind, clearing):
+    announced = []
+
+    def take(session):
+        return session.info.pop("names", None) or vars(session).pop("names", [])
+
+    def clear(session, transaction=None):
+        if transaction is None or transaction.parent is None:
+            take(session)
+
+    def listens(session):
+        event.listen(session, "after_commit", lambda session: announced.extend(take(session)))
+        event.listen(session, clearing, clear)
+        commits_twice_and_rolls_back(NOTES[kind])(session)
+
+    on_sqlite.script = [listens]
+    async with on_sqlite.system() as system:
+        await system.get(on_sqlite.step("single"), "r")(5)
+    assert announced == ["a", "b", "d"]
+
+
+async def test_the_run_is_held_if_after_commit_cannot_be_postponed(on_sqlite):
+    on_sqlite.script = [
+        lambda session: setattr(session.dispatch, "after_commit", session.dispatch.after_commit._listeners)
+    ]
+    async with on_sqlite.system() as system:
+        run = system.get(on_sqlite.step(), "r")
+        await run.start(5)
+        assert "version of SQLAlchemy" in await held(run)
+    assert on_sqlite.payments == []
+
+
 async def test_a_failing_listener_does_not_repeat_the_step(on_sqlite):
     shop = on_sqlite
     shop.script = [lambda session: event.listen(session, "after_commit", raises(Rejected("no broker")))]
