@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 from actorkit.errors import DeclarationError, Rejected
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
+from actorkit.logs import get_logger
 from actorkit.serialization.encoding import Encoding
 from actorkit.sql.faults import explaining_misuse
 from actorkit.sql.once import Once
@@ -30,6 +31,9 @@ R = TypeVar("R")
 
 KEEP: Final = timedelta(days=30)
 _BATCH_ROWS: Final = 500
+_MANY_TABLES: Final = 20
+
+_log = get_logger("actorkit.workflow")
 
 
 class SqlTransaction(StepTransaction[T]):
@@ -63,10 +67,12 @@ class SqlTransaction(StepTransaction[T]):
         Age alone removes nothing, because a held or paused run may repeat its step at any time.
         """
         journal = journal_id(store)
-        for place in await self._with_table(partial(Table.places, journal=journal)):
-            if not place.is_empty:
-                with suppress(NoTable):
-                    await self._sweep(place, store, journal, now_s)
+        places = [each for each in await self._with_table(partial(Table.places, journal=journal)) if not each.is_empty]
+        if len(places) > _MANY_TABLES:
+            _log.warning("workflow.many_outcome_tables", transaction=self.name, tables=len(places))
+        for place in places:
+            with suppress(NoTable):
+                await self._sweep(place, store, journal, now_s)
 
     async def _sweep(self, place: Place, store: Store, journal: str, now_s: int) -> None:
         while rows := await self._with_table(lambda table: table.take_due(place, journal, now_s, _BATCH_ROWS)):

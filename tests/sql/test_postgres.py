@@ -8,6 +8,7 @@ import pytest
 from sqlalchemy import Engine, create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
+from structlog.testing import capture_logs
 
 from actorkit import StepFailed, Worker, Workers, dependency, inject, step
 from actorkit.journal.memory import MemoryJournal
@@ -152,7 +153,10 @@ async def test_a_step_keeps_no_locks_on_the_tables_of_many_tenants(tenants):
     assert await pay(tenants, "first") == 5
     count = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()"
     tenants.script = [lambda session: session.scalar(text(count))]
-    assert await pay(tenants, "second") < 30
+    with capture_logs() as logs:
+        async with tenants.system(Backup()) as system:
+            assert await system.get(tenants.step(), "second")(5) < 30
+            await until(lambda: any(log["event"] == "workflow.many_outcome_tables" for log in logs))
     assert tenants.payments == [5, 5]
 
 
