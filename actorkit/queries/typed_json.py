@@ -59,8 +59,8 @@ def _dropped(given: Any, value: Any, path: str) -> Iterator[str]:
 def _members(given: dict[str, Any], value: Any) -> dict[str, Any] | None:
     """Return the parts of a record or a dict under the keys that were read, or ``None`` for another value."""
     if isinstance(value, dict):
-        entries = cast("dict[Any, Any]", value)
-        has_text_keys = all(isinstance(key, str) for key in entries)
+        entries = cast("dict[str, Any]", value)
+        has_text_keys = all(isinstance(key, str) for key in cast("dict[object, Any]", value))
         return entries if has_text_keys else dict(zip(given, entries.values(), strict=False))
     if isinstance(value, msgspec.Struct):
         return _of_struct(value)

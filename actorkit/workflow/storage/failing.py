@@ -16,9 +16,15 @@ from actorkit.workflow.model.state import Phase
 FAILING_MAX: Final = 1_000
 _PAGES_MAX: Final = 10
 RETRYING_PHASES: Final = (Phase.RUNNING, Phase.WAITING)
-IS_FAILING: Final = Condition(FAILING, FAILING, lambda run: run.tries > 0 and run.phase in RETRYING_PHASES)
-"""The row is tested too, because a mark stays if the step succeeds on release 0.3.0, after a rollback."""
 _warn_once: Final = cache(warn_not_indexed)
+
+
+def _is_retrying(run: RunEntry) -> bool:
+    """The mark alone is not enough. It stays if the step succeeds on release 0.3.0, after a rollback."""
+    return run.tries > 0 and run.phase in RETRYING_PHASES
+
+
+IS_FAILING: Final = Condition(FAILING, FAILING, _is_retrying)
 
 
 async def failing_runs(store: Store, now_us: int) -> list[tuple[int, RunEntry]]:
