@@ -1,5 +1,6 @@
 """Workflows and steps that a function declares and returns."""
 
+import asyncio
 import gc
 import weakref
 
@@ -54,6 +55,17 @@ async def test_a_run_keeps_the_workflow_of_its_child(actor_system):
     system = await actor_system()
     await system.get(parent, "1")()
     assert await system.get(greeter("north", "factory-child"), "1").result() == "north"
+
+
+@workflow(name="factory-sibling")
+async def sibling(run: Run) -> str:
+    return await run.get(greeter("north", "factory-cousin"), run.id)()
+
+
+async def test_runs_that_call_one_factory_at_once_share_its_workflow(actor_system):
+    system = await actor_system()
+    async with asyncio.timeout(60):
+        assert await asyncio.gather(*(system.get(sibling, id)() for id in "abc")) == ["north"] * 3
 
 
 async def test_two_different_workflows_of_one_name_are_refused(actor_system):

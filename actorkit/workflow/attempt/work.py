@@ -130,6 +130,7 @@ class Step(Generic[T]):
         "digest",
         "earlier_digests",
         "future",
+        "handles",
         "has_undo",
         "in_finally",
         "in_handler",
@@ -198,6 +199,8 @@ class Step(Generic[T]):
         """True if the step cancels a child run only if this run has started it."""
         self.in_handler = False
         """True if the step was requested in an ``except`` or ``finally`` block while an error was being handled."""
+        self.handles: BaseException | None = None
+        """That error, if the function has met a possible bug."""
         self.in_finally = False
         """True for a wait in a ``finally`` block through which an error passes."""
         self.branch = 0

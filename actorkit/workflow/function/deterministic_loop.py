@@ -174,6 +174,10 @@ class DeterministicLoop(BareLoop):
         when_us = self.next_timer_us
         return when_us if when_us is None or when_us >= NEVER_US else when_us - self.timers[0][2].ahead_us
 
+    def pending_timers(self) -> list[Scheduled]:
+        """Return the timers that are not cancelled, in the order in which they fire."""
+        return [timer for _, _, timer in sorted(self.timers) if not timer.cancelled()]
+
     def pass_time(self, until_us: int) -> bool:
         """Fire the timers that are due at ``until_us``. Return False if there are none."""
         any_due = False

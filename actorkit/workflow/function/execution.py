@@ -109,6 +109,7 @@ class FunctionExecution(Follower):
         "newly_asked",
         "on_answer",
         "on_publish",
+        "on_workflow",
         "open",
         "outcome_count",
         "permits",
@@ -180,6 +181,8 @@ class FunctionExecution(Follower):
         """Called with each part that the function publishes, and its channel."""
         self.on_answer: Callable[[Answered, bool], None] = _nothing
         """Called with each answer to a request, and with False if the answer is void in case the run is held."""
+        self.on_workflow: Callable[[Any], None] = _nothing
+        """Called with each workflow that the function gives to ``run.get``."""
         self.began_attributes: dict[str, str] | None = None
         self.attributes: dict[str, str | None] | None = None
         """All that the function has passed to ``run.set_attributes``. Each change makes a new dict."""
@@ -320,13 +323,16 @@ class FunctionExecution(Follower):
             self._run_until_waiting()
             guards.copy_again(self.memory)
 
-    def suppose(self, step: Step[Any] | Scheduled, value: object) -> None:
+    def suppose(self, step: Step[Any] | Scheduled, value: object, error: BaseException | None = None) -> None:
         """End a sleep, or a step with a made-up result, and continue the function. Only for trials in ``defects``."""
         if isinstance(step, Scheduled):
             self.loop.fire(step)
         elif not step.is_abandoned:
             del self.open[step.name, step.number]
-            step.future.set_result(value)
+            if error is not None:
+                step.future.set_exception(error)
+            else:
+                step.future.set_result(value)
         self._run_until_waiting()
 
     def take_suspects(self) -> set[object]:
@@ -520,6 +526,7 @@ class FunctionExecution(Follower):
         if (error := loop.handled_error()) is not None:
             step.in_finally = isinstance(work, Wait) and in_finally()
             self._asked_in_handler(step, error)
+            step.handles = None if self.defect is None else error
         elif self.outcome_count and self._main is not None:
             step.branch = current_branch(self.function, self._main.get_coro())
         for check in self.step_checks:
@@ -548,7 +555,7 @@ class FunctionExecution(Follower):
             self.defect, self._defect_at = defect, self.outcome_count
 
     def keep(self, workflow: Any) -> None:
-        self.attached.setdefault((Follower, workflow.name), workflow)
+        self.on_workflow(workflow)
 
     async def forward_parts(self, pid: PersistenceId, channel: str, into: str) -> None:
         """Republish the parts of the run ``pid`` in this run, until that run has ended."""

@@ -18,6 +18,8 @@ from actorkit.workflow.model.outcomes import CLEANUP
 _LIBRARIES: Final = ("actorkit.", "anyio.", "asyncio.", "contextlib", "pydantic_")
 _CONSUMING: Final = ("POP_", "STORE_", "RETURN_", "CHECK_E", "WITH_EXCEPT")
 """The instructions after which a jump no longer tests the values that were loaded before."""
+_EXIT: Final = 2
+"""The argument of ``GET_AWAITABLE`` after a call of ``__aexit__``."""
 
 
 def in_finally(frame: FrameType | None = None) -> bool:
@@ -81,10 +83,20 @@ def _conditions(code: CodeType, is_workflow: bool) -> list[int]:
     return offsets
 
 
+def passes_finally(error: BaseException) -> bool:
+    """Return True if ``error`` waits in a ``finally`` block. The exit of ``async with`` may still suppress it."""
+    trace = error.__traceback__
+    if trace is None or isinstance(error, StopIteration):  # No future can raise that.
+        return False
+    return trace.tb_frame.f_lineno in _cleanup_lines(trace.tb_frame.f_code, exits=False)
+
+
 @lru_cache(maxsize=4096)
-def _cleanup_lines(code: CodeType) -> frozenset[int | None]:
+def _cleanup_lines(code: CodeType, *, exits: bool = True) -> frozenset[int | None]:
     # CPython compiles such a block once for errors, and once for each other way out.
     awaits = Counter(
         (each.positions, each.arg) for each in dis.get_instructions(code) if each.opname == "GET_AWAITABLE"
     )
-    return frozenset(place.lineno for (place, _), count in awaits.items() if place and count > 1)
+    return frozenset(
+        place.lineno for (place, of), count in awaits.items() if place and count > 1 and (exits or of != _EXIT)
+    )

@@ -10,16 +10,19 @@ function, the steps do not run.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from actorkit.workflow.attempt.work import Step, Wait
 from actorkit.workflow.events import Began
 from actorkit.workflow.function.deterministic_loop import Scheduled
 from actorkit.workflow.function.endings import Failed, leaves
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.function.finally_blocks import passes_finally
 from actorkit.workflow.replaying.replay import HistoryReader, replay
 
 _CLEANUPS_MAX: Final = 100
+_SKIP: Final = object()
+"""In place of a result: leave the ``finally`` block at its first step, with the error that passes through it."""
 
 
 class _Unknown:
@@ -29,6 +32,22 @@ class _Unknown:
         raise LookupError("the result is unknown")
 
     __bool__ = __eq__ = __ne__ = __hash__ = _unknown  # pyright: ignore[reportAssignmentType]
+
+
+class _Anything:
+    """A placeholder that is true and equal to every value, so it takes the branches that ``None`` does not take."""
+
+    def __eq__(self, other: object) -> bool:
+        return True
+
+    __hash__ = object.__hash__
+
+
+class _Trial(NamedTuple):
+    defect: BaseException | None = None
+    """The suspected error, if it has ended the function."""
+    may_recover: bool = True
+    """False if the function has ended with any bug, or has never left its cleanup."""
 
 
 class Suspects:
@@ -71,18 +90,20 @@ async def _escaping_defect(
     The error must end the workflow function whatever the steps in its ``except`` and ``finally`` blocks return. Each
     trial calls ``read`` to get a reader of the history, and ``start`` to get a new execution.
     """
-    error: BaseException | None = None
+    first = await _trial(read(), start, _Unknown())
     # No object can notice ``is None``, so that result gets a trial of its own.
-    for result in (_Unknown(), None):
-        error = await _trial(read(), start, result)
-        if error is None:
-            break
-    return error
+    if first.defect is not None and (await _trial(read(), start, None)).defect is not None:
+        return first.defect
+    # The cleanup uses a result. That does not matter in a ``finally`` block, unless the block may return.
+    if first.may_recover or (defect := (await _trial(read(), start, _SKIP)).defect) is None:
+        return None
+    for result in (None, _Anything()):
+        if (await _trial(read(), start, result)).may_recover:
+            return None
+    return defect
 
 
-async def _trial(
-    reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution], result: object
-) -> BaseException | None:
+async def _trial(reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution], result: object) -> _Trial:
     made: list[FunctionExecution] = []
 
     def started(began: Began, cancelled: bool) -> FunctionExecution:
@@ -93,24 +114,34 @@ async def _trial(
         await replay(reader, started)
         return _finish(made[0], result)
     except NonDeterminismError:
-        return None
+        return _Trial()
     finally:
         for execution in made:
             execution.close()
 
 
-def _finish(execution: FunctionExecution, result: object) -> BaseException | None:
+def _finish(execution: FunctionExecution, result: object) -> _Trial:
     defect = execution.defect
+    must_skip = result is _SKIP
     for _ in range(_CLEANUPS_MAX):
         cleanups = _next_cleanups(execution)
         if not cleanups:
             break
         for step in cleanups:
-            if execution.ending is None:
+            if execution.ending is not None:
+                break
+            if result is not _SKIP:
                 execution.suppose(step, result)
+            elif isinstance(step, Step) and step.handles is not None and passes_finally(step.handles):
+                must_skip = False
+                execution.suppose(step, None, step.handles)
+            else:
+                execution.suppose(step, _Unknown())
     ending = execution.ending
-    escapes = isinstance(ending, Failed) and any(each is defect for each in leaves(ending.error))
-    return defect if escapes else None
+    if not isinstance(ending, Failed):
+        return _Trial(may_recover=ending is not None or not _next_cleanups(execution))
+    escapes = not must_skip and any(each is defect for each in leaves(ending.error))
+    return _Trial(defect if escapes else None, may_recover=False)
 
 
 def _next_cleanups(execution: FunctionExecution) -> Sequence[Step[Any] | Scheduled]:
@@ -118,7 +149,7 @@ def _next_cleanups(execution: FunctionExecution) -> Sequence[Step[Any] | Schedul
     steps = [step for step in execution.open.values() if not step.is_abandoned]
     if calls := [step for step in steps if step.in_handler and not isinstance(step.work, Wait)]:
         return calls
-    pending = [*steps, *(timer for _, _, timer in sorted(execution.loop.timers) if not timer.cancelled())]
+    pending: list[Step[Any] | Scheduled] = [*steps, *execution.loop.pending_timers()]
     own = [each for each in pending if each.in_handler]
     # An ``except`` block may wait to see what other tasks achieve, and only then decide whether to raise.
     if not own or (len(own) < len(pending) and not own[0].in_finally):

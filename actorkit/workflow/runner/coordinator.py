@@ -331,6 +331,7 @@ class RunCoordinator:
     def _attach(self, execution: FunctionExecution) -> None:
         self._execution, execution.on_answer = execution, self._saver.add_answer
         execution.on_publish = self.channels.add_from_function
+        execution.on_workflow = self._services.ends.keep
         self.channels.outcome_count = lambda: execution.outcome_count
 
     def _read_summary(self) -> asyncio.Future[HistorySummary]:

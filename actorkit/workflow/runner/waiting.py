@@ -113,7 +113,7 @@ def _has_lost_again(execution: FunctionExecution) -> bool:
     if loop.again_us is None or execution.winds_up_since is not None:
         return False
     in_handler = any(step.in_handler for step in execution.open.values())
-    in_handler |= any(timer.in_handler for _, _, timer in loop.timers if not timer.cancelled())
+    in_handler |= any(timer.in_handler for timer in loop.pending_timers())
     is_late = (loop.next_timer_us or NEVER_US) - loop.again_us > _AGAIN_MAX_US
     return is_late and not in_handler
 

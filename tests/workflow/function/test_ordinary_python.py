@@ -153,7 +153,23 @@ async def waits(run):
     await run.wait(Approval)
 
 
-@pytest.mark.parametrize("pause", [sleeps, sleeps_briefly, sleeps_between_steps, waits])
+async def branches(run):
+    if await act("status") == "status":
+        await act("drain")
+
+
+async def polls(run):
+    while not await act("is drained"):
+        await asyncio.sleep(5)
+
+
+async def passes_a_result_on(run):
+    await act((await act("owner")).upper())
+
+
+@pytest.mark.parametrize(
+    "pause", [sleeps, sleeps_briefly, sleeps_between_steps, waits, branches, polls, passes_a_result_on]
+)
 @pytest.mark.parametrize("where", ["in the task", "beside a sleep", "beside a step"])
 async def test_a_cleanup_that_waits_does_not_run_while_a_bug_passes_through(started, pause, where):
     async def upgrade(run, _):
@@ -214,6 +230,37 @@ async def test_a_handler_that_gives_up_only_without_a_signal_gets_that_signal(st
     await run.signal(Approval())
     await reaches(run, "done")
     assert await run.result() == "recovered"
+
+
+@pytest.mark.parametrize("how", ["returns", "is caught further up", "is suppressed", "is caught here"])
+async def test_a_cleanup_that_uses_a_result_runs_if_the_error_may_end(started, how):
+    class Forgiving:
+        async def __aenter__(self):
+            pass
+
+        async def __aexit__(self, *_):
+            return (await act("status")).startswith("s")
+
+    async def body(run, _):
+        if how == "is suppressed":
+            async with Forgiving():
+                bug()
+        elif how == "is caught here":
+            try:
+                bug()
+            except KeyError:
+                if not (await act("status")).startswith("s"):
+                    raise
+        else:
+            with suppress(KeyError if how == "is caught further up" else OSError):
+                try:
+                    bug()
+                finally:
+                    if await act("status") == "status" and how == "returns":
+                        return  # noqa: B012
+
+    await reaches(await started(body), "done")
+    assert effects == ["status"]
 
 
 async def test_a_loop_that_sleeps_in_a_handler_needs_no_trial_replay_once_it_is_cached(started, monkeypatch):
