@@ -356,8 +356,10 @@ async def each_receipt_is_sent_and_not_again(model: Model, real: Deployment) -> 
 
 @eventually
 async def the_console_lists_the_living(model: Model, real: Deployment) -> None:
-    store, living = real.node.system.store, model.listed()
-    assert [row.id for row in await find_entities(store, "Shopper", limit=100)] == living
+    store = real.node.system.store
+    found = [row.id for row in await find_entities(store, "Shopper", limit=100)]
+    living = model.listed(found)
+    assert found == living
     assert {each.type: each.entities for each in await count_entities(store)} == (
         {"Shopper": len(living)} if living and any(each.events for each in model.journal.shoppers.values()) else {}
     )

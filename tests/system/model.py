@@ -55,7 +55,8 @@ class Shopper:
     events: list[Event] = field(default_factory=list)
     bonus: tuple[int, int, str, str] | None = None
     """The hour, cents, note and request of the reminder."""
-    has_stored_rejection: bool = False
+    rejected_h: int | None = None
+    """When the shopper last stored the rejection of a call with a key."""
 
     @property
     def life(self) -> list[Event]:
@@ -160,6 +161,7 @@ class Journal:
     """The reply for each idempotency key."""
     payments: dict[str, tuple[int, int] | int] = field(default_factory=dict)
     """The result of each transaction that has an idempotency key."""
+    swept_h: int = 0
     basket_versions: Counter[str] = field(default_factory=Counter)
     runs: dict[str, Run] = field(default_factory=dict)
     bookings: dict[str, list[Run]] = field(default_factory=dict)
@@ -241,10 +243,18 @@ class Model:
     def living(self) -> dict[str, Shopper]:
         return {id: shopper for id, shopper in self.journal.shoppers.items() if shopper.life}
 
-    def listed(self) -> list[str]:
-        """The console also lists an entity that has stored only the rejection of a call with a key."""
-        shoppers = self.journal.shoppers.items()
-        return sorted(id for id, each in shoppers if each.life or (each.has_stored_rejection and not each.events))
+    def listed(self, found: list[str]) -> list[str]:
+        """The console also lists an entity that has stored only the rejection of a call with a key.
+
+        Retention may remove that record once the key has expired. Then `found` decides.
+        """
+        ids = list(self.living())
+        for id, each in self.journal.shoppers.items():
+            if each.rejected_h is None or each.events:
+                continue
+            if id in found or each.rejected_h + KEY_WINDOW_H > self.journal.swept_h:
+                ids.append(id)
+        return sorted(ids)
 
     def deposits(self) -> list[tuple[str, Event]]:
         shoppers = self.journal.shoppers.items()
@@ -275,8 +285,9 @@ class Model:
             return self._pay(payment)
         if payment.key not in self.journal.payments:
             self.journal.payments[payment.key] = result = self._pay(payment)
-            for id in (payment.payer, payment.payee):
-                self.shopper(id).has_stored_rejection |= isinstance(result, int)
+            if isinstance(result, int):
+                for id in (payment.payer, payment.payee):
+                    self.shopper(id).rejected_h = self.now_h
         return self.journal.payments[payment.key]
 
     def _pay(self, payment: Payment) -> tuple[int, int] | int:
@@ -636,6 +647,7 @@ class Model:
     # Maintenance
 
     def sweep(self) -> None:
+        self.journal.swept_h = self.now_h
         calls = self.journal.late_calls_h.items()
         self.journal.late_calls_h = {name: at_h for name, at_h in calls if at_h + KEY_WINDOW_H > self.now_h}
         for run in list(self.journal.runs.values()):

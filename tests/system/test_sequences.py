@@ -39,6 +39,9 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.toggle_supplier(), op.ask("repair-1", "ann", 0), op.resume("repair-1"), op.toggle_repairs(),
         op.ask("repair-1", "ann", 0), op.toggle_repairs(),
     ],
+    "an entity with only an expired rejection may leave the list": [
+        op.pay("cyd", "bob", 50, "", "keyed"), op.check_out("basket-1", "ann"), op.pass_time(61), op.retention(),
+    ],
     "a run keeps its time limit after its schedule is removed": [
         op.schedule_hanging_runs(), op.pass_time(31), op.toggle_schedule(), op.pass_time(37),
     ],
