@@ -301,22 +301,26 @@ class Leases:
 
     async def keep_handing_off(self) -> None:
         """Run forever, and give up the shards that ``Handoffs.poll`` returns, with one store request per poll."""
-        while True:
-            self._placed.clear()
-            drained = self._handoffs.poll(self._loop.time())
-            self._publish_tenures()
-            if drained:
-                self._is_giving_up = True
-                await self._give_up(self._lose(drained))
-                self._is_giving_up = False
-                self.handed_off += len(drained)
-                self._handoffs.given_up(self._loop.time(), drained)
-                for shard in drained:
-                    if shard.belongs_to is not None:
-                        self._remoting.send(shard.belongs_to, ShardGivenUp(shard.number))
-            else:
-                is_busy = self._handoffs.moving or self._handoffs.is_delayed
-                await (asyncio.sleep(_POLL_S) if is_busy else self._placed.wait())
+        try:
+            while True:
+                self._placed.clear()
+                drained = self._handoffs.poll(self._loop.time())
+                self._publish_tenures()
+                if drained:
+                    self._is_giving_up = True
+                    await self._give_up(self._lose(drained))
+                    self._is_giving_up = False
+                    self.handed_off += len(drained)
+                    self._handoffs.given_up(self._loop.time(), drained)
+                    for shard in drained:
+                        if shard.belongs_to is not None:
+                            self._remoting.send(shard.belongs_to, ShardGivenUp(shard.number))
+                else:
+                    is_busy = self._handoffs.moving or self._handoffs.is_delayed
+                    await (asyncio.sleep(_POLL_S) if is_busy else self._placed.wait())
+        finally:
+            # No later poll would end the delay, and the node's stop would wait for ever.
+            self._handoffs.is_delayed = False
 
     def _lose(self, shards: Sequence[Shard]) -> dict[int, int]:
         """Mark these shards as not owned and discard their entities. Return their former epochs, by shard number."""

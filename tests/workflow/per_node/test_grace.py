@@ -8,6 +8,7 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Rejected, Run, StepFailed, SystemSettings, publish, step, workflow
 from actorkit.workflow.settings import WorkflowSettings
+from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, restarted, settings, slow
 
 __all__ = ["no_effects"]
@@ -124,6 +125,24 @@ async def test_a_hand_off_repeats_no_step_and_calls_go_on_meanwhile(simulated_cl
     for run in runs:
         await run.result()
     assert sorted(effects) == sorted(f"{prefix}{number}" for number in range(12) for prefix in ("", "after "))
+
+
+async def test_a_node_stops_although_its_hand_offs_ended_during_a_grace_period(simulated_cluster):
+    """``asyncio.run`` cancels all tasks after ``sys.exit``, and only then does ``async with`` stop the node."""
+    cluster = await simulated_cluster(two_steps.runs, nodes=2)
+    cluster.crash("node-1")
+    await asyncio.sleep(6)
+    for number in range(12):
+        await cluster.get(two_steps, str(number)).start(900)
+    cluster.start("node-1")
+    await asyncio.sleep(3)
+    for task in asyncio.all_tasks():
+        if task.get_name() == "actorkit.handoffs":
+            task.cancel()
+    node = cluster.node("node-2")
+    node.leave()
+    await until(lambda: not node.up, "the node stops", within_s=60)
+    cluster.crash("node-1")
 
 
 async def test_runs_go_on_when_the_node_that_wanted_their_shards_dies(simulated_cluster):
