@@ -12,6 +12,7 @@ from pathlib import Path
 PROJECT = Path(__file__).parents[2]
 ACTORKIT = (sys.executable, "-P", "-m", "_actorkit_main")
 """As with the installed script, the current directory is not on the path."""
+_END_MAX_S = 50
 
 SHOP = """
 from actorkit import Event, PersistentActor, Run, State, applies, command, workflow
@@ -52,12 +53,17 @@ def environment(*, installed: bool = False) -> dict[str, str]:
 
 @contextmanager
 def started(command: Sequence[str], directory: Path, *, installed: bool = False) -> Iterator[subprocess.Popen[str]]:
+    """Send SIGTERM after the block. A process that does not end then fails the test, and is killed."""
     pipe, env = subprocess.PIPE, environment(installed=installed)
     with subprocess.Popen(command, cwd=directory, env=env, stdout=pipe, stderr=pipe, text=True) as process:
         try:
             yield process
         finally:
             process.terminate()
+            try:
+                process.communicate(timeout=_END_MAX_S)
+            finally:
+                process.kill()
 
 
 def finished(command: Sequence[str], directory: Path, *, installed: bool = False) -> subprocess.CompletedProcess[str]:

@@ -131,9 +131,12 @@ def test_commands_show_raw_data_until_the_operator_names_the_module(tmp_path):
     assert (compared.returncode, "--app" in compared.stderr) == (2, True)
     console = *ACTORKIT, "console", "--listen", "127.0.0.1:0"
     with subprocess.Popen(console, cwd=project, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as served:
-        served.stdout.readline()
-        served.terminate()
-        assert b"--app" in served.stderr.read()
+        try:
+            served.stdout.readline()
+            served.terminate()
+            assert b"--app" in served.communicate(timeout=100)[1]
+        finally:
+            served.kill()
     assert not ran.exists()
     for shown in (run(*history, "--app", "shop.domain"), run(*history, directory=shop.parent)):
         assert (json.loads(shown.stdout)["state"], shown.stderr) == ({"sold": 3}, "")

@@ -300,6 +300,10 @@ def running_service(project, flags):
                 yield urls, token
             finally:
                 node.terminate()
+                try:
+                    node.wait(_START_S)
+                finally:
+                    node.kill()
 
 
 def http(project, flags, paths):

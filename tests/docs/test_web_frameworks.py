@@ -124,9 +124,12 @@ def test_a_script_ends_at_a_signal_without_a_traceback(tmp_path: Path, number: i
     (tmp_path / "job.py").write_text("import asyncio\n" + SCRIPT.replace(buys, waits + buys))
     job = [sys.executable, "job.py"]
     with subprocess.Popen(job, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        assert process.stdout.readline() == "here\n"
-        process.send_signal(number)
-        _, errors = process.communicate(timeout=60)
+        try:
+            assert process.stdout is not None
+            assert process.stdout.readline() == "here\n"
+            process.send_signal(number)
+            _, errors = process.communicate(timeout=60)
+        finally:
+            process.kill()
     assert process.returncode == 128 + number
     assert errors == ""

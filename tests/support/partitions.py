@@ -10,6 +10,7 @@ from actorkit._postgres.address import parse_address
 from actorkit.journal.postgres.partitions.creating import create_partitioned
 from actorkit.journal.postgres.partitions.layout import Connector
 from tests.support.postgres import PostgresServer
+from tests.support.waiting import PATIENCE_S
 
 __all__ = ["create_journal", "journal_in_schemas", "schema_urls"]
 
@@ -22,8 +23,10 @@ def schema_urls(server: PostgresServer, count: int) -> list[str]:
 def create_journal(urls: Sequence[str], *, shards: int | None = None, standby: bool = False) -> str:
     """Create a journal with a partition at each URL, and return home's, the first. Works in async tests too."""
     creating = create_partitioned(Connector(parse_address(urls[0])), urls[1:], shards=shards, standby=standby)
-    with ThreadPoolExecutor(1) as thread:
-        thread.submit(asyncio.run, creating).result()
+    thread = ThreadPoolExecutor(1)
+    created = thread.submit(asyncio.run, asyncio.wait_for(creating, PATIENCE_S))
+    thread.shutdown(wait=False)  # A `with` block would go on waiting after the test's time limit.
+    created.result()
     return urls[0]
 
 
