@@ -5,15 +5,21 @@ from datetime import timedelta
 
 import pytest
 
-from actorkit import HoldRun, Run, RunCancelled, workflow
+from actorkit import HoldRun, Run, RunCancelled, step, workflow
 from actorkit.testing import ActorSystems
 from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
 
 
+@step
+async def slow_job(name: str, seconds: float) -> str:
+    """A job needs a name that no other step in the process has."""
+    return await slow(name, seconds)
+
+
 @workflow(name="lives-page", keep=timedelta(hours=1))
 async def page(run: Run, how: str) -> str:
-    job = run.get(slow, "cat")
+    job = run.get(slow_job, "cat")
     if how in ("starts", "restarts"):
         await job.start("cat", 20_000)
         if how == "restarts":
@@ -34,7 +40,7 @@ async def page(run: Run, how: str) -> str:
 @pytest.mark.parametrize("starter", ["a client", "another run", "a finished life", "a removed life"])
 async def test_a_latecomer_that_gives_up_leaves_the_job_alone(actor_system, starter):
     system = await actor_system()
-    job, latecomer = system.get(slow, "cat"), system.get(page, "p")
+    job, latecomer = system.get(slow_job, "cat"), system.get(page, "p")
     if starter == "a client":
         await job.start("cat", 20_000)
     else:
@@ -51,7 +57,7 @@ async def test_a_latecomer_that_gives_up_leaves_the_job_alone(actor_system, star
 @pytest.mark.parametrize("how", ["awaits", "restarts", "replaces", "of 0.2.0"])
 async def test_the_starter_cancels_the_job(actor_system, monkeypatch, how):
     system = await actor_system()
-    job = system.get(slow, "cat")
+    job = system.get(slow_job, "cat")
     if how == "of 0.2.0":
         monkeypatch.setattr(transitions, "RULES", 2)
     if how in ("replaces", "of 0.2.0"):
@@ -63,7 +69,7 @@ async def test_the_starter_cancels_the_job(actor_system, monkeypatch, how):
 
 async def test_a_latecomer_compensates_the_result_of_the_job_after_a_restart(actor_system):
     system = await actor_system()
-    await system.get(slow, "cat").start("cat", 20_000)
+    await system.get(slow_job, "cat").start("cat", 20_000)
     await system.get(page, "p").start("compensates")
     await asyncio.sleep(60)
     system = await restarted(actor_system, system)
