@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
+import msgspec
+
 from actorkit.errors import HoldRun, Rejected
 from actorkit.serialization.encoding import Encoding
 from actorkit.sql.table import ARGUMENTS, Entry, Outcome, Table
@@ -103,6 +105,10 @@ class Once:
 
 
 def _matches(stored: bytes, asked: bytes) -> bool:
-    """Compare the 16 bytes of declared arguments, and the 8 of each captured value. A deploy may add or drop these."""
-    old, new = (Counter(each[at : at + 8] for at in range(16, len(each), 8)) for each in (stored, asked))
+    """Compare the 16 bytes of declared arguments, and then the captured values. A deploy may add or drop these."""
+    if not stored[16:] or not asked[16:]:
+        return stored[:16] == asked[:16]
+    then, now = (msgspec.msgpack.decode(each[16:]) for each in (stored, asked))
+    # The same time means the same history, so an id or a timestamp differs only if the replay has generated it anew.
+    old, new = (Counter[bytes](hashes if then[0] == now[0] else exact) for _, hashes, exact in (then, now))
     return stored[:16] == asked[:16] and not (old - new and new - old)

@@ -30,7 +30,6 @@ from actorkit.workflow.function.captures import Captures, callers
 from actorkit.workflow.function.closures import guarded
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.failures import mark_permanent
-from actorkit.workflow.model.outcomes import Request
 from actorkit.workflow.model.queueing import check_turn
 from actorkit.workflow.output import checked_channel, encode_part
 from actorkit.workflow.reference import RunReference
@@ -199,17 +198,21 @@ class StepFunction(Generic[P, R]):
         kept = bound if signature.arguments_are_values else signature.encode(bound)
         # A function that workflow code has declared can also use its variables.
         captures = Captures(execution.memory, self.declared, callers()) if self._is_local else None
-        request = None if captures is None else captures.request()
-        begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept, request)
+        transaction = self._transaction and self.transaction
+        captured = b""
+        if captures is not None and transaction is not None:
+            execution.look_at_clock()
+            hashes = captures.request().subjects, captures.exact_hashes()
+            captured = msgspec.msgpack.encode((execution.loop.now_us, *hashes))
+        begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept, captured)
         if self._is_local and (variables := Captures(execution.memory, self.declared, self._declared_in).variables):
             begin = partial(guarded, execution, begin, variables)
         on = None if self.on is None else Pooled(self.on.name, key, priority, partial(self._encoded, kept))
-        transaction = self._transaction and self.transaction
         work = FunctionCall(
             begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry, transaction, (signature, kept)
         )
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
-        begun.request = request
+        begun.request = None if captures is None else captures.request()
         if signature.has_records or signature.name != self.name:
             begun.earlier_digests = partial(self._earlier_digests, bound)
         return begun.future
@@ -223,8 +226,7 @@ class StepFunction(Generic[P, R]):
             yield former.digest(bound)
             yield from former.earlier_digests(bound)
 
-    def _digests(self, bound: tuple[Any, ...], request: Request | None) -> Iterator[bytes]:
-        captured = b"" if request is None else b"".join(sorted(request.subjects))
+    def _digests(self, bound: tuple[Any, ...], captured: bytes) -> Iterator[bytes]:
         yield self.signature.digest(bound) + captured
         yield from (digest + captured for digest in self._earlier_digests(bound))
 
@@ -239,13 +241,13 @@ class StepFunction(Generic[P, R]):
     def _encoded(self, kept: tuple[Any, ...] | bytes) -> bytes:
         return kept if isinstance(kept, bytes) else self.signature.encode(kept)
 
-    def _begin(self, kept: tuple[Any, ...] | bytes, request: Request | None = None) -> Coroutine[Any, Any, R]:
+    def _begin(self, kept: tuple[Any, ...] | bytes, captured: bytes = b"") -> Coroutine[Any, Any, R]:
         bound = self.signature.decode(kept) if isinstance(kept, bytes) else kept
         function: Callable[..., Any] = self.function
         if self._needs or self._slot == "thread":
             attempt = current_attempt.get()
             if attempt.claim is not None:
-                attempt.digests = partial(self._digests, bound, request)
+                attempt.digests = partial(self._digests, bound, captured)
             function = partial(self._invoke, attempt)
         if self.signature.keyword_only:
             function = self.signature.taking_bound(function)

@@ -3,13 +3,17 @@
 import asyncio
 import re
 from dataclasses import dataclass, field
-from datetime import date
+from datetime import UTC, date, datetime
+from uuid import UUID, uuid4
 
 import pytest
 from sqlalchemy.orm import Session
 
 from actorkit import Rejected, Run, Worker, inject, step, workflow
+from actorkit.sql.once import Once
 from tests.sql.kit import Shop, db, held, raises, the_shop
+from tests.support.waiting import until
+from tests.workflow.tills import Till
 
 
 @pytest.mark.verifies("P26")
@@ -61,6 +65,60 @@ async def test_captured_variables_count_as_arguments(blocking):
         await run.start(99)
         assert "other arguments" in await held(run)
     assert blocking.payments == [30]
+
+
+@pytest.mark.parametrize("is_local", [True, False], ids=["variable", "argument of a helper"])
+@pytest.mark.parametrize("values", [(UUID(int=1), UUID(int=2)), ("2026-01-01T10:00", "2026-01-02T10:00")])
+async def test_captured_ids_and_times_count_after_a_restore(blocking, values, is_local):
+    async def pay_for(customers):
+        @step
+        def pay(session: Session = inject(db), shop: Shop = inject(the_shop)) -> int:
+            return shop.pay(session, len(customers))
+
+        return await pay()
+
+    @workflow
+    async def sql_captures_id(run: Run, customer: str) -> int:
+        @step
+        def pay(session: Session = inject(db), shop: Shop = inject(the_shop)) -> int:
+            return shop.pay(session, len([customer]))
+
+        return await (pay() if is_local else pay_for([customer]))
+
+    for _ in range(2):
+        async with blocking.system() as system:
+            assert await system.get(sql_captures_id, "r")(str(values[0])) == 1
+    async with blocking.system() as system:
+        run = system.get(sql_captures_id, "r")
+        await run.start(str(values[1]))
+        assert "other arguments" in await held(run)
+    assert blocking.payments == [1]
+
+
+@workflow
+async def sql_generates(run: Run) -> int:
+    await run.get(Till, "t").put(1)
+    generated = uuid4(), datetime.now(UTC)
+
+    @step
+    def pay(session: Session = inject(db), shop: Shop = inject(the_shop)) -> int:
+        return shop.pay(session, len(generated))
+
+    return await pay()
+
+
+async def test_a_replay_may_generate_other_ids_and_times(blocking, monkeypatch):
+    def loses_the_outcome(*_):
+        raise ConnectionError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Once, "deliver", loses_the_outcome)
+        async with blocking.system() as system:
+            await system.get(sql_generates, "r").start()
+            await until(lambda: blocking.payments)
+    async with blocking.system(system.store) as system, asyncio.timeout(60):
+        assert await system.get(sql_generates, "r").result() == 2
+    assert blocking.payments == [2]
 
 
 async def test_a_deploy_may_capture_another_variable(blocking):

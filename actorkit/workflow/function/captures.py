@@ -9,7 +9,7 @@ from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final
 
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
-from actorkit.workflow.function.step_inputs import request_of
+from actorkit.workflow.function.step_inputs import fingerprint, request_of
 from actorkit.workflow.function.variables import ATOMS, Memory, attributes, class_of, is_constant
 from actorkit.workflow.model.outcomes import Request
 
@@ -49,6 +49,10 @@ class Captures:
     def request(self) -> Request:
         """Return the hashes of the captured values, which a replay compares with the stored hashes."""
         return request_of(self._memory, self.subjects, self.others)
+
+    def exact_hashes(self) -> list[bytes]:
+        """Return a hash of each captured value that includes its ids and timestamps."""
+        return [fingerprint(self._memory, each, exact=True) for each in (*self.subjects, *self.others)]
 
     def _add(self, value: Any, *, is_subject: bool) -> None:
         cls = class_of(value)
