@@ -33,17 +33,23 @@ def in_finally(frame: FrameType | None = None) -> bool:
     return False
 
 
-def current_branch(function: object, main: Any) -> int:
-    """Return ``CLEANUP`` as for ``in_finally``, or else a hash of the conditions that precede the current await.
-
-    ``main`` is the coroutine of the workflow ``function``. In another task, the place at which it waits counts too.
-    """
+def user_frames() -> list[FrameType]:
+    """Return the frames of the user's code on the stack of the workflow function's current task."""
     frames: list[FrameType] = []
     frame = inspect.currentframe()
     while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
         if not frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
             frames.append(frame)
         frame = frame.f_back
+    return frames
+
+
+def current_branch(function: object, main: Any) -> int:
+    """Return ``CLEANUP`` as for ``in_finally``, or else a hash of the conditions that precede the current await.
+
+    ``main`` is the coroutine of the workflow ``function``. In another task, the place at which it waits counts too.
+    """
+    frames = user_frames()
     while getattr(main, "cr_frame", None) and not main.cr_running:
         if not main.cr_frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
             frames.append(main.cr_frame)

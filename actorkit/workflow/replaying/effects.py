@@ -61,18 +61,19 @@ def reversals(
 
     The step at ``keep`` runs again, and so do the ``restarted`` child runs.
     """
-    entities = {called_stream(each) for each in outcomes[:keep] if called(each) and has_effect(region, each)}
+    effects = [each for each in outcomes[:keep] if has_effect(region, each)]
+    entities = {called_stream(each) for each in effects if called(each)}
     dropped = [each for each in outcomes[keep:] if not each.is_rewind]
     # More steps of the same kind, as in a loop, continue the work.
     labels = set(map(stored_label, outcomes[:keep] + dropped[:1]))
-    branches = {0, *(each.branch for each in outcomes[:keep] + dropped[:1])}
+    branches = {0, *(each.branch for each in effects[-1:] + dropped[:1])}
     found: list[str] = []
     has_failed = any(map(is_failure, dropped[:1]))
     for each in dropped[1:]:
         if has_effect(region, each) and not each.compensates and called_stream(each) not in restarted:
             # A step without a duration was abandoned, and so is older than the failure.
             reacts = has_failed and each.took_us is not None if each.rejection else has_failed or not has_succeeded
-            is_reaction = (reacts or each.branch not in branches) and stored_label(each) not in labels
+            is_reaction = each.branch not in branches or (reacts and stored_label(each) not in labels)
             if is_reaction or each.branch == CLEANUP or called_stream(each) in entities:
                 found.append(each.key)
         has_failed |= is_failure(each)

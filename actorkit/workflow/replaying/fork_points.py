@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Container
 from functools import partial
-from itertools import pairwise
-from typing import Any, cast
+from itertools import islice, pairwise
+from types import FrameType
+from typing import Any, Final, cast
 
 import structlog
 from msgspec.structs import replace
@@ -20,17 +21,20 @@ from actorkit.workflow.attempt.work import ChildWait, FunctionCall, Step, Wait
 from actorkit.workflow.events import FOREIGN, Began, Restarts, Segment
 from actorkit.workflow.function.deterministic_loop import function_loop
 from actorkit.workflow.function.execution import FunctionExecution
+from actorkit.workflow.function.finally_blocks import user_frames
 from actorkit.workflow.model.attributes import FORK_OF
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.run_context import Run
 
 _log = structlog.get_logger("actorkit.workflow")
 
+_ITEMS_MAX: Final = 100
+
 
 class _ForkRun(Run):
     """The ``Run`` of a fork. It holds a step that has the fork's ``run.id`` if an earlier step had another one."""
 
-    __slots__ = ("_current_id", "_is_just_read", "_is_read", "_own_id", "_user")
+    __slots__ = ("_current_id", "_is_read", "_new_reads", "_own_id", "_user")
 
     def __init__(self, execution: FunctionExecution, first: Segment, version: int, own_id: str) -> None:
         super().__init__(execution, first.id, version, first.seed)
@@ -47,10 +51,21 @@ class _ForkRun(Run):
     @id.setter
     def id(self, id: str) -> None:  # pyright: ignore[reportIncompatibleVariableOverride, reportGeneralTypeIssues]
         self._current_id = id
-        self._is_read = self._is_just_read = False
+        self._is_read = False
+        self._new_reads: list[list[FrameType]] = []
 
     def __note_id__(self) -> None:
-        self._is_read = self._is_just_read = True
+        self._is_read = True
+        self._new_reads.append(user_frames())
+
+    def _is_kept(self) -> bool:
+        """Return True if the code that last read the id has it in a variable, or among a variable's first items."""
+        for value in [value for frame in self._new_reads[-1] for value in frame.f_locals.values()]:
+            parts = self._execution.memory.contents(value) or [value]
+            items = islice(parts.values() if isinstance(parts, dict) else parts, _ITEMS_MAX)
+            if any(type(each) is str and self._current_id in each for each in items):
+                return True
+        return False
 
     def __check_id__(self, only_warns: bool, step: Step[Any]) -> None:
         id, started = self._current_id, self._execution.started
@@ -58,8 +73,12 @@ class _ForkRun(Run):
         if not self._is_read or step.name.startswith("actorkit.") or (inputs := _inputs(step, started)) is None:
             return
         # The first step after a read may have the id in any form, such as a hash, unless the id only names a child.
-        has_id = self._is_just_read and not (pid is not None and id in pid.id)
-        self._is_just_read = False
+        only_names = pid is not None and id in pid.id
+        has_id = bool(self._new_reads) and not only_names
+        if not only_names:
+            self._new_reads.clear()
+        elif self._new_reads and not self._is_kept():
+            self._new_reads.pop()
         text = ascii(inputs)
         has_id = has_id or ascii(id)[1:-1] in text or ascii(id.encode())[2:-1] in text
         if id != self._own_id:

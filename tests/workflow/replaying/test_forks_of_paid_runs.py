@@ -180,6 +180,37 @@ async def test_a_step_that_every_successful_run_takes_is_no_reversal(actor_syste
     assert effects == ["seats", "not reminder", "not reminder"]
 
 
+@workflow(name="paid-adjusting")
+async def adjusting(run: Run, rounds: int) -> None:
+    for _ in range(rounds):
+        await act("+1")
+        if await ask_bank() == "declined":
+            await act("-1")
+
+
+@pytest.mark.parametrize("rounds", [1, 2])
+async def test_a_step_behind_a_condition_may_have_reversed_one_of_the_same_name(actor_system, rounds):
+    run = (await actor_system()).get(adjusting, "order-1")
+    bank["declines"] = True
+    await run(rounds)
+    with pytest.raises(Rejected, match=f"reversed.*act#{2 * rounds}"):
+        await run.fork(step=f"paid-ask#{rounds}")
+
+
+@workflow(name="paid-looping")
+async def looping(run: Run) -> None:
+    for _ in range(3):
+        if await ask_bank() == "paid":
+            await act("ship")
+
+
+@pytest.mark.parametrize("name", ["paid-ask#2", "act#1", "act#2"])
+async def test_a_loop_that_continues_the_work_is_no_reversal(actor_system, name):
+    run = (await actor_system()).get(looping, "order-1")
+    await run()
+    await (await run.fork(step=name)).result()
+
+
 @workflow(name="paid-hidden-id")
 async def hidden_id(run: Run, how: str) -> None:
     async def use(function):
@@ -206,6 +237,49 @@ async def test_a_hashed_or_captured_id_holds_the_fork(actor_system, how):
     await fork.signal(Approval())
     assert "run.original_id" in (await reaches(fork, "held")).why
     assert len(effects) == 1
+
+
+@workflow(name="paid-named-child")
+async def named_child(run: Run, how: str) -> None:
+    async def use(function):
+        if how == "second read":
+            text = sha256(run.id.encode()).hexdigest()
+            await run.get(act, f"{run.id}-{function.name}")("child")
+            await function(text)
+        elif how == "only children":
+            await asyncio.gather(*(run.get(act, f"{run.id}-{function.name}-{n}")("child") for n in range(2)))
+            await function("seats")
+        elif how == "list":
+            names = [f"{run.id}-{function.name}"]
+            await run.get(act, names[0])("child")
+            await function(sha256(names[0].encode()).hexdigest())
+        else:
+            id = run.id
+            await run.get(act, f"{id}-{function.name}")("child")
+            if how == "hash":
+                await function(sha256(id.encode()).hexdigest())
+            else:
+                await run.step(function.name, lambda: function.declared(id))
+
+    await use(act)
+    await run.wait(Approval)
+    await use(take_back)
+
+
+@pytest.mark.parametrize("how", ["hash", "closure", "list", "second read", "only children"])
+async def test_an_id_that_names_a_child_still_counts_if_the_function_keeps_it(actor_system, how):
+    run = (await actor_system(act.job.runs)).get(named_child, "order-1")
+    await run.start(how)
+    await asyncio.sleep(20)
+    await run.terminate()
+    fork = await run.fork("order-2", step="signal Approval")
+    await fork.signal(Approval())
+    await asyncio.sleep(20)
+    status = await fork.status()
+    if how == "only children":
+        assert status.phase == "done"
+    else:
+        assert "take_back#1 may depend" in status.why
 
 
 @workflow(name="paid-sharing")
