@@ -317,6 +317,9 @@ class PoolEntity(
 
     def _fill(self, backlog: Backlog) -> list[int]:
         """Place waiting tickets while there are free slots and the rules allow it. Return their ids."""
+        if not (pauses := entity_of(self).services.provided(Pauses)).is_known:
+            pauses.learn()
+            return []
         state, monitor, now_us = self.state, self._monitor, self.context.now_us
         rules, free, placed = state.rules, self._free_slots(), list[int]()
         outages, dropped = self._links.outages, 0

@@ -9,12 +9,16 @@ import pytest
 
 from actorkit import HoldRun, Limit, Rule, Run, SystemSettings, Worker, Workers, step, workflow
 from actorkit.cluster.cluster import Cluster
+from actorkit.ids import PersistenceId
 from actorkit.limits import entity as limits
 from actorkit.limits import read_limit
+from actorkit.persistence.calls import Call
+from actorkit.persistence.messages import posted_call
 from actorkit.workers import read_pool
 from actorkit.workflow.model.beginnings import earlier_beginnings
 from actorkit.workflow.model.queueing import with_job_turn
 from actorkit.workflow.per_node import pauses
+from actorkit.workflow.runner import coordinator
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.workflow.kit import assert_names, effects, no_effects, reaches, restarted, settings  # noqa: F401
 
@@ -117,17 +121,36 @@ async def test_a_paused_backlog_leaves_room_in_a_limit(actor_system, monkeypatch
         await system.get(password, "p")("limit")
 
 
-async def test_a_node_that_starts_grants_nothing_before_it_knows_the_pauses(actor_system, monkeypatch):
-    async def slowly(*arguments, read=pauses.stored_state):
+def delayed(function):
+    async def slowly(*arguments):
         await asyncio.sleep(20)
-        return await read(*arguments)
+        return await function(*arguments)
 
+    return slowly
+
+
+async def test_a_node_that_starts_places_nothing_before_it_knows_the_pauses(actor_system, monkeypatch):
+    system = await actor_system(settings=settings(pools="workers"))
+    await system.get(newsletter, "n").start("pool")
+    await system.get(password, "p").start("pool")
+    await asyncio.sleep(1)
+    await system.pause(newsletter)
+    monkeypatch.setattr(pauses, "stored_state", delayed(pauses.stored_state))
+    system = await restarted(actor_system, system, settings=settings(pools="workers"))
+    async with Worker(system, {mail.name: 2}):
+        await asyncio.sleep(15)
+        assert (await read_pool(system.store, mail.name)).waiting == 2
+        await asyncio.sleep(30)
+    assert effects == ["p"]
+
+
+async def test_a_node_that_starts_grants_nothing_before_it_knows_the_pauses(actor_system, monkeypatch):
     system = await actor_system()
     for id in "cba":
         await system.get(newsletter, id).start("limit")
         await asyncio.sleep(0.1)
     await system.pause(newsletter)
-    monkeypatch.setattr(pauses, "stored_state", slowly)
+    monkeypatch.setattr(pauses, "stored_state", delayed(pauses.stored_state))
     system = await restarted(actor_system, system, down_s=60)
     await asyncio.sleep(15)
     assert (await read_limit(system.store, mail_limit.name)).waiting == 2
@@ -363,6 +386,24 @@ async def test_a_terminated_run_keeps_its_permit_until_its_step_has_stopped(acto
         assert effects == ["a", "a stopped", "b"]
 
 
+async def test_a_run_that_is_terminated_during_its_replay_keeps_its_permit_for_a_step_on_a_worker(
+    actor_system, monkeypatch
+):
+    system = await actor_system()
+    async with Worker(system, {serial.name: 2}):
+        await asyncio.sleep(1)
+        await system.get(locked, "a").start(1000, True)
+        await asyncio.sleep(2)
+        await system.get(locked, "b").start(100)
+        with monkeypatch.context() as patch:
+            patch.setattr(coordinator, "replay", delayed(coordinator.replay))
+            system.runner.live_run("owned-locked/a").start_over()
+            await asyncio.sleep(5)
+            await system.get(locked, "a").terminate()
+        await asyncio.sleep(35)
+        assert effects == ["a", "a stopped", "b"]
+
+
 @workflow(name="owned-buggy")
 async def buggy(run: Run) -> None:
     async with lock(run):
@@ -425,6 +466,20 @@ async def test_a_job_that_runs_again_keeps_its_key_and_priority(actor_system, ag
     await asyncio.sleep(1)
     assert [(each.key, each.priority) for each in (await read_pool(system.store, serial.name)).queue] == [expected]
     assert not await system.get(push, "j").start("second")
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [("", ("acme", 3)), (', "job_priority": 0', ("acme", 0)), (', "job_key": "", "job_priority": 1', ("", 1))],
+)
+async def test_a_replace_from_the_inbox_may_reset_an_option(actor_system, options, expected):
+    system = await actor_system(settings=settings(pools="workers"))
+    await system.get(push.options(key="acme", priority=3), "j").start("first")
+    await system.get(push, "j").terminate()
+    region, pid = system.region, PersistenceId(push.job.name, "j")
+    await Call(region, pid, *posted_call(region.known(pid.type), "replace", f'{{"name": "second"{options}}}'))
+    await asyncio.sleep(1)
+    assert [(each.key, each.priority) for each in (await read_pool(system.store, serial.name)).queue] == [expected]
 
 
 def test_a_replace_that_resets_an_option_repeats_that_of_an_earlier_release():

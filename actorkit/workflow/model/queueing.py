@@ -12,7 +12,7 @@ from actorkit.workflow.model.beginnings import Beginning
 _NAME_MAX_CHARS: Final = 100
 _KEY_MAX_CHARS: Final = 256
 _PRIORITY_MAX: Final = 1_000_000
-_JOB_TURN: Final = "job_key", "job_priority"
+JOB_TURN: Final = {"job_key": "", "job_priority": 0}
 _decode_arguments: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -45,9 +45,7 @@ def job_turn(arguments: bytes) -> bytes:
     """Return the key and the priority among a job's encoded arguments, in that form, or nothing without options."""
     if b"job_" not in arguments[:8]:  # The options come first.
         return b""
-    return msgspec.msgpack.encode(
-        {name: raw for name, raw in _decode_arguments(arguments).items() if name in _JOB_TURN}
-    )
+    return msgspec.msgpack.encode({name: raw for name, raw in _decode_arguments(arguments).items() if name in JOB_TURN})
 
 
 def with_job_turn(beginning: Beginning, turn: bytes) -> Beginning:

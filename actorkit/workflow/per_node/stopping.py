@@ -37,8 +37,9 @@ class Stopping:
             self._attempts[run].update(attempts)
 
     def add_tickets(self, run: str, tickets: tuple[tuple[str, int], ...]) -> None:
-        """Add the attempts of these tickets. A pool drops a returned ticket when its attempt has stopped."""
-        self.add(run, [self._begin_task(self._wait_until_dropped(list(tickets)))])
+        """Add the attempts of these tickets, which a pool drops once they have stopped. No tickets means unknown."""
+        waiting = self._wait_until_dropped(list(tickets)) if tickets else asyncio.sleep(_ON_WORKER_MAX_S)
+        self.add(run, [self._begin_task(waiting)])
 
     async def _wait_until_dropped(self, tickets: list[tuple[str, int]]) -> None:
         with suppress(TimeoutError):
