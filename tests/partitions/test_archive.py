@@ -15,9 +15,10 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from tests.replication.kit import cli
+from tests.replication.pair import sql
 from tests.retention.kit import MovableClock, Notebook, faults_of
 from tests.retention.test_gaps import chore, opened
-from tests.support.partitions import journal_in_schemas
+from tests.support.partitions import create_journal, journal_in_schemas, schema_urls
 
 pytestmark = pytest.mark.slow
 IDS = [str(n) for n in range(24)]
@@ -83,6 +84,21 @@ async def test_all_partitions_are_archived_cleaned_packed_measured_and_copied(ur
     shutil.rmtree(tmp_path / "archive")
     assert (await cli("journal", "verify", url)).exit_code == 1
     await check(copy_url)
+
+
+async def test_compact_shrinks_the_notes_of_each_partition_but_no_table_of_the_application(postgres):
+    partitions = schema_urls(postgres, 2)
+    (single,) = schema_urls(postgres, 1)
+    home = create_journal(partitions, shards=2)
+    async with ActorSystem(single, entities=[Notebook]):
+        pass
+    tables = [f"{url.rpartition('schema=')[2]}.note" for url in (*partitions, single)]
+    await sql(postgres, f"CREATE TABLE {tables[-1]} (LIKE {tables[0]} INCLUDING ALL)")
+    for table in tables:
+        await sql(postgres, f"INSERT INTO {table} VALUES (-1, 0, '', '', 0, 0, 0)", f"DELETE FROM {table}")
+    for url in (home, single):
+        assert (await cli("journal", "compact", url)).exit_code == 0
+    assert [await sql(postgres, f"SELECT pg_relation_size('{table}')") for table in tables] == [0, 0, 8192]
 
 
 async def test_a_silent_partition_loses_no_segment_to_a_cleanup_or_an_interrupted_move(url, tmp_path, monkeypatch):

@@ -94,9 +94,12 @@ async def runs_are_where_they_should_be(model: Model, real: Deployment) -> None:
 def _phase_shown(model: Model, name: str, phase: str) -> str:
     """A parent or a queued job counts as running until it is passivated.
 
-    A run of a paused workflow counts as waiting or held until something wakes it.
+    A run of a paused workflow counts as waiting or held until something wakes it. So does a held run that is paused.
+    No check can tell when the timer of a dropped retry delay has fired, so it may have come before or after the pause.
     """
     run = model.journal.runs.get(name)
+    if run is not None and run.is_paused and run.dropped_due_h is not None and run.dropped_due_h <= model.now_h:
+        phase = run.phase if phase == "paused" else phase
     if run is not None and run.workflow == app.REPAIR and model.journal.repairs_are_paused and not run.is_paused:
         phase = run.phase if phase == "paused" and run.is_open else phase
     return "waiting" if phase == "running" and run is not None and run.stage in ("child", "engraver") else phase

@@ -94,6 +94,10 @@ class Run:
     parts: list[str] = field(default_factory=list)
     is_removed: bool = False
     is_paused: bool = False
+    is_woken: bool = False
+    """True if a request has reached a held repair during a pause. The repair then shows the pause, not the hold."""
+    dropped_due_h: int | None = None
+    """The end of a retry delay that a resume has cut short. Its timer still wakes the repair."""
     attributes: dict[str, str] = field(default_factory=dict)
     parent: str = ""
     fork_of: str = ""
@@ -128,6 +132,8 @@ class Run:
 
     @property
     def phase(self) -> str:
+        if self.is_paused and self.is_woken:
+            return "paused"
         return self.stage if self.stage in (*ENDED, "held") else "paused" if self.is_paused else "waiting"
 
 
@@ -460,6 +466,7 @@ class Model:
             run.keyed_h = self.now_h
             if run.is_open:
                 run.requests[key] = cents
+                run.is_woken = run.stage == "held"
             else:
                 self.journal.answers[key] = "RunEnded"
         self.settle()
@@ -488,6 +495,8 @@ class Model:
         elif run.stage == "held":
             run.stage = "order_spare"
         elif run.stage == "retry":
+            if run.due_h > self.now_h:
+                run.dropped_due_h = run.due_h
             run.due_h = self.now_h
 
     def terminate_tree(self, name: str) -> None:
@@ -496,6 +505,7 @@ class Model:
                 self._end(run, "stuck" if run.is_charged else "refused")
 
     def _advance_repair(self, run: Run) -> None:
+        run.is_woken = False
         while run.stage == "work" and run.requests:
             cents = run.requests.pop(key := next(iter(run.requests)))
             run.price += max(cents, 0)
@@ -508,6 +518,8 @@ class Model:
             run.attributes = {"shopper": run.shopper, "price": str(run.price)}
             run.fork_points = "write_bill", "order_spare"
             self.supplier_calls[run.id] += 1
+            if run.stage == "order_spare" and self.supplier_is_down:
+                run.dropped_due_h = None
             if self.supplier_is_down:
                 run.stage, run.due_h = "held" if run.stage == "retry" else "retry", self.now_h + RETRY_H
             else:

@@ -39,6 +39,11 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.toggle_supplier(), op.ask("repair-1", "ann", 0), op.resume("repair-1"), op.toggle_repairs(),
         op.ask("repair-1", "ann", 0), op.toggle_repairs(),
     ],
+    "a held run shows its pause once a request or a timer wakes it": [
+        op.toggle_supplier(), op.ask("repair-1", "ann", 0), op.resume("repair-1"), op.pause("repair-1"),
+        op.ask("repair-1", "ann", 0), op.resume("repair-1"), op.resume("repair-1"), op.pause("repair-1"),
+        op.pass_time(31), op.restart(0), op.toggle_supplier(), op.resume("repair-1"),
+    ],
     "an entity with only an expired rejection may leave the list": [
         op.pay("cyd", "bob", 50, "", "keyed"), op.check_out("basket-1", "ann"), op.pass_time(61), op.retention(),
     ],
@@ -115,6 +120,11 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
         op.book("undo", "notify fails"), op.give_up("booking-3", "terminate"),
         op.fork_booking("booking-3", "collect", "collect declines"),
     ],
+    "one crash does not use up the attempts of a fork's first step": [
+        op.book("except", ""), op.crash_during(op.fork_booking("booking-1", "collect", ""), 3, "before"),
+        op.pay_out("payout-1", 10, ""),
+        op.crash_during(op.fork_payout("payout-1", "payout-2", "notify", 10), 2, "after"),
+    ],
     "a fork does not sell a seat that an except block has freed": [
         op.book("except", "collect fails"), op.rewind_booking("booking-1", "hold_seat", "collect fails"),
         op.try_again("booking-1", "collect declines"), op.fork_booking("booking-1", "collect", ""),
@@ -183,6 +193,9 @@ ON_PARTITIONS: dict[str, list[Step]] = {
         op.buy("order-2", "cyd"), op.approve("order-1", "yes"), op.engrave("gift-1"), op.partition_outage(1, "time"),
         op.partition_outage(2, "restart"), op.approve("order-2", "yes"), op.partition_outage(2, "time"),
         op.partition_outage(1, "restart"), op.toggle_engraver(),
+    ],
+    "compact shrinks the notes of a partition": [
+        op.pay("ann", "bob", 0, "", "unkeyed"), op.short_lives(2), op.compact(),
     ],
     "a journal goes to one database, to SQLite and back": [
         op.deposit("ann", 10), op.buy("order-1", "bob"), op.check_out("basket-1", "cyd"), op.repartition(1, 37),

@@ -99,9 +99,11 @@ _OWN_TABLES: Final = """
         SELECT quote_ident(index.relname) FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid
         WHERE indrelid = own.oid AND indisunique AND indisvalid AND indpred IS NULL
         ORDER BY indisprimary DESC LIMIT 1)
-    FROM pg_class AS own WHERE relkind = 'r' AND relname = ANY($1::text[])
+    FROM pg_class AS own WHERE relkind = 'r'
+        AND (relname = ANY($1::text[]) OR relname = 'note' AND EXISTS (SELECT FROM meta WHERE name = 'partition'))
         AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = 'meta'::regclass)
     ORDER BY pg_total_relation_size(oid)"""
+"""Only a partition has the table ``note``. Beside another journal, a table of that name is the application's."""
 _SMALL: Final = frozenset({"meta", "secret", "shard", "lease", "member", "archive"})
 """The tables that are not compacted. They have a fixed size, and locking them would hold up heartbeats."""
 

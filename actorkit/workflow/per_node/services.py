@@ -28,7 +28,7 @@ from actorkit.workflow.replaying.history_reads import HistoryReads
 from actorkit.workflow.settings import WorkflowSettings
 
 _SEEN_ALIVE_MAX: Final = 50_000
-"""The size limit of ``RunServices.seen_alive``. Forgetting one of its runs only costs an extra commit."""
+"""The size limit of ``RunServices.seen_alive``. The next replay of a forgotten run counts as one after a crash."""
 
 
 class Slots:
@@ -101,14 +101,15 @@ class RunServices:
     """The duration of each attempt of a step function."""
     sweeps_due_s: dict[object, float] = field(default_factory=dict[object, float])
     """The event loop's time from which the table of each ``StepTransaction`` may be swept again."""
-    seen_alive: dict[str, int] = field(default_factory=dict[str, int])
-    """Runs that are about to be replayed although no crash has interrupted them, each with its shard's tenure."""
+    seen_alive: dict[str, tuple[int, bool]] = field(default_factory=dict[str, tuple[int, bool]])
+    """Runs that are about to be replayed although no crash has interrupted them. See ``note_alive``."""
 
-    def note_alive(self, stream: str, tenure: int) -> None:
+    def note_alive(self, stream: str, tenure: int, *, is_new: bool = False) -> None:
         """Record that no crash has interrupted the run, so its next replay counts no crash against its steps.
 
-        The record is void once the run's shard has another ``tenure``.
+        ``is_new`` means that none of its open steps has begun. The record is void once the run's shard has another
+        ``tenure``.
         """
         if len(self.seen_alive) >= _SEEN_ALIVE_MAX:
             self.seen_alive.clear()
-        self.seen_alive[stream] = tenure
+        self.seen_alive[stream] = tenure, is_new

@@ -153,6 +153,7 @@ class RunCoordinator:
     def _begin(self, began: Began) -> bool:
         if self._closed:
             return False
+        self._services.seen_alive.pop(self._stream, None)
         self._saver.began_at = began.at
         try:
             self._run(began.rules, began, False)

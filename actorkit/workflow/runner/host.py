@@ -288,9 +288,9 @@ class RunHost:
         for each in append.events if Answered.event_name in events else ():
             if each.type == Answered.event_name:
                 self.ends.answers.stored(_decoded(each))
-        if Began.event_name in events and (append.expected or self._is_full or len(events) > 1):
-            # The run will be replayed from the journal, although none of its steps can have begun.
-            self.services.note_alive(stream, self.region.shards[append.shard].tenure)
+        if Began.event_name in events or Rewound.event_name in events:
+            # The run may be replayed from the journal, although none of its open steps can have begun.
+            self.services.note_alive(stream, self.region.shards[append.shard].tenure, is_new=True)
         if (event := events.get(Superseded.event_name)) is not None and not _decoded(event).repeated:
             self.ends.superseded(stream)
         if (event := events.get(Ended.event_name)) is not None:

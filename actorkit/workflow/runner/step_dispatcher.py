@@ -247,13 +247,18 @@ class StepDispatcher:
         """Queue the steps that are open after a replay, and restore the counts of their attempts."""
         self.dropped = dropped
         self.surely_new = outcome_count + len(dropped) + _UNSTORED_MAX + UNSAVED_MAX
-        after_crash = self.services.seen_alive.pop(self.stream, None) != self.fence[1]
+        tenure, is_new = self.services.seen_alive.pop(self.stream, (None, False))
+        after_crash = tenure != self.fence[1]
         self._resumed_at = outcome_count if after_crash else -1
         for step in steps:
             if type(step.work) is not Wait:
                 pending = self._enqueue(step)
                 pending.is_replayed = True
-                pending.restore(attempts.get(step.key), after_crash=after_crash)
+                record = attempts.get(step.key)
+                if record is None and is_new and not after_crash:
+                    # Without a record, the step would count as interrupted.
+                    record = pending.record(running=False)
+                pending.restore(record, after_crash=after_crash)
                 if pending.failed_us:
                     self.notable[pending] = None
                     # The run's row may still show this step as failing, or may have lost it in the wake-up.

@@ -14,7 +14,7 @@ from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from tests.support.tiers import slow_after
-from tests.workflow.kit import act, assert_names, effects, no_effects, reaches, restarted, settings
+from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted, settings
 
 __all__ = ["no_effects"]
 
@@ -144,6 +144,46 @@ async def test_any_number_of_clean_restarts_holds_no_run(actor_system):
         system = await restarted(actor_system, system)
     assert await system.get(job, "long").result() == "long"
     assert effects == ["long"] * 13
+
+
+@step(name="killer-once", attempts=1, hold=True)
+async def once() -> None:
+    await work("once", 100)
+
+
+@workflow(name="killer-limited")
+async def limited(run: Run, restarts: bool = False, prepares: bool = False) -> None:
+    if restarts:
+        run.again(limited)
+    if prepares:
+        await act("prepare")
+    await once()
+    if "bug" in effects:
+        raise ValueError
+
+
+@pytest.mark.parametrize("how", ["start", "signal", "again", "fork", "rewind"])
+async def test_the_first_interruption_is_free_however_the_history_began(actor_system, how):
+    system = await actor_system()
+    run = system.get(limited, "a")
+    if how in ("fork", "rewind"):
+        effects.append("bug")
+        await run.start(prepares=True)
+        await reaches(run, "held")
+        effects.clear()
+    if how == "fork":
+        await run.terminate("a bug")
+        await run.fork("b", step="killer-once")
+    elif how == "rewind":
+        await run.rewind("killer-once")
+    elif how == "signal":
+        await run.signal(Approval(), start=run.start())
+    else:
+        await run.start(how == "again")
+    await asyncio.sleep(5)
+    system = await restarted(actor_system, system)
+    await reaches(system.get(limited, "b" if how == "fork" else "a"), "done")
+    assert effects == ["once"] * 2
 
 
 async def test_any_number_of_hand_offs_holds_no_run(simulated_cluster):

@@ -175,6 +175,20 @@ async def test_a_step_holds_its_run_until_an_operator_resumes_it(actor_system):
     assert (await run.result(), effects[3:]) == ("paid", ["pay"] * 3)
 
 
+async def test_a_held_run_shows_its_pause_once_a_signal_wakes_it(actor_system):
+    run = (await actor_system()).get(order, "o")
+    await run.start()
+    await reaches(run, "held")
+    await run.pause("audit")
+    assert (await run.status()).phase == "held"
+    await run.signal(Approval())
+    assert "audit" in (await reaches(run, "paused")).why
+    outages.clear()
+    await run.resume()
+    assert await run.result() == "paid"
+    assert effects == ["pay", "pay", "pack", "pay"]
+
+
 async def test_a_resume_reaches_a_step_whose_sibling_is_still_running(actor_system):
     run = (await actor_system()).get(order, "o")
     await run.start()
