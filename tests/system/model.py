@@ -94,6 +94,8 @@ class Run:
     parts: list[str] = field(default_factory=list)
     is_removed: bool = False
     is_paused: bool = False
+    place: int = 0
+    """Orders wait for the limit by ascending place. A pause does not change it."""
     is_woken: bool = False
     """True if a request has reached a held repair during a pause. The repair then shows the pause, not the hold."""
     dropped_due_h: int | None = None
@@ -374,7 +376,16 @@ class Model:
     def buy(self, id: str, shopper: str) -> None:
         subject, version = self.shopper(shopper).subject, min(self.release, 2)
         self._start("buy", id, "permit", shopper=shopper, subject=subject, version=version, request=self.request)
+        self._queue_last(id)
+
+    def _queue_last(self, id: str) -> None:
+        self.journal.runs[f"buy/{id}"].place = 1 + max(run.place for run in self.journal.runs.values())
         self.journal.queue.append(id)
+
+    def _queue_in_place(self, run: Run) -> None:
+        queued = [self.journal.runs[f"buy/{id}"] for id in self.journal.queue]
+        ahead = [each for each in queued if each.stage != "permit" or each.place < run.place]
+        self.journal.queue.insert(len(ahead), run.id)
 
     def approve(self, id: str, *, granted: bool) -> bool:
         if (run := self.order(id)) is None:
@@ -403,7 +414,7 @@ class Model:
         run.stage = "permit"
         run.parts.remove("inspected")
         self.journal.queue.remove(id)
-        self.journal.queue.append(id)
+        self._queue_last(id)
 
     def print_flyer(self, id: str, shopper: str) -> None:
         run = self._start("flyer", id, "done", ended_h=self.now_h)
@@ -491,7 +502,7 @@ class Model:
         run = self.journal.runs[name]
         run.is_paused, run.keyed_h = False, self.now_h
         if run.stage == "permit":
-            self.journal.queue.append(run.id)
+            self._queue_in_place(run)
         elif run.stage == "held":
             run.stage = "order_spare"
         elif run.stage == "retry":
