@@ -294,7 +294,8 @@ async def test_release_0_2_0_cannot_load_cursors_that_would_make_it_repeat_event
 @pytest.mark.slow
 @on_sqlite
 async def test_a_share_that_release_0_2_0_has_passed_alone_is_not_repeated(scribe, journal, url):
-    await caught_up(journal, url)
+    async with Projections(journal, url, [Ledger()], settings=SMALL) as tables:
+        await until(lambda: ask(tables, "SELECT position FROM actorkit_cursor"), "the cursor is stored")
     await scribe.commit(a=[-1], z=[1])
     await scribe.fulfil()
     await run_sql(url, "UPDATE actorkit_cursor SET position = 1")
