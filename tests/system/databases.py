@@ -175,6 +175,8 @@ class Partitioned:
         for partition in self._partitions:
             for name, rows in (await partition.rows()).items():
                 tables[name] += rows
+        # Each node stores a new schema once, with an append, so every partition may have a copy.
+        tables["form"] = list({row[:4]: row for row in tables["form"]}.values())
         return tables
 
     async def wasted_bytes(self) -> dict[str, int]:

@@ -197,6 +197,7 @@ ON_PARTITIONS: dict[str, list[Step]] = {
     "compact shrinks the notes of a partition": [
         op.pay("ann", "bob", 0, "", "unkeyed"), op.short_lives(2), op.compact(),
     ],
+    "a schema counts once, however many partitions have stored it": [op.toggle_second_node(), op.short_lives(10)],
     "a journal goes to one database, to SQLite and back": [
         op.deposit("ann", 10), op.buy("order-1", "bob"), op.check_out("basket-1", "cyd"), op.repartition(1, 37),
         op.print_flyer("flyer-1", "bob"), op.repartition(2, 37), op.repartition(1, 0), op.copy_journal(),
