@@ -167,6 +167,12 @@ class Deployment:
     async def _start_node(self, *, owns: bool) -> Node:
         release = _load(self.release)
         network = Network()
+
+        def note_failure(error: Exception) -> None:
+            # A node that has crashed finds its journal closed.
+            if not network.is_cut:
+                self.outside.failures.append(error)
+
         system = ActorSystem(
             self.journal.url,
             shards=SHARDS,
@@ -182,7 +188,7 @@ class Deployment:
             transport=network,
             settings=_settings(),
             clock=self.clock,
-            on_fatal=self.outside.failures.append,
+            on_fatal=note_failure,
         )
         await system.start()
         # Retention is an operation here, so its own timer must not start a pass.
