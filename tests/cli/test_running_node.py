@@ -124,6 +124,7 @@ async def test_a_backup_has_what_was_answered_and_is_put_back(tmp_path: Path) ->
     restored = await command("journal", "restore", url, str(backup))
     assert restored.exit_code == 0, restored.output
     async with ActorSystem(url) as system:
+        await system.served()  # The backup lists a member, whose lease must end first.
         assert await system.get(Box, "bob").came() == ["one"]
         assert system.store.generation > generation
     former = [name for name in os.listdir(tmp_path) if name.startswith("boxes.db.before-")]
@@ -144,6 +145,7 @@ async def test_a_journal_that_was_in_use_is_put_back_with_its_newest_part(tmp_pa
     restored = await command("journal", "restore", url, str(killed / "boxes.db"))
     assert restored.exit_code == 0, restored.output
     async with ActorSystem(url) as system:
+        await system.served()  # The backup lists a member, whose lease must end first.
         assert await system.get(Box, "bob").came() == ["one"]
 
 
