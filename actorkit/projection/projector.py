@@ -85,6 +85,7 @@ class Projector:
         keeps = [type.cls.__keep__ for type in output.sources.types.values() if type.cls.__keep__ is not None]
         self._may_miss_events = bool(keeps) and not output.deletes_rows
         self._risky_lag_s = min(keeps).total_seconds() / 2 if self._may_miss_events else inf
+        self._warned_lag_s = 0.0
         self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
         self._has_moved = asyncio.Event()
         """Set, and replaced, by each transaction of this process."""
@@ -152,10 +153,13 @@ class Projector:
             with suppress(JournalError):
                 heads = await heads_of(store, list(positions)) if positions else {}
                 self.health.gauges.set_oldest(await oldest_unread(store, positions, heads))
-        if (lag_s := self.health.gauges.lag_s()) > self._risky_lag_s:
+        lag_s = self.health.gauges.lag_s()
+        if lag_s <= self._risky_lag_s:
+            self._warned_lag_s = 0.0
+        elif lag_s > 2 * self._warned_lag_s:
             why = "it lags by half of keep_deleted or more. Let it catch up, or lengthen keep_deleted"
             _log.warning("projection.nears_retention", projection=self._output.name, why=why)
-            self._risky_lag_s = 2 * lag_s
+            self._warned_lag_s = lag_s
 
     async def _retry_letters(self) -> None:
         if self.health.is_active:

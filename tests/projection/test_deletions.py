@@ -147,6 +147,26 @@ async def test_a_sink_that_lags_warns_before_retention_removes_its_events(tmp_pa
                 await until(has_warned)
 
 
+async def test_a_sink_that_has_caught_up_warns_again_when_it_lags(tmp_path, monkeypatch):
+    class Hook(AtLeastOnce, name="deletions_lagging_twice", everything=True):
+        @on(Jotted)
+        async def jotted(self, event: Jotted) -> None:
+            pass
+
+    shares_of_keep = [0.6, 0.7, 0.0, 0.6]
+
+    def lag_s(_):
+        return shares_of_keep.pop(0) * Slip.__keep__.total_seconds() if shares_of_keep else 0.0
+
+    monkeypatch.setattr("actorkit.projection.gauges.Gauges.lag_s", lag_s)
+    monkeypatch.setattr("actorkit.projection.projector._CHECK_S", 0.01)
+    async with ActorSystem("memory://", shards=1, entities=[Slip]) as system:
+        with capture_logs() as logs:
+            async with Projections(system, f"sqlite:///{tmp_path}/reports.db", [Hook()]):
+                await until(lambda: not shares_of_keep)
+    assert [each["event"] for each in logs].count("projection.nears_retention") == 2
+
+
 async def test_a_sink_reports_events_that_retention_has_removed_before_they_were_delivered(tmp_path):
     class Hook(AtLeastOnce, name="deletions_slips", everything=True):
         @on(Jotted)
