@@ -1,6 +1,6 @@
 """The part of a limit that looks beyond its entity while runs wait. Nothing here is stored.
 
-It wakes the limit when a workflow is resumed, and tells the waiting runs which holders are paused, held or terminated.
+It wakes the limit when a workflow is resumed, and names paused, held or terminated holders in the waiters' status.
 """
 
 from __future__ import annotations

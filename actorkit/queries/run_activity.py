@@ -83,7 +83,9 @@ def running_entries(
 ) -> list[TimelineEntry]:
     """Describe the steps in progress. ``keys`` have no outcome yet, and ``last`` is the newest entry's time."""
     begun = [(step.step, step.since, f"On worker {step.worker} of pool {pool}.") for pool, step in placed]
-    names = [key.rpartition("#")[0] for key in keys] or [activity.step] * bool(activity.attempt)
+    names = [key.rpartition("#")[0] for key in keys]
+    if not names and activity.attempt:
+        names = [activity.step]
     elsewhere = {step.step for _, step in placed}.union(*(each.split() for each in activity.waiting_for))
     begun += [(name, last, "The bar starts at the last stored entry.") for name in names if name not in elsewhere]
     return [

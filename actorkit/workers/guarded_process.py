@@ -88,7 +88,7 @@ class GuardedProcess:
         return int(self._report.split()[0]) if self._report else None
 
     def set_busy_since(self, ticks: int) -> None:
-        """Tell the guard when the oldest running attempt began. 0 means that none is running."""
+        """Store for the guard when the oldest running attempt began. 0 means that none is running."""
         if not self.is_dying:
             os.pwrite(self._busy_since, ticks.to_bytes(8), 0)
 

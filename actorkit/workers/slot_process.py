@@ -91,13 +91,13 @@ class SlotProcess:
         self.attempts[attempt.id] = attempt
         attempt.process, attempt.cell = self, self._free_cells.pop()
         attempt.began_ticks = ticks()
-        self._tell_guard()
+        self._update_guard()
         self.child.send(messages.Start(attempt.id, attempt.cell, attempt.call))
         for channel in attempt.rejected.values():
             self.child.send(messages.Reject(attempt.id, channel))
         self._ticker = self._ticker or self._loop.call_later(_TICK_S, self._tick)
 
-    def _tell_guard(self) -> None:
+    def _update_guard(self) -> None:
         self.child.set_busy_since(next((each.began_ticks for each in self.attempts.values()), 0))
 
     def stop(self, attempt: ProcessAttempt) -> None:
@@ -193,7 +193,7 @@ class SlotProcess:
         if attempt.deadline is not None:
             attempt.deadline.cancel()
         del self.attempts[attempt.id]
-        self._tell_guard()
+        self._update_guard()
         self._free_cells.append(attempt.cell)
         attempt.listener.ended(end)
 

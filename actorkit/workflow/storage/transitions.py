@@ -205,7 +205,7 @@ class RunTransitions(PersistentActor[S, Any]):
                 self._report_end(observer, observed)
 
     def _report_end(self, observer: str, seed: int) -> None:
-        """Tell a schedule or a limit that the run has ended. A limit is told only once the attempts have stopped."""
+        """Notify a schedule or a limit of the run's end. For a limit, defer that until the attempts have stopped."""
         stream = self._entity.stream
         if seed and self._environment.defer_end(stream, observer, seed):
             observe = entity_of(self).entity_type.by_stored_name["observe"]
