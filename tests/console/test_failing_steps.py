@@ -41,6 +41,7 @@ async def system(tmp_path, monkeypatch):
             await system.get(con_billing, id).start(True)
             await reaches(system.get(con_billing, id), "waiting")
         yield system
+        await system.get(con_billing, "healthy").terminate()  # A stopping node would wait for its step.
 
 
 async def test_the_overview_leads_to_the_runs_whose_step_keeps_failing(system):
