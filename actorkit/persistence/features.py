@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 
 from actorkit.errors import ConfigurationError
-from actorkit.journal.partitioned.bulkheads import home_of
+from actorkit.journal.partitioned.groups import home_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, Protocol
 
 from actorkit.errors import JournalError
-from actorkit.journal.partitioned.bulkheads import PerPartition
+from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import UNDECIDED, AskedKey

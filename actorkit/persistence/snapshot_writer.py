@@ -19,7 +19,7 @@ import structlog
 
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError, JournalFailed
-from actorkit.journal.partitioned.bulkheads import PerPartition
+from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.protocols import Store, StoredSnapshot
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType

@@ -17,7 +17,7 @@ from actorkit.errors import EventError, JournalCorrupt, JournalError
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.archive.files import SegmentUnreadable
 from actorkit.journal.archive.log import NeedsArchive, without_archive
-from actorkit.journal.partitioned.bulkheads import in_partition
+from actorkit.journal.partitioned.groups import in_partition
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.records import ScannedStream

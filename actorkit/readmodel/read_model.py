@@ -26,7 +26,7 @@ from actorkit._util.clock import Clock, Randomness
 from actorkit._util.loops import check_loop
 from actorkit.errors import ConfigurationError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.journal.partitioned.bulkheads import PerPartition, home_of
+from actorkit.journal.partitioned.groups import PerPartition, home_of
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown

@@ -15,8 +15,7 @@ import structlog
 from actorkit._util.clock import Clock, Randomness
 from actorkit.errors import JournalFailed, WireError
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.bulkheads import home_of, own_generation
-from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.groups import home_of, own_generation, partition_count
 from actorkit.journal.protocols import Store
 from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog

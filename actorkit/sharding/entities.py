@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from actorkit.errors import Overloaded, Unavailable
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.bulkheads import PerPartition
+from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.persistence.activation import Activator
 from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import without_frames

@@ -16,7 +16,7 @@ from typing import Any, Final
 from actorkit import call_context
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
-from actorkit.journal.partitioned.bulkheads import PerPartition
+from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.reading.browsing import last_sequence
 from actorkit.persistence.declaration import EntityType

@@ -22,7 +22,7 @@ from actorkit.transactions.hops import HOLD_S
 if TYPE_CHECKING:
     import asyncio
 
-    from actorkit.journal.partitioned.bulkheads import Outages
+    from actorkit.journal.partitioned.groups import Outages
 
 
 Bottleneck: TypeAlias = frozenset[str]

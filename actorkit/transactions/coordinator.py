@@ -23,7 +23,7 @@ from actorkit.errors import (
     Unavailable,
 )
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.bulkheads import Outages
+from actorkit.journal.partitioned.groups import Outages
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.services import EntityServices

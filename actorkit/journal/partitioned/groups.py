@@ -1,18 +1,33 @@
-"""Lets the layers above the store split their work by partition. A journal of one database is one partition."""
+"""Lets the layers above the store split their work by partition, so that a silent partition delays no other.
+
+A queue, batch, limit or loop that waits for the journal exists once for each partition. Work that spans partitions
+cannot be divided like that, so it steps aside while one of its partitions is silent. A journal of one database counts
+as one partition that is never silent. Use this module only after the store is open.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from actorkit.ids import shard_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 
 if TYPE_CHECKING:
+    from actorkit.journal.partitioned.partition import Partition
     from actorkit.journal.partitioned.store import PartitionedStore
 
 
-_T = TypeVar("_T")
+T = TypeVar("T")
+
+_TICK_S: Final = 0.02
+_PATIENCE_TICKS: Final = 4
+"""A stalled event loop lengthens one tick, and so does not count as silence."""
+_SUSPECTED_TICKS_MAX: Final = 250
+_IS_STALLED: Final = attrgetter("is_stalled")
 
 
 def router_of(store: object) -> PartitionedStore | None:
@@ -21,25 +36,125 @@ def router_of(store: object) -> PartitionedStore | None:
     return router
 
 
-def partition_count(store: object) -> int:
+def _partitions(store: object) -> Sequence[Partition]:
     router = router_of(store)
-    return 1 if router is None else len(router.partitions.all)
+    return () if router is None else router.partitions.all
 
 
-def by_partition(store: object, items: Iterable[_T], shard_of: Callable[[Any], int] = int) -> list[list[_T]]:
+def partition_count(store: object) -> int:
+    return len(_partitions(store)) or 1
+
+
+def by_partition(store: object, items: Iterable[T], shard_of: Callable[[Any], int] = int) -> list[list[T]]:
     """Group shard numbers, or other items by their ``shard_of``. No group is empty."""
     count = partition_count(store)
     if count == 1:
         return [some] if (some := list(items)) else []
-    groups: dict[int, list[_T]] = {}
+    groups: dict[int, list[T]] = {}
     for item in items:
         groups.setdefault(shard_of(item) % count, []).append(item)
     return list(groups.values())
 
 
+async def in_partition(store: Store, number: int, read: Callable[[Store], Awaitable[T]]) -> T:
+    """Run a listing on one partition alone."""
+    if partitions := _partitions(store):
+        return await partitions[number].call(lambda _: read(partitions[number].store))
+    return await read(store)
+
+
+def home_of(store: Store) -> Store:
+    """Return the store that has the members and the features."""
+    partitions = _partitions(store)
+    return partitions[0].store if partitions else store
+
+
 def generations(store: Store) -> list[int]:
     """Return each partition's own ``Store.generation``, or 0 for one that has not been reached yet."""
-    router = router_of(store)
-    if router is None:
-        return [store.generation]
-    return [each.store.generation if each.is_open else 0 for each in router.partitions.all]
+    return [each.store.generation if each.is_open else 0 for each in _partitions(store)] or [store.generation]
+
+
+def own_generation(store: Store, shard: int) -> int:
+    """Return the generation of the shard's partition, or 0 for the home partition. Only the shard's owner knows it."""
+    partitions = _partitions(store)
+    number = shard % (len(partitions) or 1)
+    return number and partitions[number].store.generation
+
+
+class PerPartition(Generic[T]):
+    """One object for each partition, which ``make`` creates from the partition's number."""
+
+    def __init__(self, store: object, make: Callable[[int], T]) -> None:
+        partitions = _partitions(store)
+        self._shards = partitions[0].store.shards if partitions else 0
+        self.count = len(partitions) or 1
+        self.all = [make(number) for number in range(self.count)]
+
+    def of_shard(self, shard: int) -> T:
+        return self.all[shard % self.count]
+
+    def of_stream(self, stream: str) -> T:
+        return self.all[self._shards and shard_of(stream, self._shards) % self.count]
+
+
+class Outages:
+    """Tells which partitions are silent: those that cannot commit, and those that ``check`` suspects."""
+
+    def __init__(self, store: Store) -> None:
+        self._partitions = _partitions(store)
+        self._shards = store.shards
+        self._checked: set[int] = set()
+        self._suspects: set[int] = set()
+        self.are_possible = bool(self._partitions)
+        """False for a journal of one database."""
+
+    def check(self) -> None:
+        """Suspect, within 0.1 s, each partition that does not answer a read. Call it while a shared limit is reached.
+
+        The node's probe takes seconds to notice a freeze. A suspicion is often wrong, so it must only delay work.
+        """
+        for each in self._partitions:
+            if each.is_open and not each.is_stalled and each.number not in self._checked:
+                self._checked.add(each.number)
+                each.begin(self._check(each))
+
+    async def _check(self, partition: Partition) -> None:
+        read = partition.begin(partition.ping())
+        try:
+            for tick in range(1, _SUSPECTED_TICKS_MAX):
+                await asyncio.sleep(_TICK_S)
+                if partition.is_stalled or (read.done() and read.exception() is None):
+                    return
+                if tick >= _PATIENCE_TICKS:
+                    self._suspects.add(partition.number)
+                    if read.done():
+                        await partition.probe()
+                        return
+        finally:
+            read.cancel()
+            self._checked.remove(partition.number)
+            self._suspects.discard(partition.number)
+
+    def silent(self) -> set[int]:
+        """Return the numbers of the silent partitions."""
+        return {each.number for each in self._partitions if each.is_stalled or self._is_suspected(each.number)}
+
+    def _is_suspected(self, number: int) -> bool:
+        # If no partition answers, this node is probably overloaded.
+        return number in self._suspects and len(self._suspects) < len(self._partitions)
+
+    def of_shard(self, shard: int) -> str:
+        """Return why the shard's partition is silent, or ""."""
+        if not self._partitions:
+            return ""
+        partition = self._partitions[shard % len(self._partitions)]
+        if partition.is_stalled:
+            return partition.why_stalled
+        return f"{partition} has not answered in time. Retry later." if self._is_suspected(partition.number) else ""
+
+    def of_streams(self, streams: Iterable[str]) -> str:
+        """Return why the partition of one of these streams is silent, or ""."""
+        for stream in streams if self._suspects or any(map(_IS_STALLED, self._partitions)) else ():
+            if problem := self.of_shard(shard_of(stream, self._shards)):
+                return problem
+        return ""

@@ -225,6 +225,9 @@ class Partition:
 
     # ----------------------------------------------------------------------------------------------------------- health
 
+    async def ping(self) -> None:
+        await self.call(lambda parts: crossings_of(parts).read_leases([]))
+
     async def probe(self) -> None:
         """Bring ``problem`` and ``is_stalled`` up to date."""
         await asyncio.shield(self._start_probe())

@@ -20,7 +20,7 @@ import msgspec
 
 from actorkit.errors import CallError, JournalError, Rejected
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.journal.partitioned.bulkheads import home_of, own_generation
+from actorkit.journal.partitioned.groups import home_of, own_generation
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.remoting.events import Peer

@@ -21,7 +21,7 @@ import structlog
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown
-from actorkit.journal.partitioned.bulkheads import Outages
+from actorkit.journal.partitioned.groups import Outages
 from actorkit.persistence.commands import Method
 from actorkit.sharding.region import Region
 from actorkit.workflow.model.texts import storable

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.histogram import LONG_BOUNDS_S, Histogram
-from actorkit.journal.partitioned.bulkheads import Outages
+from actorkit.journal.partitioned.groups import Outages
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
 from actorkit.workflow.attempt.dependencies import Dependencies

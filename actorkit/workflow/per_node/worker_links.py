@@ -11,7 +11,7 @@ import msgspec
 from actorkit._util.bare_loop import BareLoop
 from actorkit.cluster.cluster import Cluster
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.bulkheads import Outages, PerPartition
+from actorkit.journal.partitioned.groups import Outages, PerPartition
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import Call
 from actorkit.remoting.events import PeerEvent

@@ -9,7 +9,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
-from actorkit.journal.partitioned.bulkheads import PerPartition
+from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.protocols import EventPage, Journal
 
 _SHORT_EVENTS: Final = 32

@@ -20,7 +20,7 @@ from actorkit._util.tasks import Tasks
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.bulkheads import Outages, PerPartition
+from actorkit.journal.partitioned.groups import Outages, PerPartition
 from actorkit.journal.protocols import Append, Appended, NewEvent
 from actorkit.journal.reading.identity import journal_id
 from actorkit.persistence.declaration import EntityType
