@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cache
@@ -28,8 +27,11 @@ import msgspec
 from msgspec import NODEFAULT, inspect, structs
 
 from actorkit.errors import DeclarationError
+from actorkit.logs import get_logger
 from actorkit.serialization.model_types import Foreign, is_field_info, is_model
 from actorkit.serialization.models import CLASS_KEY, described, dumped, layout_of, parts_of_type, type_info
+
+_log = get_logger("actorkit.serialization")
 
 
 class Added:
@@ -239,8 +241,10 @@ def _described_in(foreign: type[Foreign]) -> list[inspect.Type]:
         each = left.pop()
         left += get_args(each)
         if isinstance(each, type) and (is_model(each) or is_dataclass(each) or issubclass(each, Enum)):
-            with suppress(TypeError, NameError, DeclarationError):  # Pydantic can store more than we can describe.
+            try:
                 found[each.__name__], *_ = parts_of_type(type_info(each))
+            except (TypeError, NameError, DeclarationError) as error:  # Pydantic can store more than we can describe.
+                _log.warning("schema.unchecked", model=each.__qualname__, within=foreign.__name__, why=str(error))
     return [found[name] for name in sorted(found)]
 
 

@@ -58,8 +58,9 @@ class Once:
         digests = chain([self.entry.arguments], self.attempt.digests())
         if outcome.arguments and not any(_matches(outcome.arguments, each) for each in digests):
             raise HoldRun(
-                f"Step {self.attempt.step!r} already has an outcome for other arguments, probably from before a "
-                f"restore or a deploy. In {outcome.table}, delete one row of journal {self.entry.journal!r}: "
+                f"Step {self.attempt.step!r} already has an outcome for other arguments, or for captured values that "
+                "are too large to compare. It is probably from before a restore or a deploy. "
+                f"In {outcome.table}, delete one row of journal {self.entry.journal!r}: "
                 f"step_key {self.entry.key!r} to run the step with its new arguments too, or "
                 f"{self.entry.key + ARGUMENTS!r} to accept the stored outcome. Then resume the run."
             )

@@ -25,9 +25,9 @@ from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.scope import publisher
 from actorkit.workflow.attempt.work import Wait
 from actorkit.workflow.function.asking import Received, Request
-from actorkit.workflow.function.captures import Captures, callers
+from actorkit.workflow.function.captures import Captures
 from actorkit.workflow.function.closures import closure_call, guarded, result_encoding
-from actorkit.workflow.function.deterministic_loop import function_loop
+from actorkit.workflow.function.deterministic_loop import callers, function_loop, task_creators
 from actorkit.workflow.function.endings import Again
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.attributes import AttributeValue, checked_attributes, merged
@@ -150,7 +150,7 @@ class Run:
         """
         return self._execution.do(call, undo)
 
-    def step(
+    async def step(
         self,
         name: str,
         function: Callable[[], Awaitable[T]],
@@ -160,7 +160,7 @@ class Run:
         attempts: int | None = None,
         timeout_s: float | None = None,
         retry: Retry | None = None,
-    ) -> Coroutine[Any, Any, T]:
+    ) -> T:
         """Run a closure as a step: `await run.step("fetch", lambda: fetch(url), returns=str)`.
 
         This is for libraries that build on workflows. Prefer `@step`, whose arguments are explicit.
@@ -188,26 +188,21 @@ class Run:
             StepFailed: The last attempt failed.
         """
         execution = self._execution
-        called_in = callers()[2:]  # without `callers` and this method
-
-        async def step() -> T:
-            running = callers()
-            captures = Captures(execution.memory, function, running)
-            variables = captures.variables
-            if not set(called_in).issubset(running):
-                # ``gather`` awaits the step in another task, whose stack lacks the helper that owns the variables.
-                variables = Captures(execution.memory, function, called_in).variables
-            # Runs that an earlier release began keep the behaviour of that release.
-            call = partial(guarded, execution, function, variables) if variables and execution.rules > 2 else function
-            work = closure_call(name, call, attempts, timeout_s, retry)
-            begun = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
-            if about is None:
-                begun.request = captures.request()
-            else:
-                begun.earlier_digests = partial(_earlier_digests, about)
-            return cast("T", await begun.future)
-
-        return step()
+        running = callers()
+        captures = Captures(execution.memory, function, running)
+        variables = captures.variables
+        if creators := task_creators().difference(running):
+            # ``gather`` awaits the step in another task, whose stack lacks the helper that owns the variables.
+            variables = Captures(execution.memory, function, [*running, *creators]).variables
+        # Runs that an earlier release began keep the behaviour of that release.
+        call = partial(guarded, execution, function, variables) if variables and execution.rules > 2 else function
+        work = closure_call(name, call, attempts, timeout_s, retry)
+        begun = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
+        if about is None:
+            begun.request = captures.request()
+        else:
+            begun.earlier_digests = partial(_earlier_digests, about)
+        return cast("T", await begun.future)
 
     async def wait(self, signal: type[T], *, about: object = None) -> T:
         """Wait for a signal that was or will be sent with `RunReference.signal`.

@@ -26,8 +26,9 @@ from actorkit.workflow.attempt.transactional import StepTransaction, transaction
 from actorkit.workflow.attempt.work import FunctionCall, Pooled, Slot, check_limits
 from actorkit.workflow.background_jobs import JobOptions, JobWithOptions, declare_job, delay_in_seconds, register
 from actorkit.workflow.declaration import Workflow, check_keep
-from actorkit.workflow.function.captures import Captures, callers
+from actorkit.workflow.function.captures import Captures
 from actorkit.workflow.function.closures import guarded
+from actorkit.workflow.function.deterministic_loop import callers
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.failures import mark_permanent
 from actorkit.workflow.model.queueing import check_turn
@@ -202,7 +203,7 @@ class StepFunction(Generic[P, R]):
         captured = b""
         if captures is not None and transaction is not None:
             execution.look_at_clock()
-            hashes = captures.request().subjects, captures.exact_hashes()
+            hashes = captures.request().subjects, captures.exact_hashes(execution.loop.now_us)
             captured = msgspec.msgpack.encode((execution.loop.now_us, *hashes))
         begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept, captured)
         if self._is_local and (variables := Captures(execution.memory, self.declared, self._declared_in).variables):

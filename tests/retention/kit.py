@@ -7,6 +7,7 @@ from actorkit._util.clock import SystemClock
 from actorkit.journal.tools.survey import survey
 from actorkit.projection import Table, key, on
 from actorkit.testing.checkers import audit_journal, read_contents
+from tests.support.waiting import until
 
 
 class Noted(Event, name="retention.noted"):
@@ -77,14 +78,28 @@ class MovableClock(SystemClock):
         self.ahead_us += timedelta(**duration) // timedelta(microseconds=1)
 
 
+async def stable_contents(store):
+    """Read the whole store until two reads agree, because a running node may write or remove records meanwhile."""
+    earlier = None
+
+    async def if_unchanged():
+        nonlocal earlier
+        contents = await read_contents(store)
+        is_unchanged = contents == earlier
+        earlier = contents
+        return is_unchanged and contents
+
+    return await until(if_unchanged, "the journal stops changing")
+
+
 async def faults_of(store):
     """What `actorkit journal verify` and the simulator's audit find."""
-    return (await survey(store, lambda *_: None)).faults + audit_journal(await read_contents(store))
+    return (await survey(store, lambda *_: None)).faults + audit_journal(await stable_contents(store))
 
 
 async def size_of(store):
     """The number of rows that the journal has for records, gaps, origins, snapshots and runs."""
-    contents = await read_contents(store)
+    contents = await stable_contents(store)
     snapshots = sum(map(len, contents.snapshots.values()))
     origins = sum(record.type.startswith("actorkit.") for record in contents.records())
     return len(contents.records()) + len(contents.gaps) + origins + snapshots + sum((await store.count_runs()).values())

@@ -7,6 +7,7 @@ from collections import OrderedDict, deque
 import msgspec
 import pytest
 from pydantic import BaseModel, Field, create_model
+from structlog.testing import capture_logs
 
 from actorkit.serialization.schemas import encode_schema, incompatibilities, schema_of
 
@@ -54,3 +55,10 @@ def test_a_recursive_model_and_one_with_an_excluded_field_have_a_schema():
     hidden = create_model("Hidden", note=(str, Field("", exclude=True)))
     for declared in (Tree, deque[hidden]):
         assert incompatibilities(schema(declared), encode_schema(schema(declared))) == []
+
+
+def test_a_model_that_cannot_be_described_is_named_in_a_warning():
+    hidden = create_model("Secretive", note=(str, Field("", exclude=True)))
+    with capture_logs() as logs:
+        schema(deque[hidden])
+    assert [(each["event"], each["model"]) for each in logs] == [("schema.unchecked", "Secretive")]

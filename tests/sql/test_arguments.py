@@ -96,6 +96,27 @@ async def test_captured_ids_and_times_count_after_a_restore(blocking, values, is
 
 
 @workflow
+async def sql_captures_many(run: Run, cents: int) -> int:
+    amounts = [0] * 5_000 + [cents]
+
+    @step
+    def pay(session: Session = inject(db), shop: Shop = inject(the_shop)) -> int:
+        return shop.pay(session, sum(amounts))
+
+    return await pay()
+
+
+async def test_a_captured_value_that_is_too_large_to_compare_holds_the_run_after_a_restore(blocking):
+    async with blocking.system() as system:
+        assert await system.get(sql_captures_many, "r")(30) == 30
+    async with blocking.system() as system:
+        run = system.get(sql_captures_many, "r")
+        await run.start(99)
+        assert "too large to compare" in await held(run)
+    assert blocking.payments == [30]
+
+
+@workflow
 async def sql_generates(run: Run) -> int:
     await run.get(Till, "t").put(1)
     generated = uuid4(), datetime.now(UTC)

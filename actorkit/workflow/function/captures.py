@@ -2,28 +2,16 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Iterable, Sequence
 from functools import partial
 from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final
 
-from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.function.step_inputs import fingerprint, request_of
 from actorkit.workflow.function.variables import ATOMS, Memory, attributes, class_of, is_constant
 from actorkit.workflow.model.outcomes import Request
 
 _FUNCTIONS_MAX: Final = 100
-
-
-def callers() -> list[CodeType]:
-    """Return the code objects on the call stack of the workflow function's current task, innermost first."""
-    codes: list[CodeType] = []
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
-        codes.append(frame.f_code)
-        frame = frame.f_back
-    return [] if frame is None else codes
 
 
 class Captures:
@@ -50,9 +38,13 @@ class Captures:
         """Return the hashes of the captured values, which a replay compares with the stored hashes."""
         return request_of(self._memory, self.subjects, self.others)
 
-    def exact_hashes(self) -> list[bytes]:
-        """Return a hash of each captured value that includes its ids and timestamps."""
-        return [fingerprint(self._memory, each, exact=True) for each in (*self.subjects, *self.others)]
+    def exact_hashes(self, now_us: int) -> list[bytes]:
+        """Return a hash of each captured value that includes its ids and timestamps.
+
+        A value that is too large to compare gets the hash of ``now_us``, so that it matches no other history's value.
+        """
+        values = *self.subjects, *self.others
+        return [fingerprint(self._memory, each, exact=True, if_too_large=now_us) for each in values]
 
     def _add(self, value: Any, *, is_subject: bool) -> None:
         cls = class_of(value)

@@ -8,13 +8,14 @@ replay. It runs on the thread of the process's own loop, whose current task is s
 from __future__ import annotations
 
 import asyncio
+import inspect
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Generator, MappingView, Sequence
 from contextlib import suppress
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, Final, TypeVar, TypeVarTuple, Unpack, cast
 from zlib import crc32
 
@@ -77,6 +78,8 @@ class Scheduled(asyncio.TimerHandle):
 
 class _Task(asyncio.Task[T]):
     """A task that is hashed by its number, so that sets of tasks, as in ``asyncio.wait``, have a repeatable order."""
+
+    creators: frozenset[CodeType] = frozenset()
 
     def __init__(self, coroutine: Any, number: int, **options: Any) -> None:
         # Set the number first, because asyncio's constructor puts the task into a set.
@@ -340,9 +343,11 @@ class DeterministicLoop(BareLoop):
     ) -> asyncio.Task[Any]:
         self._number += 1
         options.pop("eager_start", None)
-        task: asyncio.Task[Any] = _Task(
+        task: _Task[Any] = _Task(
             coro, self._number, loop=self, name=name, context=copy_context() if context is None else context, **options
         )
+        if self.tasks and current_loop() is self:
+            task.creators = task_creators().union(callers())
         self.tasks[task] = self.handled_error()
         task.add_done_callback(self._ended)
         return task
@@ -391,6 +396,22 @@ def function_loop() -> DeterministicLoop | None:
     """Return the loop of the workflow function that is running, or ``None`` outside of one."""
     loop = current_loop()
     return loop if isinstance(loop, DeterministicLoop) else None
+
+
+def callers() -> list[CodeType]:
+    """Return the code objects on the call stack of the workflow function's current task, innermost first."""
+    codes: list[CodeType] = []
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
+        codes.append(frame.f_code)
+        frame = frame.f_back
+    return [] if frame is None else codes
+
+
+def task_creators() -> frozenset[CodeType]:
+    """Return the code objects that were on the call stack when the current task, or an ancestor of it, was created."""
+    task = asyncio.current_task()
+    return task.creators if isinstance(task, _Task) else frozenset()
 
 
 def _given_to_as_completed(frame: FrameType | None) -> object:

@@ -57,7 +57,9 @@ def request_of(
     return Request(digests, blake2b(b"".join(exact), digest_size=8).digest())
 
 
-def fingerprint(memory: Memory, value: object, *, exact: bool = False, values_max: int = VALUES_MAX) -> bytes:
+def fingerprint(
+    memory: Memory, value: object, *, exact: bool = False, values_max: int = VALUES_MAX, if_too_large: object = None
+) -> bytes:
     """Return a hash of the data in any value. It is the same in every process and on every version of Python.
 
     Unless ``exact`` is set, the hash ignores timestamps and UUIDs (also within text), durations, and floats that look
@@ -66,7 +68,7 @@ def fingerprint(memory: Memory, value: object, *, exact: bool = False, values_ma
     try:
         plain = _Reducer(memory, exact, values_max).plain(value, ())
     except OverflowError:
-        plain = None
+        plain = if_too_large
     return blake2b(json.dumps(plain).encode(), digest_size=8).digest()
 
 

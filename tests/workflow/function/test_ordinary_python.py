@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -301,6 +302,28 @@ async def test_a_closure_that_changes_a_variable_beside_another_step_holds_the_r
         return items
 
     assert_names((await reaches(await started(collect), "held")).why, "HoldRun", "`items`")
+
+
+async def test_a_closure_that_changes_a_helpers_variable_in_another_task_holds_the_run(started):
+    async def helper(run):
+        items = []
+
+        async def add():
+            items.append(1)
+
+        await asyncio.gather(asyncio.wait_for(run.step("add", add), 60), slow("other", 1))
+        return items
+
+    async def collect(run, _):
+        return await helper(run)
+
+    assert_names((await reaches(await started(collect), "held")).why, "HoldRun", "`items`")
+
+
+async def test_a_mock_of_a_run_can_await_a_closure():
+    run = create_autospec(Run, instance=True)
+    run.step.return_value = "fetched"
+    assert await run.step("fetch", lambda: asyncio.sleep(0)) == "fetched"
 
 
 async def test_the_function_may_collect_the_results_of_many_closures_that_read_them(started):
