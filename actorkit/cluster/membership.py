@@ -45,6 +45,7 @@ from actorkit._util.version import __version__
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import NodeId
+from actorkit.journal.engine.features import SUPPORTED
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Presence, Store
 from actorkit.remoting import PROTOCOL_VERSIONS
@@ -144,6 +145,7 @@ class Membership:
             client=client,
             lacks=lacks,
             release=__version__,
+            supports=tuple(SUPPORTED.values()),
         )
         self._shards: dict[int, int] = {}
         self.facts: dict[str, str] = {}

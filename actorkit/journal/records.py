@@ -34,11 +34,20 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Feature: TypeAlias = Literal[
-    "archive", "deletion", "packing", "partitions", "retention", "steering", "transactions", "workers"
+    "archive",
+    "compact_transactions",
+    "deletion",
+    "packing",
+    "partitions",
+    "retention",
+    "steering",
+    "transactions",
+    "workers",
 ]
 """A journal feature that an earlier release would misread.
 
-Release 0.1.1 misreads all of them, and 0.2.0 all but ``archive``, ``deletion`` and ``retention``.
+Release 0.1.1 misreads all of them, 0.2.0 all but ``archive``, ``deletion`` and ``retention``, and 0.3.0 only
+``compact_transactions``.
 """
 
 

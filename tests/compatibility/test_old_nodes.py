@@ -11,7 +11,9 @@ from actorkit import ActorSystem, Event, PersistentActor, State, Unavailable, ap
 from actorkit.cluster.member import Member, Status
 from actorkit.errors import ConfigurationError, JournalError
 from actorkit.ids import NodeId
+from actorkit.journal.engine.features import SUPPORTED
 from actorkit.journal.parts import parts_of
+from actorkit.journal.postgres.connections import Unstorable
 from actorkit.journal.records import Acquired
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.journal.tools.copying import copy_journal
@@ -158,7 +160,7 @@ def quick_polls(monkeypatch):
 
 
 def record_of(version):
-    fields = msgspec.structs.astuple(Member(NodeId("some", "1"), ""))
+    fields = msgspec.structs.astuple(Member(NodeId("some", "1"), "", supports=tuple(SUPPORTED.values())))
     return msgspec.msgpack.encode((fields[: FIELDS.get(version)], {}))
 
 
@@ -177,7 +179,11 @@ async def is_refused_at_start(released, url):
 
 @pytest.mark.parametrize(
     ("feature", "locked_out"),
-    [("deletion", {"0.1.1"}), *((each, {"0.1.1", "0.2.0"}) for each in ("packing", "transactions", "workers"))],
+    [
+        ("deletion", {"0.1.1"}),
+        *((each, {"0.1.1", "0.2.0"}) for each in ("packing", "transactions", "workers")),
+        ("compact_transactions", {"0.1.1", "0.2.0", "0.3.0"}),
+    ],
 )
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
 async def test_a_feature_locks_out_exactly_the_releases_that_lack_it(url, feature, locked_out, quick_polls):
@@ -193,6 +199,18 @@ async def test_a_feature_locks_out_exactly_the_releases_that_lack_it(url, featur
             else:
                 await store.announce(version, record_of(version), joins=True)
                 assert await store.acquire([shard], owner=version) == [Acquired(shard, 1, 0)]
+
+
+@pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+async def test_a_feature_of_a_later_release_locks_this_one_out_without_new_triggers(url, quick_polls, monkeypatch):
+    """The later feature's name begins like one that this release lists."""
+    later = Member(NodeId("later", "1"), "", supports=("actorkit.supports.compact;",))
+    monkeypatch.setattr("actorkit.journal.engine.features.get_args", lambda _: ("compact",))
+    async with opened(url) as store:
+        await store.use_feature("compact")
+        await store.announce("later#1", msgspec.msgpack.encode((later, {})), joins=True)
+        with pytest.raises((JournalError, Unstorable), match="upgrade this node"):
+            await store.announce("current#1", record_of("current"), joins=True)
 
 
 async def test_a_silent_old_node_counts_as_running_until_its_cluster_removes_it(tmp_path, quick_polls):

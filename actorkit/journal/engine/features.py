@@ -1,4 +1,4 @@
-"""Marks a journal that uses a feature which release 0.1.1 or 0.2.0 would misread. The mark locks such a release out.
+"""Marks a journal that uses a feature which an earlier release would misread. The mark locks such a release out.
 
 The mark has three parts, all written in one transaction or before it:
 
@@ -7,8 +7,9 @@ The mark has three parts, all written in one transaction or before it:
 - triggers on ``member`` and ``lease``, in each engine's ``old_nodes``. They reject the heartbeats of old nodes that had
   opened the journal earlier, and their attempts to acquire a shard.
 
-A current node counts as old for a feature that its store lacks, for example because a wrapper hides a part. Its
-heartbeats then contain the feature's name; see ``lacks_of``.
+A heartbeat lists each feature since 0.3.0 that its node supports; see ``SUPPORTED``. So a new feature needs no new
+triggers. A current node counts as old for a feature that its store lacks, for example because a wrapper hides a part.
+Its heartbeats then say so; see ``lacks_of``.
 
 The mark is committed before any data that needs it. So a standby or a backup that has such data has the mark too.
 """
@@ -30,6 +31,21 @@ Heartbeats: TypeAlias = Mapping[str, int]
 
 _PREFIX: Final = "feature:"
 _LACKS: Final = "actorkit.lacks."
+_SUPPORTS: Final = "actorkit.supports.{};"
+UNLISTED: Final[tuple[Feature, ...]] = (
+    "archive",
+    "deletion",
+    "packing",
+    "partitions",
+    "retention",
+    "steering",
+    "transactions",
+    "workers",
+)
+"""The features of release 0.3.0, which heartbeats do not list. The triggers contain this list, so it never changes."""
+SUPPORTED: Final = {each: _SUPPORTS.format(each) for each in get_args(Feature) if each not in UNLISTED}
+"""The later features, each with its entry in ``Member.supports``. The triggers find an entry among the bytes."""
+_PAIR: Final = b"\x92"
 _OLD_RELEASES: Final[Mapping[bytes, tuple[Feature, ...]]] = {
     b"\x92\x98": (),
     b"\x92\x9a": ("archive", "deletion", "retention"),
@@ -91,6 +107,8 @@ async def check_supported(store: Store) -> None:
 
 def _misreads(record: bytes, feature: Feature) -> bool:
     """Return whether the node with this heartbeat record lacks ``feature``. The triggers apply the same rule."""
+    if feature in SUPPORTED and record.startswith(_PAIR) and SUPPORTED[feature].encode() not in record:
+        return True
     supported = _OLD_RELEASES.get(record[:2])
     return (_LACKS + feature).encode() in record if supported is None else feature not in supported
 
@@ -107,6 +125,12 @@ def check_stopped(feature: Feature, members: Iterable[tuple[str, int, bytes]], s
             f"whose store lacks that feature, are running: {', '.join(sorted(live)[:5])}. Upgrade or stop them, then "
             "try again. One that was killed may count as running until another node has removed it."
         )
+
+
+async def check_members(store: Store, feature: Feature) -> None:
+    """Raise ``ConfigurationError`` at once if a member would misread ``feature``. This also protects a custom store."""
+    present = await parts_of(store).members.list_members()
+    check_stopped(feature, [(each.member, each.beats, each.record) for each in present], {})
 
 
 class FeatureMarker:

@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from actorkit.journal.postgres.links import LINKS
-from actorkit.journal.postgres.old_nodes import OLD_NODES
+from actorkit.journal.postgres.old_nodes import LISTED_FEATURES, OLD_NODES
 
 
 def _copy_grants(tables: str, *, like: tuple[str, ...] = ("record",)) -> str:
@@ -258,6 +258,7 @@ REVISIONS: Final = (
     _PROMISES,
     OLD_NODES,
     _RUN_ATTRIBUTES,
+    LISTED_FEATURES,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal. If its database role lacks the

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from actorkit.journal.engine.features import UNLISTED
+
 OLD_NODES: Final = """
 CREATE FUNCTION reject_old_node() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
@@ -42,3 +44,32 @@ The second is needed because a node that wakes up from a pause is still a member
 
 A node retries its heartbeat after most errors. After a ``data_exception``, it logs the message and exits.
 """
+
+LISTED_FEATURES: Final = f"""
+CREATE OR REPLACE FUNCTION reject_old_node() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    heartbeat bytea;
+    prefix text;
+    lacked text;
+BEGIN
+    IF TG_TABLE_NAME = 'member' THEN
+        heartbeat := NEW.record;
+    ELSE
+        heartbeat := (SELECT record FROM member WHERE member = NEW.owner);
+    END IF;
+    prefix := encode(substr(heartbeat, 1, 2), 'hex');
+    SELECT string_agg(feature, ', ' ORDER BY feature) INTO lacked FROM meta, substr(name, 9) AS feature
+    WHERE name LIKE 'feature:%' AND (
+        prefix = '9298'
+        OR prefix = '929a' AND feature NOT IN ('archive', 'deletion', 'retention')
+        OR position(convert_to('actorkit.lacks.' || feature, 'UTF8') IN heartbeat) > 0
+        OR prefix LIKE '92%' AND feature NOT IN {UNLISTED}
+            AND position(convert_to('actorkit.supports.' || feature || ';', 'UTF8') IN heartbeat) = 0);
+    IF lacked IS NOT NULL THEN
+        RAISE USING ERRCODE = TG_ARGV[0],
+            MESSAGE = 'the journal uses ' || lacked || ', which this actorkit or its store lacks: upgrade this node';
+    END IF;
+    RETURN NEW;
+END $$;
+"""  # noqa: S608 - our own constants
+"""The revision that extends the triggers to every feature since 0.3.0, which a node's heartbeats must list."""

@@ -11,7 +11,14 @@ import structlog
 from actorkit._postgres.driver import Connection, asyncpg, identifier
 from actorkit.errors import ConfigurationError, NamespaceMismatch
 from actorkit.journal.engine.checks import check_finished, shards_of_new
-from actorkit.journal.engine.features import FEATURES_OFFSET, Heartbeats, check_stopped, features_in, meta_name
+from actorkit.journal.engine.features import (
+    FEATURES_OFFSET,
+    SUPPORTED,
+    Heartbeats,
+    check_stopped,
+    features_in,
+    meta_name,
+)
 from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.journal.postgres.migrations import REVISIONS, STEPS
 from actorkit.journal.records import Feature
@@ -38,6 +45,7 @@ _REVISIONS_FOR_NEWER_FEATURES: Final[dict[Feature, int]] = {
     "steering": 11,
     "transactions": 10,
     "workers": 10,
+    **dict.fromkeys(SUPPORTED, 12),
 }
 _MAY_CREATE: Final = """
     SELECT CASE WHEN to_regnamespace($1) IS NULL THEN has_database_privilege(current_database(), 'CREATE')

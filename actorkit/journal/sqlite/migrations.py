@@ -29,7 +29,7 @@ import msgspec
 
 from actorkit.journal.engine.features import FEATURES_OFFSET
 from actorkit.journal.sqlite.links import LINKS
-from actorkit.journal.sqlite.old_nodes import OLD_NODES
+from actorkit.journal.sqlite.old_nodes import LISTED_FEATURES, OLD_NODES
 
 Progress: TypeAlias = Callable[[str, int, int], None]
 """A callback that reports progress. It receives a task's name, the amount done and the total. It may raise to abort the
@@ -237,6 +237,7 @@ REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _PROMISES,
     OLD_NODES,
     _RUN_ATTRIBUTES,
+    LISTED_FEATURES,
 )
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
 ``meta.schema`` stays as it is, so nodes of those releases keep running and still start.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from actorkit.journal.engine.features import UNLISTED
+
 _REJECT: Final = """BEGIN
     SELECT RAISE(ABORT, 'the journal uses features that this actorkit or its store lacks: upgrade this node')
     FROM meta WHERE name LIKE 'feature:%' AND (
@@ -25,3 +27,20 @@ OLD_NODES: Final = (
 
 The second is needed because a node that wakes up from a pause is still a member, and may acquire before its heartbeat.
 """
+
+_REQUIRE: Final = """BEGIN
+    SELECT RAISE(ABORT, 'the journal uses features that this actorkit lacks: upgrade this node')
+    FROM meta WHERE name LIKE 'feature:%' AND substr(name, 9) NOT IN {unlisted} AND substr({record}, 1, 1) = x'92'
+        AND NOT instr({record}, CAST('actorkit.supports.' || substr(name, 9) || ';' AS BLOB));
+    END"""
+_REQUIRE_OF_MEMBER: Final = _REQUIRE.format(unlisted=UNLISTED, record="NEW.record")
+_REQUIRE_OF_OWNER: Final = _REQUIRE.format(
+    unlisted=UNLISTED, record="(SELECT record FROM member WHERE member = NEW.owner)"
+)
+
+LISTED_FEATURES: Final = (
+    f"CREATE TRIGGER listed_member_insert BEFORE INSERT ON member {_REQUIRE_OF_MEMBER}",
+    f"CREATE TRIGGER listed_member_update BEFORE UPDATE ON member {_REQUIRE_OF_MEMBER}",
+    f"CREATE TRIGGER listed_owner BEFORE UPDATE ON lease WHEN NEW.owner <> '' {_REQUIRE_OF_OWNER}",
+)
+"""The revision that does the same for every feature since 0.3.0, which a node's heartbeats must list."""

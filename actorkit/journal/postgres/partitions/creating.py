@@ -9,12 +9,11 @@ from __future__ import annotations
 import secrets
 from collections.abc import Sequence
 from functools import partial
-from typing import get_args
 
 from actorkit._postgres.driver import Connection
 from actorkit.errors import ConfigurationError
 from actorkit.journal.engine.checks import shards_of_new
-from actorkit.journal.engine.features import FEATURES_OFFSET, meta_name
+from actorkit.journal.engine.features import FEATURES_OFFSET, UNLISTED, meta_name
 from actorkit.journal.partitioned.schemas import MARKED_EVERYWHERE
 from actorkit.journal.postgres import crossings
 from actorkit.journal.postgres.migrations import STEPS
@@ -35,7 +34,6 @@ from actorkit.journal.postgres.partitions.layout import (
 from actorkit.journal.postgres.partitions.tables import CROSSING_TABLES, FUNCTIONS
 from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.standby import check_possible, set_requirement
-from actorkit.journal.records import Feature
 
 
 async def create_partitioned(
@@ -128,7 +126,8 @@ async def _create(layout: Layout, number: int, schema: str, standby: bool, conne
     setup = Setup(connection, url, schema, tables=CROSSING_TABLES, functions=FUNCTIONS)
     if (await setup.open(layout.shards, copy_of=0, read_only=False)).is_new:
         # Home's features are the journal's. The others get theirs now, so that using one later needs only home.
-        features = [each for each in get_args(Feature) if number and each not in MARKED_EVERYWHERE]
+        # Features since 0.3.0 are marked only at home, so that 0.3.0 can open a journal that does not use them.
+        features = [each for each in UNLISTED if number and each not in MARKED_EVERYWHERE]
         rows = dict.fromkeys([meta_name("partitions"), *map(meta_name, features)], 1)
         rows |= {"schema": FEATURES_OFFSET + len(STEPS), ID: layout.id, COUNT: len(layout.urls), NUMBER: number}
         await set_meta(connection, rows | {COUNTER: 0})
