@@ -334,8 +334,8 @@ def _start_partition_upkeep(region: Region, store: Store, clock: Clock) -> None:
         return [shard.number for shard in region.served_shards]
 
     if (router := router_of(store)) is not None:
-        for partition in router.partitions.all:
-            region.tasks.begin_endless(keep_probing(partition), "actorkit.probe")
+        probing = keep_probing(router.partitions.all, served, region.routing.overdue_shards)
+        region.tasks.begin_endless(probing, "actorkit.probe")
         region.tasks.begin_endless(keep_sweeping(router, served, clock.wall_us), "actorkit.sweep")
 
 

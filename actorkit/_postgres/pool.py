@@ -48,6 +48,8 @@ class Pool:
         """Called when the reserved session is lost, or has been idle for ``idle_timeout_s``. It must take and use that
         session, and may raise ``JournalUnavailable``.
         """
+        self.may_empty = False
+        """If true, the reserved session is closed too, once all others have been closed for lack of use."""
         self._settings = settings
         self._size = size
         self._most = most
@@ -252,6 +254,8 @@ class Pool:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
         unused = [each for each in self._idle if now_s - self._since_s[each] > self._settings.idle_timeout_s]
+        if self.may_empty and len(unused) == len(self._since_s):
+            self._reserved = None
         for session in unused:
             if session is not self._reserved:
                 self.drop(session, gracefully=True)

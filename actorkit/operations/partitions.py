@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Literal, NamedTuple
 
 from actorkit.journal.partitioned.groups import partition_count, router_of
-from actorkit.journal.partitioned.partition import MISSING, Partition, crossings_of
+from actorkit.journal.partitioned.partition import MISSING, Partition, read_standby
 from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import StoreParts
 from actorkit.journal.protocols import Store
@@ -40,7 +40,7 @@ def known_health(store: Store, watch: StandbyWatch) -> list[PartitionHealth]:
     """Return what a node's background checks have last found. Any thread may call this."""
     router = router_of(store)
     partitions = () if router is None else router.partitions.all
-    return [_health(each, each.problem, watch.state_of(each.number)) for each in partitions]
+    return [_health(each, each.problem, each.standby if each.number else watch.state) for each in partitions]
 
 
 def has_other_views(store: Store, read_model: ReadModel, excused: set[int]) -> bool:
@@ -80,11 +80,8 @@ async def surveyed(store: Store) -> AsyncGenerator[Survey]:
 
 async def _check(partition: Partition, parts: StoreParts) -> tuple[int, StandbyState]:
     if partition.is_stalled:
-        partition.begin(partition.probe())  # Only a node probes by itself.
-    if parts.standby is None or parts.read_only:
-        await crossings_of(parts).read_leases([])
-        return partition.number, StandbyState()
-    return partition.number, await parts.standby.standby_state()
+        partition.check()  # Only a node probes by itself.
+    return partition.number, await read_standby(parts)
 
 
 def _health(partition: Partition, problem: str, standby: StandbyState) -> PartitionHealth:

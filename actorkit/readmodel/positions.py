@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from operator import methodcaller
 from typing import Final
 
 import structlog
 
 from actorkit._util.clock import Clock
 from actorkit.errors import JournalError, JournalFailed
+from actorkit.journal.partitioned.groups import activity_in, in_partition
 from actorkit.journal.protocols import ShardStatus, Store
 from actorkit.readmodel.catalog import Catalog
 
@@ -53,20 +55,31 @@ class Positions:
 
     async def keep_recording(self, shards: range) -> None:
         """Run forever for the shards of one partition. Raises ``JournalFailed``."""
+        catalog, partition = self._catalog, shards.start
+        settled: object = None
+        """The epochs and the partition's activity at the last read, if all positions were at the heads then."""
+        read_s = 0.0
         while True:
             await asyncio.sleep(self._interval_s)
             asked_s = self._clock.lease_s()
-            epochs = {shard: version.epoch for shard, version in self._catalog.current().items() if shard in shards}
+            epochs = {shard: version.epoch for shard, version in catalog.current().items() if shard in shards}
+            mark = epochs, activity_in(self._store, partition)
             for shard in shards:
-                if self._catalog.written_here(shard) is None:
+                if catalog.written_here(shard) is None:
                     self._expire(shard, asked_s)
+                elif mark == settled and shard in epochs:
+                    self._expire(shard, read_s)
+            if not epochs or mark == settled:
+                continue
             try:
-                statuses = await self._store.status(sorted(epochs)) if epochs else []
+                statuses = await in_partition(self._store, partition, methodcaller("status", sorted(epochs)))
             except JournalFailed:
                 raise
             except JournalError as error:
                 _log.warning("readmodel.positions_unknown", why=str(error))
                 continue
+            read_s = asked_s
+            settled = mark if all(catalog.position(each.shard) == each.head for each in statuses) else None
             await self._record(statuses, epochs, asked_s)
 
     async def _record(self, statuses: Sequence[ShardStatus], epochs: dict[int, int], asked_s: float) -> None:

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import takewhile
 from operator import attrgetter
 from typing import Any, Final
 
@@ -99,6 +100,14 @@ class Routing:
             if not shard.epoch and shard.owner in self._connected and not shard.owner_returns_calls
             else None
         )
+
+    def overdue_shards(self, since_s: float) -> set[int]:
+        """Return the shards for whose owners calls wait, and those with a call in flight that began by ``since_s``."""
+        shards = {shard.number for shard in self._shards if shard.waiting}
+        for out in self._in_flight.values():
+            old = takewhile(lambda sent: sent.call.begun_s <= since_s, out.values())
+            shards.update(sent.shard.number for sent in old)
+        return shards
 
     def poll(self) -> list[Dispatch | Shed]:
         """Return and clear the pending instructions to dispatch or fail calls. Carry them out in order."""

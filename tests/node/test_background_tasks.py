@@ -293,7 +293,7 @@ async def test_a_task_without_an_owner_is_found_and_fails_the_check(new_nodes, s
         async def read():
             await asyncio.Event().wait()
 
-        unowned = asyncio.create_task(StandbyWatch()._poll(0, read, {}))
+        unowned = asyncio.create_task(StandbyWatch()._poll(read))
         assert "StandbyWatch._poll" in await nodes.long_lived()
         with pytest.raises(AssertionError, match="in silence"):
             await check_is_noticed(nodes, saboteur, "StandbyWatch._poll", os_error)

@@ -7,7 +7,6 @@ as one partition that is never silent. Use this module only after the store is o
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -23,10 +22,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_TICK_S: Final = 0.02
-_PATIENCE_TICKS: Final = 4
-"""A stalled event loop lengthens one tick, and so does not count as silence."""
-_SUSPECTED_TICKS_MAX: Final = 250
+_CHECK_EACH_S: Final = 0.02
+"""``Outages.check`` starts one probe in this time, on average, however many partitions there are."""
 _IS_STALLED: Final = attrgetter("is_stalled")
 
 
@@ -69,6 +66,11 @@ def home_of(store: Store) -> Store:
     return partitions[0].store if partitions else store
 
 
+def activity_in(store: Store, number: int) -> object:
+    """Return ``Partition.activity``. For home or one database, return a new value, so that no poll is skipped."""
+    return _partitions(store)[number].activity if number else object()
+
+
 def generations(store: Store) -> list[int]:
     """Return each partition's own ``Store.generation``, or 0 for one that has not been reached yet."""
     return [each.store.generation if each.is_open else 0 for each in _partitions(store)] or [store.generation]
@@ -103,45 +105,27 @@ class Outages:
     def __init__(self, store: Store) -> None:
         self._partitions = _partitions(store)
         self._shards = store.shards
-        self._checked: set[int] = set()
-        self._suspects: set[int] = set()
+        self._suspects: set[Partition] = set()
         self.are_possible = bool(self._partitions)
         """False for a journal of one database."""
 
     def check(self) -> None:
-        """Suspect, within 0.1 s, each partition that does not answer a read. Call it while a shared limit is reached.
-
-        The node's probe takes seconds to notice a freeze. A suspicion is often wrong, so it must only delay work.
-        """
+        """Probe the partitions, and suspect those that are late. Call it repeatedly while a shared limit is reached."""
         for each in self._partitions:
-            if each.is_open and not each.is_stalled and each.number not in self._checked:
-                self._checked.add(each.number)
-                each.begin(self._check(each))
-
-    async def _check(self, partition: Partition) -> None:
-        read = partition.begin(partition.ping())
-        try:
-            for tick in range(1, _SUSPECTED_TICKS_MAX):
-                await asyncio.sleep(_TICK_S)
-                if partition.is_stalled or (read.done() and read.exception() is None):
-                    return
-                if tick >= _PATIENCE_TICKS:
-                    self._suspects.add(partition.number)
-                    if read.done():
-                        await partition.probe()
-                        return
-        finally:
-            read.cancel()
-            self._checked.remove(partition.number)
-            self._suspects.discard(partition.number)
+            if not each.is_stalled:
+                each.check(_CHECK_EACH_S * len(self._partitions))
+        late = {each for each in self._partitions if each.is_late}
+        # If no partition answers, this node or a server that they share is probably overloaded.
+        self._suspects = late if len(late) < len(self._partitions) else set()
 
     def silent(self) -> set[int]:
         """Return the numbers of the silent partitions."""
-        return {each.number for each in self._partitions if each.is_stalled or self._is_suspected(each.number)}
+        return {each.number for each in self._partitions if each.is_stalled or self._is_suspected(each)}
 
-    def _is_suspected(self, number: int) -> bool:
-        # If no partition answers, this node is probably overloaded.
-        return number in self._suspects and len(self._suspects) < len(self._partitions)
+    def _is_suspected(self, partition: Partition) -> bool:
+        if not partition.is_late:
+            self._suspects.discard(partition)
+        return partition in self._suspects
 
     def of_shard(self, shard: int) -> str:
         """Return why the shard's partition is silent, or ""."""
@@ -150,7 +134,7 @@ class Outages:
         partition = self._partitions[shard % len(self._partitions)]
         if partition.is_stalled:
             return partition.why_stalled
-        return f"{partition} has not answered in time. Retry later." if self._is_suspected(partition.number) else ""
+        return partition.why_late if self._is_suspected(partition) else ""
 
     def of_streams(self, streams: Iterable[str]) -> str:
         """Return why the partition of one of these streams is silent, or ""."""

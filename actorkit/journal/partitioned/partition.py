@@ -1,10 +1,15 @@
-"""One partition: opens its store at first use, names it in errors, and knows whether it answers."""
+"""One partition: opens its store at first use, names it in errors, and knows whether it answers.
+
+One probe decides that. If it takes longer than usual, the partition *is late*. If it fails, or takes two seconds, the
+partition *is stalled*. ``upkeep`` decides when a node probes. Other processes probe only during a ``watched`` read.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextvars import ContextVar, copy_context
+from math import ceil, inf
 from typing import Any, Final, TypeAlias, TypeVar
 
 import structlog
@@ -14,17 +19,22 @@ from actorkit.errors import AppendUncertain, ConfigurationError, JournalError, J
 from actorkit.journal.notes import Note, first_key
 from actorkit.journal.parts import Crossings, StoreParts, parts_of
 from actorkit.journal.protocols import Store
+from actorkit.journal.records import Append, Appended, AppendResult, StandbyState
+from actorkit.journal.standby import log_standby
 
 _T = TypeVar("_T")
 Work: TypeAlias = Callable[[StoreParts], Awaitable[_T]]
 
 _log = structlog.get_logger("actorkit.journal")
 
-_PROMPT_MIN_S: Final = 0.15
-_PROMPT_MAX_S: Final = 2.0
-_TICK_S: Final = 0.25
-_SILENT_TICKS: Final = 8
-"""A probe fails after this many ticks. A stalled event loop lengthens one tick, and so does not count as silence."""
+OVERDUE_S: Final = 0.25
+"""A call that takes longer is a reason to probe."""
+_TICK_S: Final = 0.02
+_PATIENCE_MIN_S: Final = 0.08
+_PATIENCE_KEPT_S: Final = 15.0
+"""How long a slow answer raises the patience. This outlasts the longest pause between two deliveries of a message."""
+_SILENT_S: Final = 2.0
+_ACTIVITY_S: Final = 30.0
 _NOTES_AT_ONCE: Final = 1_000
 
 MISSING: Final[ContextVar[dict[int, str] | None]] = ContextVar("actorkit.missing_partitions", default=None)
@@ -56,6 +66,8 @@ class Partition:
         """Why the last probe could not read the partition, or "" if it could."""
         self.is_stalled = False
         """True if the partition cannot commit: it has a ``problem``, or lacks its required standby."""
+        self.standby = StandbyState()
+        """What the last probe that met a problem, or its end, has found."""
         self.failed: JournalFailed | None = None
         """A failure after which the process must exit. Background work has no caller to pass it to."""
         self.on_stall: list[Callable[[Partition], None]] = []
@@ -64,8 +76,15 @@ class Partition:
         self._is_closed = True
         self._opening: asyncio.Task[None] | None = None
         self._probing: asyncio.Task[None] | None = None
-        self._overdue: asyncio.Task[Any] | None = None
-        self._prompt_s = _PROMPT_MIN_S
+        self._probed_s = -inf
+        """When the last probe ended, or a commit made one needless."""
+        self._calls: dict[object, float] = {}
+        """When each call in progress began, oldest first."""
+        self._has_failed = False
+        self._late: set[asyncio.Task[Any]] = set()
+        self._patience_s = _PATIENCE_MIN_S
+        self._patient_until_s = -inf
+        self._appends = 0
         self._tasks = Tasks("actorkit.partition", self._crashed)
 
     def __str__(self) -> str:
@@ -78,6 +97,26 @@ class Partition:
     @property
     def why_stalled(self) -> str:
         return self.problem or f"{self} commits nothing. Check its server and its standby."
+
+    @property
+    def why_late(self) -> str:
+        return f"{self} has not answered in time. Retry later."
+
+    @property
+    def is_late(self) -> bool:
+        """True while short work takes longer than usual. That is often harmless, so it must only delay other work."""
+        return bool(self._late)
+
+    @property
+    def is_doubtful(self) -> bool:
+        """True if the partition is stalled, a call is overdue, or a call has failed since the last probe."""
+        oldest_s = next(iter(self._calls.values()), inf)
+        return self.is_stalled or self._has_failed or oldest_s <= _now_s() - OVERDUE_S
+
+    @property
+    def activity(self) -> object:
+        """A value that changes when this process appends, and every half minute. Until then, polls find nothing new."""
+        return self._appends, _now_s() // _ACTIVITY_S
 
     async def open(self, shards: int | None) -> None:
         """Open the store. If it is unavailable and not home, leave that to a later call."""
@@ -93,6 +132,7 @@ class Partition:
         self.is_open, self._is_closed = False, True
         await self._tasks.close()
         self.problem, self.is_stalled, self.on_stall, self.failed = "", False, [], None
+        self.standby = StandbyState()
         await self.store.close()
 
     async def _open_store(self) -> None:
@@ -117,6 +157,8 @@ class Partition:
             if self.number in missing:
                 raise JournalUnavailable(missing[self.number])
             return await self.watched(work)
+        token = object()
+        self._calls[token] = _now_s()
         try:
             if not self.is_open:
                 await self._open_late()
@@ -125,9 +167,21 @@ class Partition:
             self.failed = error
             raise
         except (JournalUnavailable, AppendUncertain) as error:
+            self._has_failed = True
             if type(error) not in (JournalUnavailable, AppendUncertain):
                 raise
             raise self._named(error) from error
+        finally:
+            del self._calls[token]
+
+    async def append(self, batch: Sequence[Append]) -> list[AppendResult]:
+        try:
+            results = await self.call(lambda _: self.store.append(batch))
+        finally:
+            self._appends += 1
+        if not self.is_stalled and any(isinstance(each, Appended) for each in results):
+            self._probed_s = _now_s()
+        return results
 
     async def _open_late(self) -> None:
         if self._is_closed:
@@ -166,34 +220,20 @@ class Partition:
         return work
 
     async def promptly(self, work: Work[_T]) -> _T:
-        """Run work for which other partitions wait. Give up soon, or at once while earlier work is overdue.
-
-        The work goes on after that. The limit follows the recent durations, so a slow partition is not shut out.
-        """
-        if self._overdue is None or self._overdue.done():
-            task = self.begin(self._timed(work))
-            await asyncio.wait([task], timeout=self._prompt_s)
-            if task.done():
-                return task.result()
-            self._overdue = task
-        raise JournalUnavailable(f"{self} has not answered in time. Retry later.")
-
-    async def _timed(self, work: Work[_T]) -> _T:
-        loop = asyncio.get_running_loop()
-        begun_s = loop.time()
-        result = await self.call(work)
-        self._prompt_s = min(max(_PROMPT_MIN_S, 3 * (loop.time() - begun_s), self._prompt_s / 2), _PROMPT_MAX_S)
-        return result
+        """Run short work for which other partitions wait. Give up once the partition is late. The work then goes on."""
+        if not self.is_late and (task := await self._attempt(work)).done():
+            return task.result()
+        raise JournalUnavailable(self.why_late)
 
     async def watched(self, read: Work[_T]) -> _T:
         """Run a read that may take long, for as long as the partition answers probes."""
         task = self.begin(self.call(read))
         try:
             while True:
-                await asyncio.wait([task], timeout=_PROMPT_MIN_S if self.problem else _TICK_S)
+                await asyncio.wait([task], timeout=OVERDUE_S)
                 if task.done():
                     return task.result()
-                self._start_probe()
+                self.check()
                 if self.problem:
                     raise JournalUnavailable(self.problem)
         finally:
@@ -225,32 +265,66 @@ class Partition:
 
     # ----------------------------------------------------------------------------------------------------------- health
 
-    async def ping(self) -> None:
-        await self.call(lambda parts: crossings_of(parts).read_leases([]))
+    def check(self, every_s: float = 0.0) -> None:
+        """Start a probe, unless one is running, or a probe or a commit has ended within ``every_s``."""
+        if (self._probing is None or self._probing.done()) and _now_s() - self._probed_s >= every_s:
+            self._probing = self.begin(self._probe())
 
     async def probe(self) -> None:
         """Bring ``problem`` and ``is_stalled`` up to date."""
-        await asyncio.shield(self._start_probe())
-
-    def _start_probe(self) -> asyncio.Task[None]:
-        if self._probing is None or self._probing.done():
-            self._probing = self.begin(self._probe())
-        return self._probing
+        self.check()
+        await asyncio.shield(required(self._probing))
 
     async def _probe(self) -> None:
-        self._report(await self._failure_of(lambda parts: crossings_of(parts).read_leases([])))
-        if not self.problem:
-            is_read_only = self.parts.read_only
-            self._stall(not is_read_only and bool(await self._failure_of(lambda parts: crossings_of(parts).confirm())))
+        patience_s = self._patience_s
+        confirming = await self._attempt(_confirm)
+        if self.is_stalled or self._failure_of(confirming):
+            # A write is not retried, although it may only have met a connection that was lost while it was idle.
+            confirming = self.begin(self.call(_confirm)) if confirming.done() else confirming
+            reading = self.begin(self.call(read_standby))
+            await _wait([confirming, reading], _SILENT_S - patience_s)
+            self._judge(confirming, reading)
+            confirming.cancel()
+            reading.cancel()
+        self._has_failed = False
+        self._probed_s = _now_s()
 
-    async def _failure_of(self, work: Work[object]) -> str:
-        task = self.begin(self.call(work))
-        for _ in range(_SILENT_TICKS):
-            await asyncio.wait([task], timeout=_TICK_S)
-            if task.done():
-                return str(task.exception() or "")
-        task.cancel()
-        return f"{self} has not answered for {_SILENT_TICKS * _TICK_S:g} s. Check its server, or promote its standby."
+    async def _attempt(self, work: Work[_T]) -> asyncio.Task[_T]:
+        """Start short work, and wait until it ends or is late. The limit follows the recent durations."""
+
+        async def timed() -> _T:
+            begun_s = _now_s()
+            result = await self.call(work)
+            patience_s = max(3 * (_now_s() - begun_s), _PATIENCE_MIN_S)
+            if patience_s >= self._patience_s or begun_s > self._patient_until_s:
+                self._patience_s = min(patience_s, _SILENT_S / 2)
+                self._patient_until_s = _now_s() + _PATIENCE_KEPT_S
+            return result
+
+        task = self.begin(timed())
+        await _wait([task], self._patience_s)
+        if not task.done():
+            self._late.add(task)
+            task.add_done_callback(self._late.discard)
+        return task
+
+    def _failure_of(self, task: asyncio.Task[Any]) -> str:
+        if not task.done():
+            return f"{self} has not answered for {_SILENT_S:g} s. Check its server, or promote its standby."
+        error = task.exception()
+        return "" if error is None else str(error) or repr(error)
+
+    def _judge(self, confirming: asyncio.Task[None], reading: asyncio.Task[StandbyState]) -> None:
+        """``confirming`` shows whether the partition can commit, and ``reading`` shows why not."""
+        is_stalled, unreadable = bool(self._failure_of(confirming)), self._failure_of(reading)
+        standby = reading.result() if not unreadable else StandbyState()
+        if standby.problem and not is_stalled:
+            return  # The standby has just come or gone. The next probe decides.
+        if self.number:  # ``StandbyWatch`` logs for home.
+            log_standby(self.standby, standby, partition=self.number)
+        self.standby = standby
+        self._report(unreadable if is_stalled else "")
+        self._stall(is_stalled)
 
     def _report(self, problem: str) -> None:
         if problem and not self.problem:
@@ -265,3 +339,27 @@ class Partition:
         was_stalled, self.is_stalled = self.is_stalled, is_stalled
         for notify in self.on_stall if is_stalled and not was_stalled else ():
             notify(self)
+
+
+async def read_standby(parts: StoreParts) -> StandbyState:
+    """Return the state of a partition's standby. Read from the partition even if it cannot have one."""
+    if parts.standby is None or parts.read_only:
+        await crossings_of(parts).read_leases([])
+        return StandbyState()
+    return await parts.standby.standby_state()
+
+
+async def _confirm(parts: StoreParts) -> None:
+    await (read_standby(parts) if parts.read_only else crossings_of(parts).confirm())
+
+
+async def _wait(tasks: Sequence[asyncio.Task[Any]], limit_s: float) -> None:
+    """Wait for tasks in short ticks. An overloaded event loop lengthens each, so its lag does not count as silence."""
+    for _ in range(ceil(limit_s / _TICK_S)):
+        _, pending = await asyncio.wait(tasks, timeout=_TICK_S)
+        if not pending:
+            return
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()

@@ -126,7 +126,7 @@ class PartitionedStore(ComposedStore):
                 elif append.promises and not self._has_intents(partition, append):
                     failed[n] = Refused("exactly the promises from other partitions must have an intent")
             valid = [append for n, append in enumerate(checked) if append is not None and n not in failed]
-            results = await partition.call(lambda _: partition.store.append(valid))
+            results = await partition.append(valid)
         if not failed:
             return results
         stored = iter(results)

@@ -42,6 +42,7 @@ class StalledRuns:
         if not is_full and not any(each.is_full for each in services.slots.values()):
             return
         outages.check()
+        self._silent |= outages.silent()
         inside, callers = 0, dict[str, RunCoordinator]()
         for stream, coordinator in list(self._coordinators.items()) if self._silent else ():
             if stream in self._idle:

@@ -24,6 +24,7 @@ class PartitionStore(SingleStore):
         """The stored address in use."""
         self.pool = self._database.pool
         self.pool.is_closed = False
+        self.pool.may_empty = True
         self.checks = Connections(self.pool, connector.settings, most=2, urgent=True)
         """The connections for counters and addresses."""
 
