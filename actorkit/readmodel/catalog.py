@@ -12,7 +12,7 @@ This module does no I/O. The caller supplies the time and the ownership of shard
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from actorkit.errors import UpdateRefused
@@ -353,9 +353,10 @@ class Catalog:
     def _is_current(self, document: Document) -> bool:
         return not document.is_partial and self.owned_since(document.shard) == document.epoch
 
-    def current(self) -> dict[int, Version]:
-        """Return the version of each shard that this node owns and has caught up with."""
-        return {shard: document.version for shard, document in self._written.items() if self._is_current(document)}
+    def current(self, among: Container[int] | None = None) -> dict[int, Version]:
+        """Return the version of each shard that this node owns and has caught up with, ``among`` some or all."""
+        written = (each for each in self._written.items() if among is None or each[0] in among)
+        return {shard: document.version for shard, document in written if self._is_current(document)}
 
     def age_s(self, shard: int, now_s: float) -> float:
         """Return an upper bound on how far the shard's replica lags behind the journal; infinity if unknown."""

@@ -62,7 +62,7 @@ class Positions:
         while True:
             await asyncio.sleep(self._interval_s)
             asked_s = self._clock.lease_s()
-            epochs = {shard: version.epoch for shard, version in catalog.current().items() if shard in shards}
+            epochs = {shard: version.epoch for shard, version in catalog.current(shards).items()}
             mark = epochs, activity_in(self._store, partition)
             for shard in shards:
                 if catalog.written_here(shard) is None:
