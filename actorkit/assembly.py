@@ -29,7 +29,7 @@ from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, JournalFailed
 from actorkit.journal.engine.features import check_supported
-from actorkit.journal.partitioned.groups import router_of
+from actorkit.journal.partitioned.groups import home_of, router_of
 from actorkit.journal.partitioned.upkeep import keep_probing, keep_sweeping
 from actorkit.journal.partitioned.writers import Writer, writer_for
 from actorkit.journal.parts import parts_of
@@ -154,7 +154,7 @@ async def assemble(
 
     # 1. Read the state of the journal.
     if not options.client:
-        await system.standby.start(store)
+        await system.standby.start(home_of(store), is_home=router_of(store) is not None)
         opened.push_async_callback(system.standby.close)
     features = JournalFeatures(store, asyncio.get_running_loop().time)
     await features.load()

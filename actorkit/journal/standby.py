@@ -12,7 +12,6 @@ import structlog
 
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.journal.partitioned.groups import home_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
@@ -33,11 +32,10 @@ class StandbyWatch:
         self._fields: dict[str, int] = {}
         self._tasks = Tasks("actorkit.standby", log_crash)
 
-    async def start(self, store: Store) -> None:
+    async def start(self, store: Store, *, is_home: bool = False) -> None:
         """Read ``state`` once, and start polling. Does nothing for a store that cannot have standbys."""
-        home = home_of(store)
-        self._fields = {} if home is store else {"partition": 0}
-        if (standby := parts_of(home).standby) is not None:
+        self._fields = {"partition": 0} if is_home else {}
+        if (standby := parts_of(store).standby) is not None:
             await self._read(standby.standby_state)
             self._tasks.keep_running(partial(self._poll, standby.standby_state))
 
