@@ -26,11 +26,11 @@ from actorkit.cli.opened import (
 from actorkit.cli.options import JournalCommand, only_journal_url
 from actorkit.cli.partitions import (
     accept_loss,
-    back_up_partitions,
+    back_up_postgres,
     create,
     move_partition,
     partitions,
-    restore_partitions,
+    restore_postgres,
 )
 from actorkit.cli.replication import check_standby, diff, lag, require
 from actorkit.cli.storage import archive, check_archive, compact, move_archive, stats
@@ -215,15 +215,16 @@ def _verified(url: str) -> Verified:
     help="The direct URL of each partition after home, in order, if the stored addresses are poolers.",
 )
 def backup(url: str, file: Path, others: tuple[str, ...]) -> None:
-    """Back up a SQLite or partitioned journal.
+    """Back up a SQLite or PostgreSQL journal.
 
-    The backup is a consistent snapshot. It is safe to take while nodes are running. For a partitioned journal, FILE is
-    a new directory, pg_dump must be installed, and writes pause briefly.
+    The backup is a consistent snapshot. It is safe to take while nodes are running. For PostgreSQL, FILE is a new
+    directory, and pg_dump must be installed. The writes of a partitioned journal pause briefly.
     """
-    if (others or postgres_body(url)) and back_up_partitions(url, file, others):
+    if others or postgres_body(url):
+        back_up_postgres(url, file, others)
         return
     with progress_shown() as progress:
-        _with_file(url, "pg_dump --schema=actorkit", lambda journal: back_up(journal, file, progress))
+        _with_file(url, lambda journal: back_up(journal, file, progress))
     if (location := archive_location(file)) is None:
         rest = "It contains every command that was acknowledged before the backup began."
     else:
@@ -242,25 +243,23 @@ def backup(url: str, file: Path, others: tuple[str, ...]) -> None:
     help="The new URL of each partition after home, in order. By default, the addresses in the backup.",
 )
 def restore(url: str, file: Path, others: tuple[str, ...]) -> None:
-    """Restore a SQLite or partitioned journal.
+    """Restore a SQLite or PostgreSQL journal.
 
     FILE is the backup. Stop all nodes first. A replaced SQLite journal is kept in the same directory under another
-    name. A partitioned journal is restored with psql, into empty schemas; run the command again if it is interrupted.
+    name. A PostgreSQL journal is restored into schemas that hold no journal; run the command again if it is
+    interrupted.
     """
-    if others or (postgres_body(url) and file.is_dir()):
-        restore_partitions(url, file, others)
+    if others or postgres_body(url):
+        restore_postgres(url, file, others)
         return
-    former = _with_file(url, "psql", lambda journal: restore_file(journal, file))
+    former = _with_file(url, lambda journal: restore_file(journal, file))
     click.echo(f"Restored the journal. The previous file is kept as {former}." if former else "Restored the journal.")
 
 
-def _with_file(url: str, instead: str, work: Callable[[Path], T]) -> T:
+def _with_file(url: str, work: Callable[[Path], T]) -> T:
     local = parts_of(journal_from_url(url)).local_file
     if local is None:
-        raise click.ClickException(
-            f"This command is for SQLite and partitioned journals. For one PostgreSQL database, use {instead}; see "
-            "docs/how-to/back-up.md."
-        )
+        raise click.ClickException("This command is for SQLite and PostgreSQL journals. Check the URL.")
     try:
         return work(local.file)
     except sqlite3.Error as error:

@@ -18,7 +18,6 @@ from actorkit._postgres.address import parse_address
 from actorkit._util.terminal import printable, printable_json
 from actorkit.cli.opened import as_json, print_table, store_of, table_of
 from actorkit.cli.options import JournalCommand, only_journal_url
-from actorkit.errors import JournalUnavailable
 
 if TYPE_CHECKING:
     from actorkit.journal.postgres.partitions.layout import Connector
@@ -145,30 +144,33 @@ def accept_loss(url: str, number: int) -> None:
     _warn_of_problems(connector)
 
 
-def back_up_partitions(url: str, directory: Path, others: Sequence[str]) -> bool:
-    """Back up a PostgreSQL journal if it is partitioned, and return whether it is."""
+def back_up_postgres(url: str, directory: Path, others: Sequence[str]) -> None:
     connector = _connector(url)
     from actorkit.journal.postgres.partitions.backup import back_up
-    from actorkit.journal.postgres.partitions.layout import ID
 
-    try:
-        if ID not in asyncio.run(connector.look(connector.home_url)).meta:
-            return False
-    except JournalUnavailable as error:
-        raise click.ClickException(f"{error}\nFor a journal of one database, use pg_dump instead.") from error
     manifest = asyncio.run(back_up(connector, directory, others))
     rest = " It lacks the archived records, so also back up the archive." if manifest.has_archive else ""
-    click.echo(f"Wrote a consistent backup of {len(manifest.partitions)} partitions to {directory}.{rest}")
-    return True
+    click.echo(f"Wrote a consistent backup of {_contents(len(manifest.partitions))} to {directory}.{rest}")
 
 
-def restore_partitions(url: str, directory: Path, others: Sequence[str]) -> None:
+def restore_postgres(url: str, directory: Path, others: Sequence[str]) -> None:
     connector = _connector(url)
     from actorkit.journal.postgres.partitions.restoring import restore
 
-    manifest = asyncio.run(restore(connector, directory, others))
-    click.echo(f"Restored {len(manifest.partitions)} partitions as of {printable(manifest.taken_at)}.")
-    _warn_of_problems(connector)
+    manifest, omissions = asyncio.run(restore(connector, directory, others))
+    click.echo(f"Restored {_contents(len(manifest.partitions))} as of {printable(manifest.taken_at)}.")
+    if omissions:
+        click.echo(
+            f"Some owners, privileges or storage settings were left out: {printable('; '.join(sorted(omissions)))}. "
+            "Run `actorkit journal check` with the nodes' URL, and grant what is missing.",
+            err=True,
+        )
+    if len(manifest.partitions) > 1:
+        _warn_of_problems(connector)
+
+
+def _contents(partitions: int) -> str:
+    return f"{partitions} partitions" if partitions > 1 else "the journal"
 
 
 def _warn_of_problems(connector: Connector) -> None:

@@ -159,7 +159,8 @@ async def test_commands_about_a_journal_take_it_by_option_too(tmp_path: Path) ->
 async def test_passwords_are_not_shown(tmp_path: Path) -> None:
     url = f"postgresql://me:secret@/x?host={tmp_path}"
     refused = await command("journal", "backup", url, str(tmp_path / "backup.db"))
-    assert "pg_dump" in refused.output
+    assert refused.exit_code == 1
+    assert str(tmp_path) in refused.output
     assert "secret" not in refused.output
 
 

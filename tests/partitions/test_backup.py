@@ -74,11 +74,12 @@ async def test_a_restore_takes_all_partitions_of_one_intact_backup(postgres, tmp
     assert "not a complete backup" in await fails("restore", urls[0], tmp_path)
     await load(postgres, urls[1], "")
     assert "partition 0" in await fails("restore", urls[0], directory)
-    await load(postgres, urls[0], "CREATE SCHEMA public; CREATE TABLE public.mine();")
-    # The user's table is kept, so the restore stops after partition 1.
-    assert "Partition 0" in await fails("restore", urls[0], directory)
-    await run(postgres, "psql", urls[0], "-c", "DROP TABLE mine")
+    await load(postgres, urls[0], "CREATE SCHEMA public; CREATE TABLE public.lease(); CREATE TABLE public.mine();")
+    assert '"lease" already exists' in await fails("restore", urls[0], directory)
+    assert "CREATE TABLE" not in await run(postgres, "pg_dump", urls[1], "--exclude-schema=public")
+    await run(postgres, "psql", urls[0], "-c", "DROP TABLE lease")
     await succeeds("restore", urls[0], directory)
+    await run(postgres, "psql", urls[0], "-c", "TABLE mine")
     async with opened(urls[0]) as store:
         await write(store, 1)
     await load(postgres, urls[0], "")

@@ -71,6 +71,9 @@ async def test_partitions_work_behind_pgbouncer(postgres, monkeypatch, tmp_path)
         assert await sql(postgres, f"SELECT value FROM {schema(home)}.meta WHERE name = 'counter_of:1'")
         assert "direct URLs" in await fails("backup", home, tmp_path / "backup")
         await succeeds("backup", direct[0], tmp_path / "backup", *others(direct))
+        await sql(postgres, *(f"DROP SCHEMA {schema(url)} CASCADE" for url in direct))
+        await succeeds("restore", home, tmp_path / "backup", f"--partition={pooler}&schema={schema(direct[1])}")
+        await succeeds("verify", home)
 
 
 async def test_an_upgrade_migrates_every_partition(postgres, monkeypatch):

@@ -44,10 +44,13 @@ parent has died, and the watcher also removes the files. The stop skips the last
 class PostgresServer:
     """One server with one database. Each test takes a schema of its own."""
 
-    def __init__(self, directory: Path, *, copy_of: PostgresServer | None = None, is_empty: bool = False) -> None:
+    def __init__(
+        self, directory: Path, *, copy_of: PostgresServer | None = None, is_empty: bool = False, version: int = 0
+    ) -> None:
         """Create a database cluster in the empty ``directory``, or a standby of the stopped server ``copy_of``.
 
-        With ``is_empty``, the caller fills ``data`` before the start.
+        With ``is_empty``, the caller fills ``data`` before the start. A major ``version`` is installed into the
+        directory.
         """
         self.directory = directory
         self.options = {"listen_addresses": ""}
@@ -58,7 +61,7 @@ class PostgresServer:
         self._process: subprocess.Popen[bytes] | None = None
         # The server refuses to run as root.
         self._user = "nobody" if os.geteuid() == 0 else None
-        self.programs = programs_for(directory, self._user)
+        self.programs = _installed_in(directory, version) if version else programs_for(directory, self._user)
         if self._user is not None:
             os.chown(directory, pwd.getpwnam(self._user).pw_uid, -1)
         if is_empty:
@@ -190,18 +193,24 @@ def programs_for(directory: Path, user: str | None) -> Path:
         subprocess.run(command, user=user, cwd="/", check=True, stdout=subprocess.DEVNULL)
     except (PermissionError, subprocess.CalledProcessError):
         # The project lies where only root may look. A copy does not do: the programs know the path of their own files.
-        installed = directory / "postgresql"
-        directory.chmod(0o755)
-        subprocess.run([sys.executable, "-m", "tests.support.programs", "postgresql", installed], check=True)
+        return _installed_in(directory)
+    return installed / "bin"
+
+
+def _installed_in(directory: Path, version: int = 0) -> Path:
+    installed = directory / "postgresql"
+    directory.chmod(0o755)
+    wanted = [f"{version}.*"] if version else []
+    subprocess.run([sys.executable, "-m", "tests.support.programs", "postgresql", installed, *wanted], check=True)
     return installed / "bin"
 
 
 @contextmanager
-def running_server() -> Iterator[PostgresServer]:
+def running_server(version: int = 0) -> Iterator[PostgresServer]:
     """Start a new server, and remove it and its files afterwards."""
     # Not where pytest keeps its files: as root, nobody else may look there.
     with tempfile.TemporaryDirectory(prefix="actorkit-postgres-", ignore_cleanup_errors=True) as directory:
-        server = PostgresServer(Path(directory))
+        server = PostgresServer(Path(directory), version=version)
         try:
             server.start()
             yield server

@@ -5,5 +5,6 @@ Start with ``layout``, which says what each database records about the whole. ``
 notice a partition that has lost commits.
 
 The operator's commands are ``creating``, ``listing``, ``moving``, ``accepting``, ``backup`` and ``restoring``. The last
-two share ``manifest``. ``tables`` lets a backup pause writes.
+two share ``manifest``, and also serve a journal of one database. ``tables`` lets a backup pause writes, and ``dumps``
+reads its files.
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from pathlib import Path
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -26,7 +26,7 @@ class Manifest(msgspec.Struct, frozen=True):
     format: Literal[1]
     taken_at: str
     has_archive: bool
-    partitions: list[Dump]
+    partitions: Annotated[list[Dump], msgspec.Meta(min_length=1)]
 
 
 def dump_file(directory: Path, number: int) -> Path:
@@ -40,7 +40,7 @@ def digest_of(file: Path) -> str:
 
 def write_manifest(directory: Path, manifest: Manifest) -> None:
     (directory / _NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest)))
-    for path in (directory / _NAME, directory, directory.parent):
+    for path in (*directory.iterdir(), directory, directory.parent):
         descriptor = os.open(path, os.O_RDONLY)
         try:
             os.fsync(descriptor)
@@ -50,6 +50,8 @@ def write_manifest(directory: Path, manifest: Manifest) -> None:
 
 def read_manifest(directory: Path) -> Manifest:
     """Return a backup's manifest. Raise ``ConfigurationError`` unless all dumps match it."""
+    if directory.is_file():
+        raise ConfigurationError(f"{directory} is a file. Give a backup's directory, or load your own dump with psql.")
     try:
         manifest = msgspec.json.decode((directory / _NAME).read_bytes(), type=Manifest)
         for number, dump in enumerate(manifest.partitions):
@@ -57,6 +59,6 @@ def read_manifest(directory: Path) -> Manifest:
                 raise ConfigurationError(f"{file} is damaged, or belongs to another backup. Use an intact backup.")
     except (OSError, msgspec.DecodeError) as error:
         raise ConfigurationError(
-            f"{directory} is not a complete backup of a partitioned journal: {error}. Use an intact backup."
+            f"{directory} is not a complete backup from `actorkit journal backup`: {error}. Use an intact backup."
         ) from error
     return manifest

@@ -1,4 +1,7 @@
-"""Restores a backup of all partitions into empty schemas.
+"""Restores a backup of all partitions into schemas that hold no journal.
+
+Every partition is first restored without its rows, and rolled back. So a missing privilege or a conflict is found
+before anything is written.
 
 The transaction that loads a dump also gives the partition a new journal id, and gives home the new addresses. So a
 clone never refers to the original's partitions, and the original's processes refuse it. Home comes last.
@@ -8,37 +11,57 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
-from actorkit._postgres.driver import identifier, literal
-from actorkit._postgres.programs import Program
-from actorkit.errors import ConfigurationError
+from actorkit._postgres.driver import FAILURES, Connection, asyncpg, described, identifier, literal
+from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres.partitions.creating import look_at_targets
+from actorkit.journal.postgres.partitions.dumps import Rows, Statement, names_in, steps_of
 from actorkit.journal.postgres.partitions.layout import COUNTER, ID, NUMBER, Connector, naming
 from actorkit.journal.postgres.partitions.manifest import DUMP_MAX_S, Manifest, dump_file, read_manifest
 
+_BEGIN: Final = """
+    BEGIN; SET LOCAL search_path = ''; SET LOCAL check_function_bodies = off; SET LOCAL xmloption = content;
+    SET LOCAL standard_conforming_strings = on; SET LOCAL synchronous_commit = on; SET LOCAL default_tablespace = '';
+    SET LOCAL client_min_messages = warning;
+    SELECT set_config(name, '0', true) FROM pg_settings WHERE name IN
+        ('statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout', 'transaction_timeout')"""
+_PRIVILEGES: Final = """
+    SELECT quote_ident(current_user), to_regnamespace($1) IS NOT NULL, coalesce(
+        has_schema_privilege(to_regnamespace($1), 'CREATE') AND has_schema_privilege(to_regnamespace($1), 'USAGE'),
+        has_database_privilege(current_database(), 'CREATE'))"""
+_OWNER: Final = "SELECT nspowner::regrole::text FROM pg_namespace WHERE nspname = $1"
 
-async def restore(connector: Connector, directory: Path, partitions: Sequence[str] = ()) -> Manifest:
-    """Restore to home and ``partitions``, or to the backup's addresses. Repeating it resumes an interrupted restore."""
+
+async def restore(connector: Connector, directory: Path, partitions: Sequence[str] = ()) -> tuple[Manifest, set[str]]:
+    """Restore to home and ``partitions``, or to the backup's addresses. Repeating it resumes an interrupted restore.
+
+    Also return the server's reasons for the owners, privileges, comments and tablespaces that were left out.
+    """
     manifest = await asyncio.to_thread(read_manifest, directory)
     former = [dump.url for dump in manifest.partitions]
-    if not partitions and connector.home_url != former[0]:
+    if former[1:] and not partitions and connector.home_url != former[0]:
         raise ConfigurationError(
             f"The backup is of {former[0]}. To restore it elsewhere, give the other partitions' URLs with --partition."
         )
     urls = connector.urls_for(partitions, like=former)
     # The id is derived, so that a second attempt recognizes the partitions of the first.
     id = int.from_bytes(hashlib.sha256(msgspec.json.encode([manifest, urls])).digest()[:8]) >> 1
-    programs: dict[int, Program] = {}
+    for number, url in enumerate(urls):
+        with naming(number):
+            await connector.transaction(url, partial(_check_privileges, url, connector.schema(url)))
+    missing: list[int] = []
     for number, sight in enumerate(await look_at_targets(connector, urls)):
         url, meta = urls[number], sight.meta
         if not meta:
-            with naming(number), ExitStack() as sessions:
-                programs[number] = Program("psql", connector.address(url), await connector.session(url, sessions))
+            missing.insert(0, number)
         elif not number or (meta.get(ID), meta.get(NUMBER), meta.get(COUNTER)) != (
             id,
             number,
@@ -46,23 +69,104 @@ async def restore(connector: Connector, directory: Path, partitions: Sequence[st
         ):
             raise ConfigurationError(
                 f"{url} holds a journal, so partition {number} cannot be restored there. Stop the nodes and rename or "
-                "drop the schemas of all partitions, or restore into other databases."
+                "drop the journal's schema, in all partitions if it has several. Or restore into other databases."
             )
-    for number, program in reversed(programs.items()):
-        schema = identifier(connector.schema(urls[number]))
-        with naming(number):
-            await program.run(
-                *("--no-psqlrc", "--single-transaction", "--set=ON_ERROR_STOP=1", "--set=VERBOSITY=terse"),
-                f"--command=SET client_min_messages = error; DROP SCHEMA IF EXISTS {schema} RESTRICT",
-                f"--file={dump_file(directory, number)}",
-                f"--command={_adoption(schema, id, () if number else urls)}",
-                limit_s=DUMP_MAX_S,
-            )
-    return manifest
+    omissions: set[str] = set()
+    for is_trial in (True, False):
+        for number in missing:
+            url, schema = urls[number], connector.schema(urls[number])
+            adoption = _adoption(identifier(schema), id, urls if urls[1:] and not number else ())
+            with naming(number), ExitStack() as sessions:
+                load = _Load((await connector.session(url, sessions)).raw, url, schema, omissions)
+                await load.run(dump_file(directory, number), adoption, is_trial=is_trial)
+    return manifest, omissions
+
+
+async def _check_privileges(url: str, schema: str, connection: Connection) -> None:
+    quoted = identifier(schema)
+    role, exists, may_create = await connection.fetchrow(_PRIVILEGES, quoted)
+    if not may_create:
+        remedy = f"GRANT ALL ON SCHEMA {quoted} TO" if exists else f"CREATE SCHEMA {quoted} AUTHORIZATION"
+        raise ConfigurationError(
+            f"The role {role} may not create the journal at {url}. As an administrator, run: {remedy} {role}"
+        )
+
+
+class _Load:
+    """The transaction that loads one dump."""
+
+    def __init__(self, connection: Connection, url: str, schema: str, omissions: set[str]) -> None:
+        self._connection = connection
+        self._url = url
+        self._schema = schema
+        self._omissions = omissions
+        connection.add_log_listener(self._on_warning)
+
+    async def run(self, file: Path, adoption: str, *, is_trial: bool) -> None:
+        try:
+            async with asyncio.timeout(DUMP_MAX_S):
+                await self._connection.execute(_BEGIN)
+                await self._load(file, adoption, is_trial=is_trial)
+                await self._connection.execute("ROLLBACK" if is_trial else "COMMIT")
+        except FAILURES as error:
+            raise JournalUnavailable(
+                f"{file} cannot be restored to {self._url}: {described(error)}. Correct that, and run the same "
+                "command again."
+            ) from error
+
+    async def _load(self, file: Path, adoption: str, *, is_trial: bool) -> None:
+        schema_owner = await self._connection.fetchval(_OWNER, self._schema)
+        if schema_owner is None:
+            await self._connection.execute(f"CREATE SCHEMA {identifier(self._schema)}")
+        access: list[Statement] = []
+        with file.open("rb") as lines:
+            for step in steps_of(lines):
+                if isinstance(step, Rows):
+                    if not is_trial:
+                        await self._copy(step)
+                elif step.kind == "definition":
+                    await self._connection.execute(await self._decoded(step.sql, step.encoding))
+                elif step.kind == "optional":
+                    await self._attempt(await self._decoded(step.sql, step.encoding))
+                else:
+                    access.append(step)
+        await self._connection.execute(adoption)
+        # Owners come last, because this role may lose its access to what it gives away.
+        for step in access:
+            sql = await self._decoded(step.sql, step.encoding)
+            if self._connection.get_server_version().major < 17:
+                sql = re.sub(r",MAINTAIN\b|\bMAINTAIN,", "", sql)
+            if not await self._attempt(sql) and step.kind == "owner" and schema_owner:
+                await self._attempt(f"{sql.rpartition(' OWNER TO ')[0]} OWNER TO {schema_owner}")
+
+    async def _copy(self, rows: Rows) -> None:
+        schema, table, *columns = names_in(await self._decoded(rows.table, rows.encoding))
+        await self._connection.copy_to_table(
+            table, schema_name=schema, columns=columns, source=memoryview(rows.data), encoding=rows.encoding
+        )
+
+    async def _decoded(self, text: bytes, encoding: str) -> str:
+        if text.isascii():
+            return text.decode()
+        return str(await self._connection.fetchval("SELECT convert_from($1, $2)", text, encoding))
+
+    async def _attempt(self, sql: str) -> bool:
+        """Run a statement that the journal can do without, and return whether the server has accepted it."""
+        try:
+            await self._connection.execute(f"SAVEPOINT attempt; {sql}; RELEASE attempt")
+        except (asyncpg.SyntaxOrAccessError, asyncpg.InvalidParameterValueError) as error:
+            await self._connection.execute("ROLLBACK TO attempt; RELEASE attempt")
+            self._omissions.add(error.message)
+            return False
+        return True
+
+    def _on_warning(self, connection: Connection, warning: Exception) -> None:
+        # A GRANT on another role's schema has no effect, and only warns.
+        self._omissions.add(str(warning))
 
 
 def _adoption(schema: str, id: int, urls: Sequence[str]) -> str:
-    statements = [f"SET synchronous_commit = on; UPDATE {schema}.meta SET value = {id} WHERE name = '{ID}'"]  # noqa: S608
+    statements = [f"UPDATE {schema}.meta SET value = {id} WHERE name = '{ID}'"]  # noqa: S608
     for number, url in enumerate(urls):
         statements.append(f"UPDATE {schema}.partition SET url = {literal(url)} WHERE number = {number}")  # noqa: S608
     return ";".join(statements)
