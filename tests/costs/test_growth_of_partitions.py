@@ -1,0 +1,50 @@
+"""Counts an idle node's calls to each partition, on virtual time."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from actorkit import SystemSettings
+from actorkit.testing.simulation.store import StoreConnection
+from tests.partitions.operated import Database, journal_of
+from tests.partitions.outages import Tally, begun, ids_in
+
+IDLE_S = 60
+
+
+def count_calls(monkeypatch, cls):
+    """Count the calls of each store of this class from now on."""
+    calls, forward = Counter(), cls._forward
+
+    def counted(self, method, /, *args, **options):
+        calls[self] += 1
+        return forward(self, method, *args, **options)
+
+    monkeypatch.setattr(cls, "_forward", counted)
+    return calls
+
+
+@pytest.mark.parametrize("partitions", [3, 30])
+async def test_a_further_partition_costs_an_idle_owner_one_call_in_two_seconds(actor_system, monkeypatch, partitions):
+    store, databases = journal_of(partitions)
+    system = await actor_system(Tally, journal=store, shards=30, settings=SystemSettings())
+    await begun(system.get(Tally, str(n)).tell(str(n + 1)) for n in range(100))
+    await asyncio.sleep(10)
+    calls = count_calls(monkeypatch, Database)
+    await asyncio.sleep(IDLE_S)
+    assert calls[databases[0]] <= 6 * IDLE_S
+    assert 0 < max(calls[each] for each in databases[1:]) <= IDLE_S / 2
+
+
+async def test_a_node_hardly_calls_a_partition_in_which_it_has_no_shard(simulated_cluster, monkeypatch):
+    cluster = await simulated_cluster(Tally, nodes=2, partitions=2, shards=2)
+    await asyncio.sleep(3)
+    (caller,) = [node.system for node in cluster.world.nodes if not node.system.region.shards[1].epoch]
+    tally = caller.get(Tally, *ids_in(1, 1, shards=2))
+    await tally.add(1)
+    calls = count_calls(monkeypatch, StoreConnection)
+    for _ in range(IDLE_S):
+        await tally.add(1)
+        await asyncio.sleep(1)
+    assert 0 < calls[caller.region.services.store.partitions.all[1].store] <= IDLE_S / 20
