@@ -117,14 +117,14 @@ class LimitEntity(
             return "queued" if known.place else "granted"
         rules, turns = self._prepare(rules)
         used = state.keys.get(key, _UNUSED_KEY)
-        is_paused = run.partition("/")[0] in self._pauses.paused
+        is_stopped = run in self._pauses.stopped
         # A paused backlog does not shut out other workflows.
-        if is_full(state.size - (0 if is_paused else len(turns.passed_over)), used):
+        if is_full(state.size - (0 if is_stopped else len(turns.passed_over)), used):
             self._conclude(rules, turns)
             return "full"
         total, of_key = state.rule(), state.rule(key)
         is_free = (
-            not is_paused
+            not is_stopped
             and has_room(total, len(state.holders))
             and has_room(of_key, used.holding)
             and max(token_at_us(total, state.full_us), token_at_us(of_key, used.full_us)) <= now_us
@@ -297,12 +297,12 @@ class LimitEntity(
         if rules != state.rules:
             self.emit(Configured(rules, self.context.now_us))
             self._turns = None
-        if self._turns is not None and not self._turns.fits(state, self._pauses.paused):
+        if self._turns is not None and not self._turns.fits(state, self._pauses.stopped):
             self._turns = None
         if self._turns is None or (self._override_ends_us and self._override_ends_us <= self.context.now_us):
             self._end_overrides()
         if self._turns is None:
-            self._turns = Turns(state, self._pauses.paused)
+            self._turns = Turns(state, self._pauses.stopped)
         return rules, self._turns
 
     @cached_property

@@ -110,9 +110,9 @@ class Order(Generic[T]):
 class Turns(Order[Ticket]):
     """The order of one limit's waiting tickets. ``LimitEntity`` reports each change of a ticket."""
 
-    def __init__(self, state: LimitState, paused: Container[str]) -> None:
-        """The tickets of the ``paused`` workflows keep their places, but are left out of the order."""
-        self._paused = paused
+    def __init__(self, state: LimitState, stopped: Container[str]) -> None:
+        """The tickets of the ``stopped`` runs keep their places, but are left out of the order."""
+        self._stopped = stopped
         self.passed_over: set[int] = set()
         """The ids of those tickets."""
         super().__init__(state, state.rule, filter(self._admits, state.waiting.values()))
@@ -124,9 +124,9 @@ class Turns(Order[Ticket]):
         for ticket in state.waiting.values():
             self._note(ticket)
 
-    def fits(self, state: LimitState, paused: Container[str]) -> bool:
+    def fits(self, state: LimitState, stopped: Container[str]) -> bool:
         """False if the index must be rebuilt: an argument is another object, or outdated entries may have piled up."""
-        return state is self._state and paused is self._paused and self._changes < _SLACK + 2 * state.size
+        return state is self._state and stopped is self._stopped and self._changes < _SLACK + 2 * state.size
 
     def added(self, ticket: Ticket) -> None:
         self._note(ticket)
@@ -156,7 +156,7 @@ class Turns(Order[Ticket]):
         return [seed, *sorted(self._further.get(seed, ()))]
 
     def _admits(self, ticket: Ticket) -> bool:
-        if ticket.run.partition("/")[0] in self._paused:
+        if ticket.run in self._stopped:
             self.passed_over.add(ticket.id)
         return ticket.id not in self.passed_over
 

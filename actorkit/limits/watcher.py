@@ -1,6 +1,6 @@
 """The part of a limit that looks beyond its entity while runs wait. Nothing here is stored.
 
-It wakes the limit when a workflow is resumed, and names paused, held or terminated holders in the waiters' status.
+It wakes the limit when a workflow is resumed or a partition returns, and names stopped holders in the waiters' status.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from actorkit.ids import PersistenceId
 from actorkit.limits.tickets import LIMIT_TYPE, LimitState, signal_name
 from actorkit.persistence.commands import Method
 from actorkit.workflow.model.state import Phase
-from actorkit.workflow.per_node.pauses import Pauses
+from actorkit.workflow.per_node.pauses import Pauses, StoppedRuns
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
@@ -38,23 +38,23 @@ class Watcher:
         """Watch a limit until no run waits, or it leaves this node. Each activation has another ``state``."""
         if limit not in self._states:
             with detached():
-                self._links.region.tasks.begin(self._keep_watching(limit, self._pauses.paused), "actorkit.limit")
+                self._links.region.tasks.begin(self._keep_watching(limit, self._pauses.stopped), "actorkit.limit")
         self._states[limit] = state
 
-    async def _keep_watching(self, limit: str, paused: dict[str, str]) -> None:
+    async def _keep_watching(self, limit: str, stopped: StoppedRuns) -> None:
         region, pid = self._links.region, PersistenceId(LIMIT_TYPE, limit)
         shard, after_s = region.shard_of(str(pid)), _FIRST_S
         try:
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(after_s):
-                        await self._pauses.wait_for_change(paused)
+                        await self._pauses.wait_for_change(stopped)
                 if not shard.epoch or not self._states[limit].waiting:
                     return
                 # The limit's own reminder makes up for a call that fails.
                 with suppress(CallError, ConfigurationError):
-                    if paused is not self._pauses.paused:
-                        paused = self._pauses.paused
+                    if stopped is not self._pauses.stopped:
+                        stopped = self._pauses.stopped
                         await Method[..., None](region, pid, region.handler(LIMIT_TYPE, "wake"), None, None)()
                     self._links.share_problems(str(pid), await self._problems(limit))
                 after_s = min(2 * after_s, _AGAIN_MAX_S)
@@ -66,6 +66,9 @@ class Watcher:
         """Ask the oldest holders for their phase. Return the reason to show, by the entry of ``waiting_for``."""
         stopped: list[str] = []
         for run in dict.fromkeys(ticket.run for ticket in islice(self._states[limit].holders.values(), _ASKED_MAX)):
+            if self._pauses.stopped.is_cut_off(run):
+                stopped.append(f"{run} lies in a partition that has failed, so restart it or promote its standby")
+                continue
             status = await run_call(self._links.region, PersistenceId.parse(run), RunEntity.status)
             if status.phase in (Phase.PAUSED, Phase.HELD):
                 stopped.append(f"{run} is {status.phase}, so resume or terminate it")

@@ -44,7 +44,11 @@ def known_health(store: Store, watch: StandbyWatch) -> list[PartitionHealth]:
 
 
 def has_other_views(store: Store, read_model: ReadModel, excused: set[int]) -> bool:
-    """Return True if the read model has data for every shard outside the ``excused`` partitions."""
+    """Return True if the read model has data for every shard outside the ``excused`` partitions.
+
+    The node may then be ready, so from now on the views refuse the reads that need one of those partitions.
+    """
+    read_model.excused |= excused
     count = partition_count(store)
     return all(shard % count in excused or read_model.has_loaded(shard) for shard in range(store.shards))
 

@@ -24,9 +24,9 @@ import structlog
 
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.loops import check_loop
-from actorkit.errors import ConfigurationError, JournalError, JournalFailed
+from actorkit.errors import ConfigurationError, JournalError, JournalFailed, JournalUnavailable
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.journal.partitioned.groups import PerPartition, home_of
+from actorkit.journal.partitioned.groups import Outages, PerPartition, home_of
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
@@ -80,6 +80,10 @@ class ReadModel:
         self._awaiting_copy: set[int] = set()
         """The acquired shards whose document has not begun, because a peer may still send the previous one."""
         self._missing = Missing(self.tables, store.shards)
+        self._outages = Outages(store)
+        self._never_loaded = set(range(store.shards if self._outages.are_possible else 0))
+        self.excused: set[int] = set()
+        """The partitions that have failed, and without whose values the node counts as ready."""
         self._started = False
         self._was_ready = False
         self._is_reloading = False
@@ -177,7 +181,20 @@ class ReadModel:
             partial(check_loop, self._loop),
             incomplete=partial(self._why_incomplete, table.prefix),
             look_up=partial(self._look_up, entity_type.name),
+            require=partial(self._require, entity_type.name) if self._never_loaded else None,
         )
+
+    def _require(self, type: str, ids: Iterable[str] | None) -> None:
+        """Raise if an outage has kept these entities, or any, out of the views. Other threads may call it."""
+        shards, count = self._never_loaded, self._catching_up.count
+        if shards and ids is not None:
+            shards = shards & {shard_of(f"{type}/{id}", self._store.shards) for id in ids}
+        for shard in shards:
+            if (shard % count in self.excused or self._outages.of_shard(shard)) and not self.has_loaded(shard):
+                raise JournalUnavailable(
+                    f"Partition {shard % count} has been unavailable since this node started, so the views of {type} "
+                    "lack its entities. Retry later, or read the other entities with view.partial()."
+                )
 
     @property
     def not_ready(self) -> str | None:
@@ -210,7 +227,8 @@ class ReadModel:
         if self._is_reloading or self.replicator.catalog.is_reloading:
             return "The journal may have lost its newest events, and the view is being read again."
         if (reason := self.not_ready) is not None:
-            return f"The node is not ready: {reason}"
+            state = "lacks a partition" if self.excused and self._never_loaded else "is not ready"
+            return f"The node {state}: {reason}"
         if self._missing.needs_replays:
             return "The node is replaying entities whose values it could not decode."
         if skipped := self._missing.skipped(prefix):
@@ -266,6 +284,7 @@ class ReadModel:
 
     def _tick(self) -> None:
         self._follow_generation()
+        self._never_loaded = {shard for shard in self._never_loaded if not self.has_loaded(shard)}
         catalog = self.replicator.catalog
         for shard, streams in self._missing.to_replay(catalog):
             for stream in () if self._is_reading(shard) else streams:

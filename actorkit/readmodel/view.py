@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
@@ -28,6 +28,9 @@ class View(Generic[V]):
     loses commits. There is no consistency between entries.
 
     `get` and `len` work in any thread. The other methods raise `RuntimeError` outside of the system's event loop.
+
+    A node that starts during the outage of a partition lacks that partition's entities. A read that could miss one of
+    them raises `JournalUnavailable`; see `partial`.
     """
 
     def __init__(
@@ -38,18 +41,26 @@ class View(Generic[V]):
         *,
         incomplete: Callable[[], str | None] = lambda: None,
         look_up: Callable[[str], Awaitable[None]] | None = None,
+        require: Callable[[Iterable[str] | None], None] | None = None,
     ) -> None:
         """Wrap the map ``values``. ``name`` identifies the view in error messages.
 
         ``check`` raises ``RuntimeError`` outside the system's event loop. In another thread, entries could change
         during a search, and a waiter would never be woken. ``look_up(id)`` finds out from the journal whether an
-        entity that the map does not know is deleted.
+        entity that the map does not know is deleted. ``require(ids)`` raises if an outage hides one of these entities,
+        or any if ``ids`` is ``None``.
         """
         self._values = values
+        self._plain_name = name
         self._name = f"The view {name}" if name else "The view"
         self._check = check
         self._incomplete = incomplete
         self._look_up = look_up
+        self._require: Callable[[Iterable[str] | None], None] = require or (lambda ids: None)
+
+    def partial(self) -> View[V]:
+        """Return a view whose reads leave out the entities of a missing partition, and do not raise."""
+        return View(self._values, self._plain_name, self._check, incomplete=self._incomplete, look_up=self._look_up)
 
     @property
     def incomplete(self) -> str | None:
@@ -70,10 +81,14 @@ class View(Generic[V]):
         Returns:
             Its value and version, or `None` if it publishes nothing.
         """
-        return self._values.entries.get(id)
+        entry = self._values.entries.get(id)
+        if entry is None:
+            self._require([id])
+        return entry
 
     def items(self) -> Mapping[str, Entry[V]]:
         """Return all entries as a live, read-only mapping. Do not await while you iterate over it."""
+        self._require(None)
         return self._values.entries
 
     @property
@@ -91,6 +106,7 @@ class View(Generic[V]):
         Returns:
             The first matching entries, sorted by id.
         """
+        self._require(None)
         return self._values.find({}, where=predicate, limit=limit)
 
     def find(
@@ -123,6 +139,7 @@ class View(Generic[V]):
             ValueError: `limit` is negative.
         """
         self._check(self._name)
+        self._require(ids if isinstance(ids, Collection) else None)
         return self._values.find(conditions, where=where, ids=ids, limit=limit)
 
     def changes(
@@ -179,7 +196,7 @@ class View(Generic[V]):
         return Derived(self._values, function)
 
     def __len__(self) -> int:
-        return len(self._values.entries)
+        return len(self.items())
 
     async def wait_for(self, id: str, *, version: int, deadline_s: float) -> None:
         """Wait until the view reflects a version of an entity. Use it to read your own writes.
@@ -207,7 +224,7 @@ class View(Generic[V]):
                 shown = f"shows version {reached} of {id!r}" if reached else f"knows of no event of {id!r}"
                 raise TimeoutError(
                     f"{self._name} {shown}, and did not show version {version} within {deadline_s:g} s. Raise "
-                    "deadline_s, or query the entity itself."
+                    f"deadline_s, or query the entity itself. {self._incomplete() or ''}".rstrip()
                 ) from None
         finally:
             self._values.forget(id, seen.set)

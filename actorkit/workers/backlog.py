@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
 from actorkit.limits.turns import Order
@@ -20,32 +20,36 @@ class Need(NamedTuple):
     """True if the step has lost several workers. A worker runs one such step at a time, so that only the step that
     kills workers keeps losing them.
     """
-    workflow: str
-    """The tickets of a paused workflow keep their places, and no worker may run them."""
+    is_stopped: bool
+    """True if the run's workflow is paused or its partition has failed. No worker may run the step."""
 
 
-def need_of(ticket: StepTicket) -> Need:
-    return Need(ticket.step, ticket.lost >= _SUSPECT_LOSSES, ticket.run.partition("/")[0])
+def is_suspect(ticket: StepTicket) -> bool:
+    return ticket.lost >= _SUSPECT_LOSSES
 
 
 class Backlog:
     """An index over ``PoolState``, with one ``Order`` for each ``Need``. It is never stored."""
 
-    def __init__(self, state: PoolState) -> None:
+    def __init__(self, state: PoolState, stopped: Container[str]) -> None:
         self._state = state
+        self._stopped = stopped
         self._changes = 0
         self.tickets: dict[Need, dict[int, StepTicket]] = {}
         """The waiting tickets by their id, the longest waiting first."""
         for ticket in state.waiting.values():
-            self.tickets.setdefault(need_of(ticket), {})[ticket.id] = ticket
+            self.tickets.setdefault(self.need_of(ticket), {})[ticket.id] = ticket
         self._orders = {need: Order(state, state.rule, tickets.values()) for need, tickets in self.tickets.items()}
 
-    def fits(self, state: PoolState) -> bool:
-        """Return False if the index must be rebuilt, because the state is another or outdated entries have piled up."""
-        return state is self._state and self._changes < _SLACK + 4 * state.size
+    def need_of(self, ticket: StepTicket) -> Need:
+        return Need(ticket.step, is_suspect(ticket), ticket.run in self._stopped)
+
+    def fits(self, state: PoolState, stopped: Container[str]) -> bool:
+        """False if the index must be rebuilt: an argument is another object, or outdated entries may have piled up."""
+        return state is self._state and stopped is self._stopped and self._changes < _SLACK + 4 * state.size
 
     def added(self, ticket: StepTicket) -> None:
-        need = need_of(ticket)
+        need = self.need_of(ticket)
         if need not in self._orders:
             self._orders[need] = Order(self._state, self._state.rule, ())
         self._orders[need].queued(ticket)
@@ -53,7 +57,7 @@ class Backlog:
 
     def removed(self, ticket: StepTicket) -> None:
         """Note that a waiting ticket was placed or dropped."""
-        need = need_of(ticket)
+        need = self.need_of(ticket)
         del self.tickets[need][ticket.id]
         if not self.tickets[need]:
             del self.tickets[need], self._orders[need]

@@ -22,7 +22,7 @@ from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.commands import command, query
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.entity import entity_of
-from actorkit.workers.backlog import Backlog, Need, need_of
+from actorkit.workers.backlog import Backlog, Need, is_suspect
 from actorkit.workers.declaration import POOLS
 from actorkit.workers.monitor import Heard, PoolMonitor, monitor_of
 from actorkit.workers.state import (
@@ -191,8 +191,7 @@ class PoolEntity(
     # --------------------------------------------------------------------------------------------------------- tickets
 
     def _unpaused(self, backlog: Backlog) -> dict[Need, dict[int, StepTicket]]:
-        paused = self._paused
-        return {need: tickets for need, tickets in backlog.tickets.items() if need.workflow not in paused}
+        return {need: tickets for need, tickets in backlog.tickets.items() if not need.is_stopped}
 
     def _is_full_for(self, run: str, key: str) -> bool:
         """Return True if the queue takes no ticket of this run. A paused backlog does not shut out other workflows."""
@@ -201,7 +200,7 @@ class PoolEntity(
             return False
         unpaused = sum(map(len, self._unpaused(self._prepare()).values()))
         size = state.size - len(state.waiting) + unpaused
-        return run.partition("/")[0] in self._paused or is_full(size, state.keys.get(key))
+        return run in self._stopped or is_full(size, state.keys.get(key))
 
     def _stop(self, ids: tuple[int, ...]) -> list[int]:
         """Have the workers stop the attempts of the placed tickets among these. Return the other tickets."""
@@ -270,8 +269,8 @@ class PoolEntity(
         return entity_of(self).services.provided(WorkerLinks)
 
     @property
-    def _paused(self) -> Container[str]:
-        return entity_of(self).services.provided(Pauses).paused
+    def _stopped(self) -> Container[str]:
+        return entity_of(self).services.provided(Pauses).stopped
 
     @cached_property
     def _monitor(self) -> PoolMonitor:
@@ -285,8 +284,8 @@ class PoolEntity(
         if declared is not None and declared.rules != state.rules:
             self.emit(Configured(declared.rules, self.context.now_us))
             self._index = None
-        if self._index is None or not self._index.fits(state):
-            self._index = Backlog(state)
+        if self._index is None or not self._index.fits(state, self._stopped):
+            self._index = Backlog(state, self._stopped)
         return self._index
 
     def _conclude(
@@ -322,21 +321,15 @@ class PoolEntity(
             return []
         state, monitor, now_us = self.state, self._monitor, self.context.now_us
         rules, free, placed = state.rules, self._free_slots(), list[int]()
-        outages, dropped = self._links.outages, 0
         while free and has_room(rules.total, len(state.placed)):
             ticket = backlog.next(now_us, lambda need: any(self._can_run(worker, need) for worker in free))
             total_us = token_at_us(rules.total, state.full_us)
-            if ticket is None or total_us > now_us or len(placed) + dropped == _AT_ONCE:
+            if ticket is None or total_us > now_us or len(placed) == _AT_ONCE:
                 if (at_us := backlog.next_token_us(now_us) if ticket is None else total_us) is not None:
                     self._token_us = at_us
                     monitor.hurry(max(at_us - now_us, 1_000) / 1e6)
                 break
-            if outages.are_possible and outages.of_streams([ticket.run]):
-                # The run could not use its slot. It queues again when its partition returns.
-                self._drop(backlog, [ticket.id])
-                dropped += 1
-                continue
-            need = need_of(ticket)
+            need = backlog.need_of(ticket)
             *_, worker = max((id != ticket.avoid, count, id) for id, count in free.items() if self._can_run(id, need))
             at_us = grant_time_us(rules, state.full_us, state.keys[ticket.key].full_us, ticket.since_us, now_us)
             self.emit(Placed(ticket.id, worker, int(self.context.new_id()[:15], 16) + 1, at_us))
@@ -359,12 +352,12 @@ class PoolEntity(
 
     def _can_run(self, worker: str, need: Need) -> bool:
         state = self.state
-        if need.workflow in self._paused:
+        if need.is_stopped:
             return False
         if need.is_suspect:
             idle = self._monitor.heard[worker].idle
             running = (state.placed[id].ticket for token, id in state.tokens[worker].items() if token not in idle)
-            if any(need_of(ticket).is_suspect for ticket in running):
+            if any(map(is_suspect, running)):
                 return False
         return need.step in state.workers[worker].steps
 

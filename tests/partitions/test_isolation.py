@@ -366,7 +366,7 @@ async def test_a_fail_over_concerns_only_the_streamed_output_of_its_partition(st
 @faults
 async def test_a_known_release_restarts_and_resumes_its_runs_and_views(start, fault):
     def shown():
-        return {id: entry.value for id, entry in system.view(Tally.total).items().items()}
+        return {id: entry.value for id, entry in system.view(Tally.total).partial().items().items()}
 
     system, database = await start()
     (live, idle), (dead,) = ids_in(0, 2), ids_in(1, 1)

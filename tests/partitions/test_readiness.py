@@ -1,10 +1,13 @@
 """A node stays ready while a partition other than home has failed, and names that partition."""
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 
 import pytest
 
 from actorkit import CallError, SystemSettings
+from actorkit.errors import JournalUnavailable
 from actorkit.operations import NodeMetrics
 from actorkit.persistence.declaration import entity_type_of
 from tests.alerts.app import AlertShelf
@@ -63,6 +66,45 @@ async def test_a_node_starts_during_the_outage_and_stays_ready_when_it_ends(star
     databases[1].fault = ""
     await stays_ready(system, 15)
     assert (system.partition_problems, system.view(AlertShelf.cents).get(THERE).value) == ({}, 5)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_a_view_that_lacks_the_partition_gives_no_answer_that_could_be_wrong(start, fault):
+    journal, databases = journal_of()
+    system = await start(journal)
+    for id in HERE, THERE:
+        await system.get(AlertShelf, id).sell(5)
+    await system.stop()
+    databases[1].fault = fault
+    system = await start(journal)
+    await until(lambda: system.ready is None)
+    view, unused = system.view(AlertShelf.cents), id_in(0, entity_type_of(AlertShelf).name, "b")
+    reads = [view.items, view.find, partial(view.scan, bool), partial(len, view), partial(view.get, THERE)]
+    for read in (*reads, partial(view.find, ids=[HERE, THERE])):
+        with pytest.raises(JournalUnavailable, match="Partition 1"):
+            read()
+    with pytest.raises(TimeoutError, match="incomplete"):
+        await view.wait_for(THERE, version=1, deadline_s=1)
+    assert view.get(unused) is None
+    assert list(view.find(ids=[HERE, unused]).entries) == [HERE]
+    assert list(view.partial().items()) == [HERE]
+    assert view.partial().incomplete
+    databases[1].fault = ""
+    while view.incomplete:
+        with suppress(JournalUnavailable):
+            assert len(view) == 2
+        await asyncio.sleep(0.001)
+    assert len(view) == 2
+
+
+async def test_a_view_that_has_loaded_the_partition_keeps_answering(start):
+    journal, databases = journal_of()
+    system = await start(journal)
+    await system.get(AlertShelf, THERE).sell(5)
+    await until(lambda: system.ready is None)
+    databases[1].fault = "down"
+    await stays_ready(system, 10)
+    assert list(system.view(AlertShelf.cents).items()) == [THERE]
 
 
 async def test_a_node_is_not_ready_without_home(start):

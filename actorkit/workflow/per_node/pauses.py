@@ -6,13 +6,15 @@ may have died before its next heartbeat. A pause does not wait for a node that i
 that has lost all its shards reads the list before it executes a run again.
 
 In a partitioned journal, the heartbeats also carry the names of the paused workflows. While the list's partition is
-silent, a node that starts takes them from the other nodes.
+silent, a node that starts takes them from the other nodes, or else from the copy at home; see ``pause_copy``.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
@@ -21,10 +23,13 @@ import structlog
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown
-from actorkit.journal.partitioned.groups import Outages
+from actorkit.journal.partitioned.groups import Outages, router_of
+from actorkit.journal.partitioned.partitions import Partitions
 from actorkit.persistence.commands import Method
 from actorkit.sharding.region import Region
+from actorkit.sharding.shard import Shard
 from actorkit.workflow.model.texts import storable
+from actorkit.workflow.per_node.pause_copy import PauseCopy
 from actorkit.workflow.storage.pause_list import PAUSE_LIST, PauseList
 from actorkit.workflow.storage.stored_state import stored_state
 
@@ -35,8 +40,27 @@ _QUEUES_FACT: Final = "paused-queues"
 _NAMES_FACT: Final = "paused"
 _UNKNOWN_REASON: Final = "The reason cannot be read at present."
 _OUTAGE_RETRY_S: Final = 1.0
+_PROBE_S: Final = 1.0
 _RETRY_S: Final = 0.1
 _SPREAD_MAX_S: Final = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class StoppedRuns:
+    """The runs of paused workflows and of failed partitions. Limits and pools pass over their waiting tickets."""
+
+    workflows: dict[str, str]
+    stalled: set[int]
+    """The numbers of the partitions that cannot commit."""
+    partitions: Partitions | None
+
+    def __contains__(self, run: str) -> bool:
+        return run.partition("/")[0] in self.workflows or self.is_cut_off(run)
+
+    def is_cut_off(self, run: str) -> bool:
+        if not self.stalled or self.partitions is None:
+            return False
+        return self.partitions.of_stream(run).number in self.stalled
 
 
 class Pauses:
@@ -57,12 +81,21 @@ class Pauses:
         self._outages = Outages(region.services.store)
         self.paused: dict[str, str] = {}
         """The reason for each paused workflow. Each change makes a new dict."""
+        router = router_of(region.services.store)
+        self.stopped = StoppedRuns(self.paused, set(), None if router is None else router.partitions)
+        """Each change makes a new object."""
         self._has_changed = asyncio.Event()
+        self._copy = PauseCopy(region.services.store)
+        self._is_copying = False
+        self._announced = -1
+        """The version in this node's heartbeats. It follows ``_changes`` once the copy at home has that version."""
         self.is_known = True
         """False until a node that has just started or rejoined has read the list. No run may execute meanwhile."""
         self._changes = -1
         """The version of the copy, or -1 before the first read."""
         self._is_reading = self._is_outdated = self._has_served = self._has_lost_all = False
+        for partition in () if router is None else router.partitions.all:
+            partition.on_stall.append(lambda _: self.update_stopped())
         if cluster.myself.owns:
             cluster.on_heartbeat.append(self._compare)
 
@@ -71,13 +104,25 @@ class Pauses:
         facts = self._cluster.facts_of_owners
         return workflow in self.paused and len(facts(_QUEUES_FACT)) >= len(facts(_FACT))
 
-    async def wait_for_change(self, paused: dict[str, str]) -> None:
-        """Wait until ``paused`` is outdated."""
-        while paused is self.paused:
+    async def wait_for_change(self, stopped: StoppedRuns) -> None:
+        """Wait until ``stopped`` is outdated. Meanwhile, probe quiet partitions too: a grant cannot be taken back."""
+        while stopped is self.stopped:
+            for partition in stopped.partitions.all if stopped.partitions else ():
+                partition.check(_PROBE_S)
             self._has_changed.clear()
-            await self._has_changed.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_PROBE_S if stopped.partitions else None):
+                    await self._has_changed.wait()
 
-    def served(self) -> None:
+    def update_stopped(self) -> None:
+        """Bring ``stopped`` up to date. A mere suspicion does not count, because each change rebuilds the queues."""
+        partitions = self.stopped.partitions
+        stalled = set[int]() if partitions is None else {each.number for each in partitions.all if each.is_stalled}
+        if self.paused is not self.stopped.workflows or stalled != self.stopped.stalled:
+            self.stopped = StoppedRuns(self.paused, stalled, partitions)
+            self._has_changed.set()
+
+    def served(self, shard: Shard) -> None:
         """Take note that this node has acquired a shard."""
         if self._has_lost_all:
             self.is_known = self._has_lost_all = False
@@ -85,21 +130,33 @@ class Pauses:
             self.is_known &= self._has_served or self._changes >= 0
             self.read()
         self._has_served = True
+        if shard.number == 0 and self._outages.are_possible:
+            self._copy.epoch = shard.epoch
+            self._tend_copy()
 
     def evicted(self) -> None:
         """Take note that this node has lost a shard."""
         self._has_lost_all |= not any(shard.epoch for shard in self._region.shards)
         if self._has_lost_all and self._outages.are_possible:
             self._cluster.share(_NAMES_FACT, "")
+            self._copy.epoch = 0
 
     def learn(self) -> None:
         """Make ``is_known`` true, in the background."""
         if not self._is_reading:
             self.read()
 
-    def _learn_from_others(self) -> None:
-        facts = filter(None, self._cluster.facts_of_owners(_NAMES_FACT))
-        if copies := [msgspec.json.decode(fact, type=tuple[int, list[str]]) for fact in facts]:
+    @property
+    def _names(self) -> str:
+        return msgspec.json.encode((self._changes, list(self.paused))).decode()
+
+    @property
+    def _needs_copy(self) -> bool:
+        return not self.is_known and bool(self._outages.of_streams([str(PAUSE_LIST)]))
+
+    def _learn_from(self, texts: list[str]) -> None:
+        copies = [msgspec.json.decode(text, type=tuple[int, list[str]]) for text in texts if text]
+        if copies and self._needs_copy:
             changes, names = max(copies)
             if changes > self._changes:
                 self.paused, self._changes = dict.fromkeys(names, _UNKNOWN_REASON), changes
@@ -108,16 +165,40 @@ class Pauses:
             self._changed(True)
 
     def _share(self) -> None:
-        self._has_changed.set()
-        self._cluster.share(_FACT, str(self._changes))
-        self._cluster.share(_QUEUES_FACT, "kept")
+        self.update_stopped()
+        self._tend_copy()
+        if self._changes >= 0 and not self._copy.lacks(self._names):
+            self._announced = self._changes
+            self._cluster.share(_FACT, str(self._changes))
+            self._cluster.share(_QUEUES_FACT, "kept")
         if self._outages.are_possible and self.is_known and not self._has_lost_all:
-            self._cluster.share(_NAMES_FACT, msgspec.json.encode((self._changes, list(self.paused))).decode())
+            self._cluster.share(_NAMES_FACT, self._names)
         self._cluster.look()
 
+    def _tend_copy(self) -> None:
+        if not self._is_copying and self._copy.lacks(self._names) and (self.is_known or self._needs_copy):
+            self._is_copying = True
+            self._begin_task(self._use_copy())
+
+    async def _use_copy(self) -> None:
+        """Read the copy at home if this node needs it, and update it. After a failure, the next heartbeat retries."""
+        try:
+            if not self.is_known:
+                self._learn_from(await self._copy.load())
+            if self.is_known:
+                await self._copy.save(self._names)
+        except JournalError as error:
+            _log.warning("workflow.pauses_not_copied", why=str(error))
+            return
+        finally:
+            self._is_copying = False
+        if self.is_known:
+            self._share()
+
     def _compare(self) -> None:
-        if not self.is_known and self._outages.of_streams([str(PAUSE_LIST)]):
-            self._learn_from_others()
+        if not self.is_known:
+            self._learn_from(self._cluster.facts_of_owners(_NAMES_FACT))
+        self._tend_copy()
         if any(int(fact) != self._changes for fact in self._cluster.facts_of_owners(_FACT)):
             self.read()
 
@@ -162,16 +243,26 @@ class Pauses:
             async with asyncio.timeout(_SPREAD_MAX_S):
                 while True:
                     changes = await self._method("announce")()
+                    keeper = await self._keeper_of_copy()
                     owners = [each.node for each in cluster.members if each.owns and each.status is not Status.LEAVING]
                     copies = [int(fact) for fact in cluster.facts_of_owners(_FACT)]
-                    copies += [self._changes] if cluster.myself.node in owners else []
-                    if len(copies) >= len(owners) and all(each >= changes for each in copies):
+                    copies += [self._announced] if cluster.myself.node in owners else []
+                    is_kept = keeper is None or keeper in map(str, owners)
+                    if len(copies) >= len(owners) and all(each >= changes for each in copies) and is_kept:
                         return
                     cluster.look()
                     await asyncio.sleep(_RETRY_S)
         except TimeoutError:
             why = f"a node has not read the list of paused workflows within {_SPREAD_MAX_S:g} s"
             raise OutcomeUnknown(f"workflow {workflow}", why) from None
+
+    async def _keeper_of_copy(self) -> str | None:
+        """Return the owner of shard 0, or ``None`` for one database. A pause must not end between two owners."""
+        if not self._outages.are_possible:
+            return None
+        with suppress(JournalError):
+            return (await self._region.services.store.status([0]))[0].owner
+        return ""
 
     def _method(self, name: str) -> Method[..., Any]:
         return Method(self._region, PAUSE_LIST, self._region.handler(PAUSE_LIST.type, name), None, None)

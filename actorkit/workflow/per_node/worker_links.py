@@ -11,7 +11,7 @@ import msgspec
 from actorkit._util.bare_loop import BareLoop
 from actorkit.cluster.cluster import Cluster
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.groups import Outages, PerPartition
+from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import Call
 from actorkit.remoting.events import PeerEvent
@@ -65,7 +65,6 @@ class WorkerLinks:
         """The metrics of the pools whose entities are on this node."""
         self.admission = PerPartition(region.services.store, lambda _: asyncio.Semaphore(_CALLS_MAX))
         """Limits the concurrent calls of runs to pools, so that a large fan-out does not delay workers' calls."""
-        self.outages = Outages(region.services.store)
         self._remoting = remoting
         self._mode = settings.pools
         self._has_peers = region.services.store.capabilities.multi_process and not isinstance(self.loop, BareLoop)

@@ -180,6 +180,7 @@ class RunHost:
     async def _watch_outages(self) -> None:
         while True:
             await asyncio.sleep(_OUTAGE_POLL_S)
+            self.pauses.update_stopped()
             if self._stalled.have_returned():
                 self._look_everywhere()
             self._stalled.make_room(is_full=self._is_full)
@@ -237,7 +238,7 @@ class RunHost:
             if coordinator.shard is shard:
                 # The epoch was raised, and ``_committed`` is never called for appends that were in doubt.
                 coordinator.verify_history()
-        self.pauses.served()
+        self.pauses.served(shard)
         self._look_for_runs(shard)
 
     def _pauses_changed(self, wakes: bool) -> None:
