@@ -321,7 +321,7 @@ async def test_a_placement_that_crosses_the_pause_returns_to_its_place(actor_sys
     async with Worker(system, {serial.name: 2}):
         await system.pause(push.job)
         with monkeypatch.context() as patch:
-            patch.setattr("actorkit.workers.entity.PoolEntity._paused", ())
+            patch.setattr("actorkit.workers.entity.PoolEntity._stopped", ())
             for id in "cba":
                 await system.get(push.options(key="acme"), id).start(id)
                 await asyncio.sleep(2)
