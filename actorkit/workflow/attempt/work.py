@@ -202,7 +202,7 @@ class Step(Generic[T]):
         self.handles: BaseException | None = None
         """That error, if the function has met a possible bug."""
         self.in_finally = False
-        """True for a wait in a ``finally`` block through which an error passes."""
+        """True for a step in a ``finally`` block through which an error passes."""
         self.branch = 0
         """The result of ``current_branch`` when the step was requested."""
         self.has_undo = False

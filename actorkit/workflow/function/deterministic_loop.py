@@ -110,7 +110,7 @@ class DeterministicLoop(BareLoop):
         """Called when the workflow function reads the loop's time."""
         self.on_error: Callable[[BaseException], None] = _nothing
         """Called with each error that is seen propagating through the workflow function."""
-        self.on_handler_sleep: Callable[[Scheduled, BaseException, FrameType], None] = _nothing
+        self.on_handler_sleep: Callable[[Scheduled, BaseException], None] = _nothing
         """Called when an ``except`` or ``finally`` block begins to sleep, with the error that it handles."""
         self.tasks: dict[asyncio.Task[Any], BaseException | None] = {}
         """The unfinished tasks, oldest first, each with the exception that was being handled when it was created."""
@@ -299,7 +299,7 @@ class DeterministicLoop(BareLoop):
                 caller = sys._getframe(2)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
                 if caller.f_code is asyncio.sleep.__code__:
                     call.is_sleep = True
-                    self.on_handler_sleep(call, error, caller)
+                    self.on_handler_sleep(call, error)
         return call
 
     def create_future(self) -> asyncio.Future[Any]:

@@ -20,7 +20,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from functools import cache, partial
-from types import FrameType
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -142,7 +141,7 @@ class FunctionExecution(Follower):
         self.loop.now_us = now_us
         self.loop.on_clock = self.look_at_clock
         self.loop.on_error = self._note_error
-        self.loop.on_handler_sleep = self._sleeps_in_handler
+        self.loop.on_handler_sleep = self._asked_in_handler
         self.outcome_count = 0
         """The number of outcomes that were delivered to the workflow function."""
         self.depends_on = 0
@@ -524,7 +523,6 @@ class FunctionExecution(Follower):
             self.waits_changes += 1
             self.waits.setdefault((work.signal, work.about), {})[step] = self.waits_changes
         if (error := loop.handled_error()) is not None:
-            step.in_finally = isinstance(work, Wait) and in_finally()
             self._asked_in_handler(step, error)
             step.handles = None if self.defect is None else error
         elif self.outcome_count and self._main is not None:
@@ -537,12 +535,9 @@ class FunctionExecution(Follower):
             self._claim = None
         return step
 
-    def _sleeps_in_handler(self, timer: Scheduled, error: BaseException, frame: FrameType) -> None:
-        timer.in_finally = in_finally(frame)
-        self._asked_in_handler(timer, error)
-
     def _asked_in_handler(self, step: Step[Any] | Scheduled, error: BaseException) -> None:
         step.in_handler = True
+        step.in_finally = in_finally(error)
         self._note_error(error)
         if self.defect is not None and self._defect_at == self.outcome_count:
             trace = self.defect.__traceback__

@@ -22,22 +22,23 @@ _EXIT: Final = 2
 """The argument of ``GET_AWAITABLE`` after a call of ``__aexit__``."""
 
 
-def in_finally(frame: FrameType | None = None) -> bool:
-    """Return True if the current task awaits in a ``finally`` block, or in the exit of an ``async with`` block."""
-    frame = frame or inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
-        code = frame.f_code
-        if code.co_exceptiontable and (lines := _cleanup_lines(code)) and frame.f_lineno in lines:
-            return True
-        frame = frame.f_back
-    return False
+def in_finally(error: BaseException | None = None) -> bool:
+    """Return True if the current task awaits in a ``finally`` block, or in the exit of an ``async with`` block.
+
+    The block that handles ``error`` counts too, because it may have started the task.
+    """
+    trace = None if error is None else error.__traceback__
+    # A ``with`` statement after the line that has failed is part of the handler, and its exit does not get the error.
+    if trace is not None and _in_cleanup(trace.tb_frame, exits=trace.tb_frame.f_lineno <= trace.tb_lineno):
+        return True
+    return any(map(_in_cleanup, user_frames()))
 
 
 def user_frames() -> list[FrameType]:
     """Return the frames of the user's code on the stack of the workflow function's current task."""
     frames: list[FrameType] = []
     frame = inspect.currentframe()
-    while frame is not None and frame.f_globals.get("__name__") != DeterministicLoop.__module__:
+    while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
         if not frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
             frames.append(frame)
         frame = frame.f_back
@@ -57,7 +58,7 @@ def current_branch(function: object, main: Any) -> int:
     branch = 0
     for each in frames:
         code = each.f_code
-        if code.co_exceptiontable and (lines := _cleanup_lines(code)) and each.f_lineno in lines:
+        if code.co_exceptiontable and each.f_lineno in _cleanup_lines(code, exits=True):
             return CLEANUP
         if count := bisect(_conditions(code, code is getattr(function, "__code__", None)), each.f_lasti):
             branch += crc32(code.co_name.encode(), count)
@@ -92,17 +93,24 @@ def _conditions(code: CodeType, is_workflow: bool) -> list[int]:
 def passes_finally(error: BaseException) -> bool:
     """Return True if ``error`` waits in a ``finally`` block. The exit of ``async with`` may still suppress it."""
     trace = error.__traceback__
-    if trace is None or isinstance(error, StopIteration):  # No future can raise that.
-        return False
-    return trace.tb_frame.f_lineno in _cleanup_lines(trace.tb_frame.f_code, exits=False)
+    # No future can raise ``StopIteration``.
+    return trace is not None and not isinstance(error, StopIteration) and _in_cleanup(trace.tb_frame, exits=False)
+
+
+def _in_cleanup(frame: FrameType, *, exits: bool = True) -> bool:
+    return frame.f_lineno in _cleanup_lines(frame.f_code, exits=exits)
 
 
 @lru_cache(maxsize=4096)
-def _cleanup_lines(code: CodeType, *, exits: bool = True) -> frozenset[int | None]:
-    # CPython compiles such a block once for errors, and once for each other way out.
-    awaits = Counter(
-        (each.positions, each.arg) for each in dis.get_instructions(code) if each.opname == "GET_AWAITABLE"
-    )
-    return frozenset(
-        place.lineno for (place, of), count in awaits.items() if place and count > 1 and (exits or of != _EXIT)
-    )
+def _cleanup_lines(code: CodeType, *, exits: bool) -> frozenset[int | None]:
+    # CPython compiles such a block once for errors, and once for each other way out. An endless loop has no other.
+    awaits = Counter[tuple[dis.Positions | None, int | None]]()
+    passes_error = False
+    for previous, each in pairwise(dis.get_instructions(code)):
+        if previous.opname == "PUSH_EXC_INFO":
+            passes_error = each.opname != "POP_TOP"
+        elif each.opname.startswith(("CHECK_E", "POP_EXCEPT", "RERAISE")):
+            passes_error = False
+        elif each.opname == "GET_AWAITABLE" and (exits or each.arg != _EXIT):
+            awaits[each.positions, each.arg] += 1 + passes_error
+    return frozenset(place.lineno for (place, _), count in awaits.items() if place and count > 1)

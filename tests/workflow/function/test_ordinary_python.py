@@ -203,17 +203,94 @@ async def test_a_cleanup_that_waits_does_not_run_while_a_bug_passes_through(star
     assert [each for each in effects if each in ("lock", "migrate", "unlock")] == ["lock", "migrate", "unlock"]
 
 
-@pytest.mark.parametrize("how", ["wait", "event", "race", "sleep"])
+async def gathers(work):
+    await asyncio.gather(work)
+
+
+async def groups(work):
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(work)
+
+
+@pytest.mark.parametrize("pause", [sleeps, waits])
+@pytest.mark.parametrize("in_task", [gathers, groups])
+@pytest.mark.parametrize("where", ["finally", "exit", "cancelled task"])
+async def test_the_task_of_a_cleanup_does_not_run_while_a_bug_passes_through(started, pause, in_task, where):
+    async def upgrade(run, _):
+        async def unlock():
+            await pause(run)
+            await act("unlock")
+
+        class Lock:
+            async def __aenter__(self):
+                pass
+
+            async def __aexit__(self, *_):
+                await in_task(unlock())
+
+        async def work():
+            try:
+                if where == "finally":
+                    bug()
+                await asyncio.sleep(10)
+            finally:
+                await in_task(unlock())
+
+        deployed["listener"] = asyncio.create_task(run.wait(int))
+        if where == "exit":
+            async with Lock():
+                bug()
+            return
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(work())
+            await asyncio.sleep(1)
+            bug()
+
+    run = await started(upgrade)
+    await run.signal(Approval())
+    assert "KeyError: 'typo'" in (await reaches(run, "held")).why
+    assert effects == []
+    deployed["is_broken"] = False
+    await run.resume()
+    await reaches(run, "done")
+    assert effects == ["unlock"]
+
+
+async def test_the_cleanup_of_an_endless_loop_does_not_run_while_a_bug_passes_through(started):
+    async def body(run, _):
+        async def serve():
+            try:
+                while True:
+                    await asyncio.sleep(10)
+            finally:
+                await asyncio.sleep(5)
+                await act("unlock")
+
+        deployed["listener"] = asyncio.create_task(run.wait(int))
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(serve())
+            await asyncio.sleep(1)
+            bug()
+
+    assert "KeyError: 'typo'" in (await reaches(await started(body), "held")).why
+    assert effects == []
+
+
+@pytest.mark.parametrize("how", ["wait", "event", "race", "sleep", "sleep in a task"])
 async def test_a_handler_that_gives_up_only_without_a_signal_gets_that_signal(started, how):
     async def body(run, _):
         event = asyncio.Event()
-        if how in ("event", "sleep"):
+        if how in ("event", "sleep", "sleep in a task"):
             asyncio.create_task(waits(run)).add_done_callback(lambda _: event.set())
         try:
             bug()
         except KeyError:
-            await asyncio.sleep(60 if how == "sleep" else 1)
-            if how == "sleep":
+            if how == "sleep in a task":
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(asyncio.sleep(60))
+            else:
+                await asyncio.sleep(60 if how == "sleep" else 1)
+            if how.startswith("sleep"):
                 if event.is_set():
                     return "recovered"
                 raise
