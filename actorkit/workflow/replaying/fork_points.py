@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 from functools import partial
-from itertools import islice, pairwise
+from itertools import pairwise
 from types import FrameType
 from typing import Any, Final, cast
 
@@ -22,13 +22,14 @@ from actorkit.workflow.events import FOREIGN, Began, Restarts, Segment
 from actorkit.workflow.function.deterministic_loop import function_loop
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.finally_blocks import user_frames
+from actorkit.workflow.function.variables import ATOMS
 from actorkit.workflow.model.attributes import FORK_OF
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.run_context import Run
 
 _log = structlog.get_logger("actorkit.workflow")
 
-_ITEMS_MAX: Final = 100
+_VALUES_MAX: Final = 1_000
 
 
 class _ForkRun(Run):
@@ -59,12 +60,17 @@ class _ForkRun(Run):
         self._new_reads.append(user_frames())
 
     def _is_kept(self) -> bool:
-        """Return True if the code that last read the id has it in a variable, or among a variable's first items."""
-        for value in [value for frame in self._new_reads[-1] for value in frame.f_locals.values()]:
-            parts = self._execution.memory.contents(value) or [value]
-            items = islice(parts.values() if isinstance(parts, dict) else parts, _ITEMS_MAX)
-            if any(type(each) is str and self._current_id in each for each in items):
+        """Return True if the code that last read the id has it in its data, or has too much data to search."""
+        values = [value for frame in self._new_reads[-1] for value in frame.f_locals.values()]
+        seen: set[int] = set()
+        for value in values:
+            if len(values) > _VALUES_MAX:
                 return True
+            if issubclass(type(value), ATOMS) and _has_id(value, self._current_id):
+                return True
+            if id(value) not in seen and (parts := self._execution.memory.contents(value, objects=True)):
+                seen.add(id(value))
+                values += [*parts, *parts.values()] if isinstance(parts, dict) else parts
         return False
 
     def __check_id__(self, only_warns: bool, step: Step[Any]) -> None:
@@ -79,8 +85,7 @@ class _ForkRun(Run):
             self._new_reads.clear()
         elif self._new_reads and not self._is_kept():
             self._new_reads.pop()
-        text = ascii(inputs)
-        has_id = has_id or ascii(id)[1:-1] in text or ascii(id.encode())[2:-1] in text
+        has_id = has_id or _has_id(inputs, id)
         if id != self._own_id:
             self._user = self._user or (step.key if has_id else "")
             return
@@ -96,6 +101,11 @@ class _ForkRun(Run):
                 f"{step.key} may depend on the fork's run.id {id!r}, and {user} on the original's. If they belong "
                 "together, deploy code that uses run.original_id. Otherwise terminate the fork, and fork it with force."
             )
+
+
+def _has_id(value: object, id: str) -> bool:
+    text = ascii(value)
+    return ascii(id)[1:-1] in text or ascii(id.encode())[2:-1] in text
 
 
 def _inputs(step: Step[Any], children: Container[PersistenceId]) -> object:

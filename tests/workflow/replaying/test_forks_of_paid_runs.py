@@ -2,6 +2,7 @@
 
 import asyncio
 from hashlib import sha256
+from pathlib import PurePath
 
 import pytest
 
@@ -239,6 +240,24 @@ async def test_a_hashed_or_captured_id_holds_the_fork(actor_system, how):
     assert len(effects) == 1
 
 
+class Names:
+    def __init__(self, name):
+        self._name = name
+
+
+KEEPERS = {
+    "list": (lambda name: [name], lambda kept: kept[0]),
+    "nested": (lambda name: {"children": [{"id": name}]}, lambda kept: kept["children"][0]["id"]),
+    "long list": (lambda name: [*range(200), name], lambda kept: kept[-1]),
+    "too long to search": (lambda name: [*range(5_000), name], lambda kept: kept[-1]),
+    "key": (lambda name: {name: 1}, min),
+    "bytes": (str.encode, bytes.decode),
+    "path": (PurePath, str),
+    "object": (Names, lambda kept: kept._name),
+}
+"""Ways to keep a text, and to get it back."""
+
+
 @workflow(name="paid-named-child")
 async def named_child(run: Run, how: str) -> None:
     async def use(function):
@@ -249,10 +268,11 @@ async def named_child(run: Run, how: str) -> None:
         elif how == "only children":
             await asyncio.gather(*(run.get(act, f"{run.id}-{function.name}-{n}")("child") for n in range(2)))
             await function("seats")
-        elif how == "list":
-            names = [f"{run.id}-{function.name}"]
-            await run.get(act, names[0])("child")
-            await function(sha256(names[0].encode()).hexdigest())
+        elif how in KEEPERS:
+            keep, take = KEEPERS[how]
+            kept = keep(f"{run.id}-{function.name}")
+            await run.get(act, take(kept))("child")
+            await function(sha256(take(kept).encode()).hexdigest())
         else:
             id = run.id
             await run.get(act, f"{id}-{function.name}")("child")
@@ -266,7 +286,7 @@ async def named_child(run: Run, how: str) -> None:
     await use(take_back)
 
 
-@pytest.mark.parametrize("how", ["hash", "closure", "list", "second read", "only children"])
+@pytest.mark.parametrize("how", ["hash", "closure", "second read", "only children", *KEEPERS])
 async def test_an_id_that_names_a_child_still_counts_if_the_function_keeps_it(actor_system, how):
     run = (await actor_system(act.job.runs)).get(named_child, "order-1")
     await run.start(how)
