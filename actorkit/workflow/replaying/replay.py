@@ -12,7 +12,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.workflow.declaration import Workflow
-from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Resumed, Rewound
+from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Resumed, Rewound, RunHeld
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.model.causes import trace_of_run
 from actorkit.workflow.model.messages import HistorySummary
@@ -48,6 +48,8 @@ class HistoryReader:
         """The child runs' results that a rewind has dropped. Each is listed under the name of the step that awaited it.
         """
         self.committed_after: int | None = None
+        self.was_held = False
+        """True if the run was held after its last outcome. A step that has no record has then not begun."""
 
     async def outcomes(self) -> AsyncGenerator[StepOutcome]:
         """Yield the history's outcomes in order, without those that a rewind has dropped."""
@@ -81,6 +83,7 @@ class HistoryReader:
                                 self.dropped_ends[outcome.name] = outcome.reply
                         else:
                             count += 1
+                            self.was_held &= outcome.is_rewind
                             yield outcome
                     data = b""
 
@@ -92,6 +95,8 @@ class HistoryReader:
             self.began = event
         elif isinstance(event, Committed):
             self.committed_after = event.after
+        elif isinstance(event, RunHeld):
+            self.was_held = True
         elif isinstance(event, Rewound):
             self.attempts.clear()
         elif isinstance(event, Resumed):

@@ -33,7 +33,7 @@ async def rewind(
     status = await run_call(region, pid, RunEntity.status)
     if status.phase != Phase.HELD:
         raise Rejected(
-            f"The run is {status.phase}, and only a held run can be rewound."
+            f"The run is {status.phase}, and only a held run can be rewound. Resume it if it is paused, or fork it."
             if status.phase
             else "There is no run of this id."
         )

@@ -235,7 +235,10 @@ class RunCoordinator:
                 self._replayed.is_replaying, self._replayed.dropped = False, reader.dropped
                 is_cut = summary.rewinds or reader.began.segments
                 self._replayed.after_rewind = AfterRewind(reader.dropped_ends) if is_cut else None
-                self._go_live(execution, execution.asked(), reader.attempts)
+                asked = execution.asked()
+                # A step without a record would count as interrupted.
+                unstarted = {step.key: Attempts(step.key, 0, 0, False, "") for step in asked if reader.was_held}
+                self._go_live(execution, asked, unstarted | reader.attempts)
 
     def _resume(self, summary: HistorySummary, parked: ProgressSaver | None = None) -> None:
         self._saver.resume(summary, parked)

@@ -157,6 +157,8 @@ async def limited(run: Run, restarts: bool = False, prepares: bool = False) -> N
         run.again(limited)
     if prepares:
         await act("prepare")
+    if "early bug" in effects:
+        raise ValueError
     await once()
     if "bug" in effects:
         raise ValueError
@@ -183,6 +185,27 @@ async def test_the_first_interruption_is_free_however_the_history_began(actor_sy
     await asyncio.sleep(5)
     system = await restarted(actor_system, system)
     await reaches(system.get(limited, "b" if how == "fork" else "a"), "done")
+    assert effects == ["once"] * 2
+
+
+@pytest.mark.parametrize("how", ["resume", "deploy"])
+@pytest.mark.parametrize("prepares", [False, True])
+@pytest.mark.parametrize(("restarts", "phase"), [(1, "done"), (2, "held")])
+async def test_a_hold_for_a_bug_is_no_interruption(actor_system, how, prepares, restarts, phase):
+    system = await actor_system()
+    effects.append("early bug")
+    await system.get(limited, "a").start(prepares=prepares)
+    await reaches(system.get(limited, "a"), "held")
+    effects.clear()
+    if how == "resume":
+        await system.get(limited, "a").resume()
+    else:
+        system = await restarted(actor_system, system)
+    for _ in range(restarts):
+        await asyncio.sleep(5)
+        system = await restarted(actor_system, system)
+    await asyncio.sleep(200)
+    assert (await system.get(limited, "a").status()).phase == phase
     assert effects == ["once"] * 2
 
 

@@ -183,6 +183,8 @@ async def test_a_held_run_shows_its_pause_once_a_signal_wakes_it(actor_system):
     assert (await run.status()).phase == "held"
     await run.signal(Approval())
     assert "audit" in (await reaches(run, "paused")).why
+    with pytest.raises(Rejected, match=r"is paused.*Resume"):
+        await run.rewind("pay")
     outages.clear()
     await run.resume()
     assert await run.result() == "paid"
