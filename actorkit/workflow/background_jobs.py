@@ -25,7 +25,7 @@ from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.follower import Follower
-from actorkit.workflow.model.queueing import check_turn, with_job_turn
+from actorkit.workflow.model.queueing import check_turn, with_resets
 from actorkit.workflow.reference import RunCommand, RunReference
 from actorkit.workflow.run_context import Run
 
@@ -117,29 +117,30 @@ class JobWithOptions(Generic[P, R]):
     def __init__(self, workflow: Workflow[P, R], options: JobOptions, given: Sequence[str] = ()) -> None:
         self._workflow: Workflow[..., R] = workflow
         self._options = options
-        self._resets = {name: getattr(_DEFAULTS, name) for name in given if not getattr(options, name)}
-        """The options that are given with their default. Only ``replace`` stores those, as it keeps the others."""
+        self._given = given
 
     def reference(self, target: CallTarget, id: str) -> RunReference[P, R]:
         """Return a reference to the job with this `id`, whose calls go to `target`. Applications use `get` instead."""
         workflow = self._workflow
-        beginning: Callable[..., Any] = partial(workflow.beginning, **self._options._asdict())
+        beginning: Callable[..., Any] = workflow.beginning
+        if self._options != _DEFAULTS:
+            beginning = partial(beginning, **self._options._asdict())
         if isinstance(target, Follower):
             target.keep(workflow)
         pid = PersistenceId.checked(workflow.name, id)
         reference = _JobReference[P, R](target, pid, beginning, workflow.signature.reply)
-        reference.resets = self._resets
+        reference.given = self._given
         return reference
 
 
 class _JobReference(RunReference[P, R]):
-    __slots__ = ("resets",)
-    resets: dict[str, object]
+    __slots__ = ("given",)
+    given: Sequence[str]
 
     @property
     def replace(self) -> RunCommand[P]:
         def beginning(*args: P.args, **kwargs: P.kwargs) -> Beginning:
-            return with_job_turn(self._beginning(*args, **kwargs), msgspec.msgpack.encode(self.resets))
+            return with_resets(self._beginning(*args, **kwargs), {*self.given, *dict(kwargs)})
 
         return RunReference[P, R](self._target, self._pid, beginning, self._reply).replace
 
@@ -150,6 +151,9 @@ class _Job(Workflow[..., Any]):
     def __init__(self, step: JobStep, name: str) -> None:
         self._step = step
         super().__init__(_workflow_function(step), name=name, keep=step.keep)
+
+    def reference(self, target: CallTarget, id: str) -> RunReference[..., Any]:
+        return JobWithOptions(self, _DEFAULTS).reference(target, id)
 
     def _signature(self) -> Signature:
         return _JobSignature(self.function, self._step.signature)

@@ -21,7 +21,7 @@ from actorkit.serialization.model_types import storable
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
-from actorkit.workflow.model.queueing import JOB_TURN, with_job_turn
+from actorkit.workflow.model.queueing import with_resets
 from actorkit.workflow.run_context import digest_of
 from actorkit.workflow.storage.calls import run_entity
 
@@ -62,9 +62,7 @@ class PostedCommands:
             beginning = self._begin(*self._signature.from_json(arguments))
             if command == "replace" and "job_" in arguments:
                 given = msgspec.json.decode(arguments.removeprefix("\ufeff"), type=dict[str, msgspec.Raw])
-                # A job's encoded arguments leave out the default options, and ``replace`` would keep the old ones.
-                resets = {name: default for name, default in JOB_TURN.items() if name in given}
-                beginning = with_job_turn(beginning, msgspec.msgpack.encode(resets))
+                beginning = with_resets(beginning, given)
             return (beginning,)
         if command == "signal" and not _is_serialized(command, arguments):
             return self._signal(arguments)

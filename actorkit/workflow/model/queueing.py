@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import Final
 
 import msgspec
@@ -12,7 +13,7 @@ from actorkit.workflow.model.beginnings import Beginning
 _NAME_MAX_CHARS: Final = 100
 _KEY_MAX_CHARS: Final = 256
 _PRIORITY_MAX: Final = 1_000_000
-JOB_TURN: Final = {"job_key": "", "job_priority": 0}
+_JOB_TURN: Final = {"job_key": "", "job_priority": 0}
 _decode_arguments: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -45,10 +46,17 @@ def job_turn(arguments: bytes) -> bytes:
     """Return the key and the priority among a job's encoded arguments, in that form, or nothing without options."""
     if b"job_" not in arguments[:8]:  # The options come first.
         return b""
-    return msgspec.msgpack.encode({name: raw for name, raw in _decode_arguments(arguments).items() if name in JOB_TURN})
+    turn = {name: raw for name, raw in _decode_arguments(arguments).items() if name in _JOB_TURN}
+    return msgspec.msgpack.encode(turn)
 
 
 def with_job_turn(beginning: Beginning, turn: bytes) -> Beginning:
     """Give a job an earlier ``job_turn``, unless it has a key or a priority of its own. The digest omits both."""
     arguments = msgspec.msgpack.encode(_decode_arguments(turn) | _decode_arguments(beginning.arguments))
     return msgspec.structs.replace(beginning, arguments=arguments)
+
+
+def with_resets(beginning: Beginning, given: Container[str]) -> Beginning:
+    """Encode the ``given`` options of a job even if they have their default. ``replace`` keeps the omitted ones."""
+    resets = {name: default for name, default in _JOB_TURN.items() if name in given}
+    return with_job_turn(beginning, msgspec.msgpack.encode(resets))
