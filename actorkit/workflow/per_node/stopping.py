@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final
 
-from actorkit.errors import CallError
+from actorkit.errors import CallError, JournalError
 from actorkit.ids import PersistenceId
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.storage.calls import run_call
@@ -38,8 +38,17 @@ class Stopping:
 
     def add_tickets(self, run: str, tickets: tuple[tuple[str, int], ...]) -> None:
         """Add the attempts of these tickets, which a pool drops once they have stopped. No tickets means unknown."""
-        waiting = self._wait_until_dropped(list(tickets)) if tickets else asyncio.sleep(_ON_WORKER_MAX_S)
+        waiting = self._wait_until_dropped(list(tickets)) if tickets else self._wait_if_there_are_pools()
         self.add(run, [self._begin_task(waiting)])
+
+    async def _wait_if_there_are_pools(self) -> None:
+        features = self._links.region.services.features
+        with suppress(JournalError):
+            # The journal may have got its first pool since this node started.
+            await features.load()
+            if not features.was_used("workers"):
+                return
+        await asyncio.sleep(_ON_WORKER_MAX_S)
 
     async def _wait_until_dropped(self, tickets: list[tuple[str, int]]) -> None:
         with suppress(TimeoutError):

@@ -240,7 +240,7 @@ class RunTransitions(PersistentActor[S, Any]):
         live = self._live()
         tickets = self.state.tickets + (() if live is None else live.tickets())
         may_hold = self.state.phase in (Phase.RUNNING, Phase.HELD) if live is None else live.track_attempts()
-        if live is None and self.state.phase == Phase.RUNNING and self._features.was_used("workers"):
+        if live is None and self.state.phase == Phase.RUNNING:
             # Only the replay could tell the current tickets. A pool stops their attempts when it next asks the run.
             self._environment.track_tickets(self._entity.stream, ())
         elif tickets and may_hold:
