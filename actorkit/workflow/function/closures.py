@@ -8,12 +8,16 @@ from functools import lru_cache, partial
 from types import CellType, coroutine
 from typing import Any
 
+import structlog
+
 from actorkit.errors import DeclarationError
 from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.work import FunctionCall, check_limits
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.guards import Guards
+
+_log = structlog.get_logger("actorkit.workflow")
 
 
 def closure_call(
@@ -49,6 +53,7 @@ async def guarded(
     guards = execution.guards = execution.guards or Guards()
     key = object()
     guards.running[key] = variables
+    unwatched = guards.copy_unwatched(execution.memory, key)
     try:
         result = await _resuming(_awaited(function), partial(guards.copy, execution.memory, key))
     except Exception:
@@ -58,6 +63,10 @@ async def guarded(
         guards.check(key, None)
         return result
     finally:
+        if not (guards.has_warned or execution.is_closed) and (change := next(unwatched.changes(), None)):
+            # The workflow function may have made the change itself, which is allowed.
+            _log.warning("workflow.variable_changed", run=execution.name, variable=str(change[0]))
+            guards.has_warned = True
         del guards.running[key]
         guards.snapshots.pop(key, None)
         if not guards.running:

@@ -6,7 +6,7 @@ copied again afterwards.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from types import CellType
 from typing import Final
@@ -18,7 +18,7 @@ from actorkit.workflow.function.variables import Memory, Snapshot
 _COPIED_MAX: Final = 32
 """The variables of so many closures, oldest first, are copied after each outcome. This bounds its cost.
 
-Those of any other closure are copied when it resumes.
+Those of any other closure are copied when it resumes, which may be after its tasks and threads have run.
 """
 
 
@@ -31,6 +31,7 @@ class Guards:
         """The copies since the newest outcome, by closure. That of the oldest closures has the key ``None``."""
         self.agent_steps = 0
         """The number of an agent's open steps that may change its ``deps``. Those changes are stored, and allowed."""
+        self.has_warned = False
 
     def check(self, *keys: object) -> None:
         """Raise ``HoldRun`` if a variable of these closures has changed."""
@@ -49,5 +50,13 @@ class Guards:
             self.snapshots[key] = Snapshot(memory, variables, places_max=VALUES_MAX)
 
     def copy_again(self, memory: Memory) -> None:
-        oldest = chain(*islice(self.running.values(), _COPIED_MAX))
-        self.snapshots = {None: Snapshot(memory, oldest, places_max=VALUES_MAX)}
+        self.snapshots = {None: Snapshot(memory, self._of_oldest(), places_max=VALUES_MAX)}
+
+    def copy_unwatched(self, memory: Memory, key: object) -> Snapshot:
+        """Copy those variables of a closure that are not copied after each outcome."""
+        watched = {id(cell) for _, cell in self._of_oldest()}
+        variables = [(name, cell) for name, cell in self.running[key] if id(cell) not in watched]
+        return Snapshot(memory, variables, places_max=VALUES_MAX)
+
+    def _of_oldest(self) -> Iterator[tuple[str, CellType]]:
+        return chain(*islice(self.running.values(), _COPIED_MAX))

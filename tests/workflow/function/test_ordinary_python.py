@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from unittest.mock import create_autospec
 
 import pytest
+from structlog.testing import capture_logs
 
 from actorkit import Rejected, Request, Run, workflow
 from actorkit.workflow.replaying import defects
@@ -403,6 +404,10 @@ async def test_a_mock_of_a_run_can_await_a_closure():
     assert await run.step("fetch", lambda: asyncio.sleep(0)) == "fetched"
 
 
+def changed_variables(logs):
+    return [each["variable"] for each in logs if each["event"] == "workflow.variable_changed"]
+
+
 async def test_the_function_may_collect_the_results_of_many_closures_that_read_them(started):
     async def body(run, _):
         results = []
@@ -413,9 +418,11 @@ async def test_the_function_may_collect_the_results_of_many_closures_that_read_t
         await asyncio.gather(*map(one, range(50)))
         return len(results)
 
-    run = await started(body)
-    await reaches(run, "done")
+    with capture_logs() as logs:
+        run = await started(body)
+        await reaches(run, "done")
     assert await run.result() == "50"
+    assert changed_variables(logs) == []
 
 
 async def test_the_youngest_closure_of_a_fan_out_is_checked_too(started):
@@ -434,3 +441,27 @@ async def test_the_youngest_closure_of_a_fan_out_is_checked_too(started):
         await asyncio.gather(slow("other", 1), *map(one, range(50)))
 
     assert_names((await reaches(await started(body), "held")).why, "HoldRun", "`item`")
+
+
+@pytest.mark.parametrize("changer", ["a task of the closure", "the function", "nobody"])
+async def test_a_change_of_unknown_origin_in_a_large_fan_out_is_logged_once(started, changer):
+    async def body(run, _):
+        async def one(number):
+            item = {}
+
+            async def fill(who):
+                await asyncio.sleep(2 if number > 45 else 10)
+                if number > 45 and who == changer:
+                    item["price"] = 1
+
+            async def in_a_task():
+                await asyncio.create_task(fill("a task of the closure"))
+                await asyncio.sleep(1)
+
+            await asyncio.gather(run.step("fill", in_a_task, about=number), fill("the function"))
+
+        await asyncio.gather(slow("other", 1), *map(one, range(50)))
+
+    with capture_logs() as logs:
+        await reaches(await started(body), "done")
+    assert changed_variables(logs) == ([] if changer == "nobody" else ["item"])
