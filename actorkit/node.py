@@ -437,7 +437,7 @@ class ActorSystem:
         """`None` if this node is a full member and its read model has caught up; otherwise the reason why not.
 
         Use it for readiness checks. A node that is not ready still serves the calls that it can. A failed
-        partition other than home leaves the node ready; see `partition_problems`.
+        partition leaves the node ready while it can serve another one; see `partition_problems`.
         """
         if self._failed is not None:
             return f"the journal has failed: {self._failed}"
@@ -450,15 +450,17 @@ class ActorSystem:
         if self._read_only:
             return None
         cluster, problems = self.clustering.cluster, self.partition_problems
-        if self.standby.state.problem:
+        leases = self.region.leases
+        needs_home = leases.is_displaced or all(number in problems for number in range(1, leases.partitions))
+        if needs_home and self.standby.state.problem:
             return problems.get(0, self.standby.state.problem)
         failure = problems.get(0, cluster.store_failure)
         if waits_for := cluster.joining_state:
             return f"it is joining the cluster: {failure or waits_for}"
-        if not cluster.valid():
+        if needs_home and not cluster.valid():
             return ": ".join(filter(None, ["its journal does not respond or does not accept writes", failure]))
         if not self._has_served:
-            if self.region.leases.waits_for_shards:
+            if leases.waits_for_shards:
                 return "it is waiting for its shards"
             self._has_served = True
         reason = self.read_model.not_ready

@@ -291,6 +291,7 @@ class Cluster:
                     )
             except (JournalError, TimeoutError) as error:
                 self._failed("cluster.not_announced", error)
+                self._connect()
                 continue
             self._store_failure = ""
             membership.answered(self._clock.lease_s(), present)

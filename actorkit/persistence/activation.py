@@ -25,6 +25,7 @@ from actorkit.errors import (
     Unavailable,
 )
 from actorkit.journal.archive.log import NeedsArchive, without_archive
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.protocols import StreamStart
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
@@ -210,6 +211,9 @@ class Activator:
                 raise
             except JournalError as error:
                 if isinstance(error, JournalCorrupt) or attempt == _ATTEMPTS or entity.ended:
+                    raise
+                if (router := router_of(services.store)) is not None and router.partitions.home.problem:
+                    # Entities that wait for home would use up the recoveries of their own partition.
                     raise
                 _log.warning("entity.recovery_retried", entity=entity.stream, why=str(error))
                 await _back_off(attempt)

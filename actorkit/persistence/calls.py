@@ -150,6 +150,8 @@ class Call(CoroutineLike[R]):
         """The link to the node that sent the call. ``None`` if the call was made on this node."""
         self.context: Context | None = None
         """The caller's context variables, if the call was queued at its entity. Its handler runs with them."""
+        self.waited_for: Callable[[Call[Any]], str] | None = None
+        """Returns the sentence that names the call's partitions in a time-out. ``None`` on one database."""
         self._steps: Generator[Any, Any, R] | None = None
         if target is NOWHERE and here.decision is not None:
             if not handler.kind.is_sendable:
@@ -274,10 +276,11 @@ class Call(CoroutineLike[R]):
 
     def expire(self, why: str = "its deadline has passed") -> None:
         """Fail the call with ``Unavailable`` if it certainly had no effect, and otherwise with ``OutcomeUnknown``."""
+        where = "" if self.waited_for is None else f". {self.waited_for(self)}"
         if self.progress == "queued" or not self.handler.kind.writes:
-            self.fail(Unavailable(str(self.pid), f"{why} before it was executed"))
+            self.fail(Unavailable(str(self.pid), f"{why} before it was executed{where}"))
         elif not self.future.done():
-            self._raise(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known"))
+            self._raise(OutcomeUnknown(str(self.pid), f"{why} before its outcome was known{where}"))
 
     def expire_if_queued(self) -> None:
         """Fail the call if it has had no effect yet. A running call may still get its real outcome."""

@@ -36,7 +36,7 @@ class Fences:
         if call.fence is None or call.remote is not None or call.handler.kind.is_forwarded:
             return True
         shard = self._shard(call.fence[0])
-        return shard.tenure == call.fence[1] and shard.lease_is_valid()
+        return shard.tenure == call.fence[1] and shard.seems_owned()
 
     def admit(self, call: Call[Any], receiver: ShardOwnership) -> bool:
         """Return whether a call with a fence may run, and remember the tenure that it carries.

@@ -9,9 +9,9 @@ answer depends on its own append, if it has one, and on the appends of the answe
 their events. It leaves when its own append is stored, and by then all earlier answers have left under the same rule.
 Each append names the shard's epoch and the stream's expected sequence, so a stored append also proves that no other
 node had written to the entity. An answer without an append, such as the reply to a query, has no such proof: another
-node may have taken the shard over and changed the entity. So it also needs a valid lease when it is sent. If
-an append fails, or its result is unknown, the gate closes and sends nothing more. ``reconciliation.py`` then decides
-which of the held answers are true.
+node may have taken the shard over and changed the entity. So it also needs a valid lease when it is sent, or a later
+read of the shard's epoch. If an append fails, or its result is unknown, the gate closes and sends nothing more.
+``reconciliation.py`` then decides which of the held answers are true.
 
 Compare the "output commit" problem in Elnozahy et al., "A Survey of Rollback-Recovery Protocols" (2002), and
 "externally synchronous" I/O in Nightingale et al., "Rethink the Sync" (2006).
@@ -43,6 +43,10 @@ class Answer:
     """The append's attachments: data other than events, messages and reminders, such as a workflow run's table row."""
     effects: Sequence[Callable[[], None]] = ()
     """Functions that send the handler's messages to plain actors (deprecated). They run when the reply is sent."""
+    reads: int = 0
+    """``ShardOwnership.reads`` when the answer was queued."""
+    is_watched: bool = False
+    """True if the gate is notified when the call expires."""
     lost: bool = False
     """True if the append is certainly not stored."""
     refused: str = ""
@@ -182,6 +186,7 @@ class OutputGate:
         if type(self.answers) is not deque:
             self.answers = deque(self.answers or ())
         self.answers.append(answer)
+        answer.reads = self.shard.reads
         if answer.size_bytes:
             self._count_bytes(answer.size_bytes)
 
@@ -193,8 +198,8 @@ class OutputGate:
             answer = answers[0]
             if not answer.durable:
                 return
-            if answer.append is None and not self.shard.lease_is_valid():
-                self.shard.wait_for_lease(self.send_ready)
+            if answer.append is None and not self._may_leave(answer):
+                self._wait_for_lease(answer)
                 return
             del answers[0]
             if answer.size_bytes:
@@ -204,6 +209,16 @@ class OutputGate:
         if self.on_empty is not None:
             on_empty, self.on_empty = self.on_empty, None
             on_empty()
+
+    def _may_leave(self, answer: Answer) -> bool:
+        """Return whether an answer from memory is confirmed, or can reach nobody because its call has expired."""
+        return self.shard.was_owned_after(answer.reads) or (answer.call.future.done() and not answer.effects)
+
+    def _wait_for_lease(self, answer: Answer) -> None:
+        self.shard.wait_for_lease(self.send_ready)
+        if not answer.is_watched:
+            answer.is_watched = True
+            answer.call.future.add_done_callback(lambda _: self.send_ready())
 
     def send(self, answer: Answer) -> None:
         """Send a call's reply or error, published values and snapshot. They must be known to match the journal."""

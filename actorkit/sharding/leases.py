@@ -5,6 +5,10 @@ its owner gives it up or stops being a member. So an acquired shard needs no ren
 (see ``actorkit.cluster.cluster``) renews one lease for all of its shards. The lease protects reads. A node answers from
 memory only while its lease is valid, and the lease expires before another node can take the shard.
 
+**Without home,** the lease expires, and reads confirm the shards of the other partitions. A node serves a shard only
+after it has raised its epoch. So if a read shows this node's epoch, every answer computed before that read began was
+current. This is Raft's ReadIndex (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.4).
+
 **Fencing.** Writes do not rely on the lease or on any clock, because a process can pause between checking its lease and
 writing. Every acquisition raises the shard's epoch, every append carries the epoch under which it was decided, and the
 store rejects an append with an old epoch. So once a new owner has acquired a shard, nothing that the former owner still
@@ -22,6 +26,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
 
 import structlog
@@ -30,6 +35,7 @@ from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
 from actorkit.journal.partitioned.groups import generations, router_of
+from actorkit.journal.partitioned.partition import Partition, crossings_of
 from actorkit.journal.protocols import Acquired, Held, Store
 from actorkit.journal.removal import last_records
 from actorkit.persistence.records import stamp_of
@@ -52,6 +58,8 @@ _POLL_S: Final = 0.005
 """The interval at which hand-offs are polled. They are rare and depend on many conditions, so polling is simplest."""
 _DOUBTFUL_S: Final = 30.0
 """How long a failed or timed-out request is assumed to remain in doubt. The store may still carry it out meanwhile."""
+_CONFIRM_S: Final = 0.25
+"""Without the lease, the time between reads that no answer waits for. They keep ``Shard.seems_owned`` up to date."""
 _LOG_INTERVAL_S: Final = 60.0
 """The interval between ``leases.waiting`` log events, while this node waits for other nodes to give up shards."""
 
@@ -95,7 +103,10 @@ class Leases:
         self._stamps = stamps
         self._keep_promises = keep_promises
         self._loop = asyncio.get_running_loop()
-        self.shards = [Shard(number, cluster.valid, self._ask_store) for number in range(store.shards)]
+        self.shards = [
+            Shard(number, cluster.valid, partial(self._ask_store, number), self._loop.time)
+            for number in range(store.shards)
+        ]
         self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet, may_go=may_go)
         self._up: dict[str, str] = {}
         """The members that were up when the placement was last computed. Maps each name to its address."""
@@ -104,6 +115,8 @@ class Leases:
         self._generations = [] if self._router is None else generations(store)
         self.partitions = len(self._generations) or 1
         self._may_acquire = [asyncio.Event() for _ in range(self.partitions)]
+        self._must_confirm = [asyncio.Event() for _ in range(self.partitions)]
+        self._was_displaced = False
         self._is_giving_up = False
         self._doubtful_until_s = float("-inf")
         """The event loop time until which the store may still carry out a request that failed or timed out."""
@@ -123,6 +136,11 @@ class Leases:
     def waits_for_shards(self) -> bool:
         """Whether this node should own a shard that it has not acquired yet. Stalled partitions do not count."""
         return any(shard.belongs_here and not shard.epoch and not self._is_stalled(shard) for shard in self.shards)
+
+    @property
+    def is_displaced(self) -> bool:
+        """Whether other nodes have taken shards from this node since its last heartbeat. If so, they can reach home."""
+        return self._was_displaced or any(shard.epoch and shard.owner_tenure > shard.epoch for shard in self.shards)
 
     def _is_stalled(self, shard: Shard) -> bool:
         partition = shard.number % self.partitions
@@ -167,6 +185,7 @@ class Leases:
             self._wake_acquirers()
 
     def confirmed(self) -> None:
+        self._was_displaced = False
         if self._router is not None:
             # After a fail-over of home, the node rejoins. After that of another partition, only its shards are lost.
             before, self._generations = self._generations, generations(self._store)
@@ -196,23 +215,64 @@ class Leases:
             for address in sorted(peer.address for peer in self._remoting.peers):
                 self.connected(address)
 
-    def _ask_store(self) -> None:
+    def _ask_store(self, shard: int) -> None:
         if self._cluster.valid():
             self._wake_acquirers()
-        else:
-            self._cluster.look()
+            return
+        self._cluster.look()
+        if partition := shard % self.partitions:
+            wake = self._must_confirm if self.shards[shard].ready else self._may_acquire
+            wake[partition].set()
 
     def _wake_acquirers(self) -> None:
         for event in self._may_acquire:
             event.set()
 
-    def _wake_waiters(self) -> None:
-        for shard in self.shards:
+    def _wake_waiters(self, shards: Sequence[Shard] = ()) -> None:
+        for shard in shards or self.shards:
             for then in shard.take_waiters():
                 try:
                     then()
                 except Exception as error:  # noqa: BLE001 - a defect there must not strand the others
                     _log.critical("leases.waiter_crashed", shard=shard.number, exc_info=error)
+
+    # ---------------------------------------------------------------------------------------------------- confirming
+
+    async def keep_confirming(self, partition: Partition) -> None:
+        """Run forever. On demand, confirm this node's shards of a partition other than home, all with one read."""
+        shards, is_wanted = self.shards[partition.number :: self.partitions], self._must_confirm[partition.number]
+        while True:
+            await is_wanted.wait()
+            is_wanted.clear()
+            # The node's readiness now depends on the other partitions.
+            partition.check(self._cluster.settings.announce_s)
+            try:
+                async with asyncio.timeout(self._settings.acquire_timeout_s):
+                    await self._confirm(partition, [shard for shard in shards if shard.ready])
+            except (JournalError, TimeoutError):
+                # The partition's probe reports the cause.
+                await asyncio.sleep(_CONFIRM_S)
+            self._wake_waiters(shards)
+
+    async def _confirm(self, partition: Partition, shards: Sequence[Shard]) -> None:
+        if not shards:
+            return
+        epochs = {shard.number: shard.begin_read() for shard in shards}
+        # A former primary still shows the old epochs, but cannot commit the write that follows the read.
+        leases = await partition.replicated(lambda parts: crossings_of(parts).read_leases([*epochs]), current=True)
+        for shard, lease in zip(shards, leases, strict=True):
+            if lease.epoch == epochs[shard.number] and lease.owner == self._cluster.owner:
+                shard.confirm_read()
+            else:
+                # The attempt shows whether another node has the shard, or a fail-over has raised its epoch.
+                shard.raise_epoch(epochs[shard.number])
+
+    async def keep_watching_lease(self) -> None:
+        """Run forever, and have all shards outside home confirmed while the lease is not valid."""
+        while True:
+            await asyncio.sleep(_CONFIRM_S)
+            for event in () if self._cluster.valid() else self._must_confirm:
+                event.set()
 
     # ----------------------------------------------------------------------------------------------------- acquiring
 
@@ -228,7 +288,9 @@ class Leases:
             owner = self._cluster.owner
             if owner and self._loop.time() < self._doubtful_until_s:
                 await self._give_up_unknown(owner, shards)
-            numbers = [shard.number for shard in shards if shard.wanted]
+            # Without home, this node can only raise the epochs of its own shards.
+            may_take = partition == 0 or self._cluster.valid()
+            numbers = [shard.number for shard in shards if shard.wanted and (may_take or shard.epoch)]
             if not owner or not numbers:
                 continue
             answers = await self._request(self._acquire(numbers, owner), "leases.not_acquired")
@@ -263,6 +325,7 @@ class Leases:
         unwanted: dict[int, int] = {}
         held = [self.shards[answer.shard] for answer in answers if isinstance(answer, Held)]
         if owner == self._cluster.owner and (lost := [shard for shard in held if shard.epoch]):
+            self._was_displaced = True
             _log_lost(self._lose(lost), "another node has acquired them")
         for count, answer in enumerate(answers, 1):
             if owner != self._cluster.owner:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from operator import attrgetter
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import structlog
 
@@ -47,6 +48,9 @@ from actorkit.transactions.coordinator import Coordinator
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.participant import HOPS
 from actorkit.transactions.promises import PromiseKeeper
+
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.partitions import Partitions
 
 _log = structlog.get_logger("actorkit.sharding")
 
@@ -118,6 +122,8 @@ class Region:
         self._on_evicted: list[Callable[[Shard], None]] = []
         self._on_registered: list[Callable[[EntityType], None]] = []
         self._hand_off_checks: list[Callable[[int], bool]] = []
+        router = router_of(store)
+        self._waited_for = None if router is None else partial(_waited_for, router.partitions)
         self._order = 0
         self._id_prefix = f"{node.incarnation}-"
         self._cached_shards: dict[PersistenceId, Shard] = {}
@@ -149,7 +155,7 @@ class Region:
         self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
         self._coordinator = Coordinator(services, self._deadlines, begin=self.begin, entities_max=settings.entities_max)
-        self._holds = Holds(self._loop, begin=self.begin, is_reachable=self._is_reachable, router=router_of(store))
+        self._holds = Holds(self._loop, begin=self.begin, is_reachable=self._is_reachable, router=router)
         self._promises = PromiseKeeper(services)
         self.provide(self._holds)
         self.leases = Leases(
@@ -163,7 +169,7 @@ class Region:
             fatal=fatal,
             stamps=self.stamps,
             may_go=self._may_hand_off,
-            keep_promises=self._promises.keep,
+            keep_promises=self._prepare_shards,
         )
         self.shards = self.leases.shards
         self.routing = Routing(self.shards, settings=settings, randomness=randomness, partitions=self.leases.partitions)
@@ -213,6 +219,10 @@ class Region:
         """Start the tasks that acquire shards and hand them off. They are idle until the ``Cluster`` is started."""
         for partition in range(self.leases.partitions):
             self.tasks.begin_endless(self.leases.keep_acquiring(partition), "actorkit.leases")
+        if (router := router_of(self.services.store)) is not None:
+            for each in router.partitions.all[1:]:
+                self.tasks.begin_endless(self.leases.keep_confirming(each), "actorkit.leases")
+            self.tasks.begin_endless(self.leases.keep_watching_lease(), "actorkit.leases")
         self.tasks.begin_endless(self.leases.keep_handing_off(), "actorkit.handoffs")
 
     async def stop(self) -> None:
@@ -272,6 +282,7 @@ class Region:
         bucket = self._deadlines.recent.get(within_s)
         call.bucket = bucket = self._deadlines.within(within_s) if bucket is None else bucket
         bucket[call] = None
+        call.waited_for = self._waited_for
         entity = self.memory.here.get(call.pid)
         # The hops of transactions in progress may pass while the node stops.
         if self.is_stopping and (self._has_stopped or call.handler.name not in HOPS):
@@ -359,6 +370,12 @@ class Region:
         self._views.released(shard.number)
         self.evict(shard)
 
+    async def _prepare_shards(self, epochs: dict[int, int]) -> dict[int, int]:
+        if any(number % self.leases.partitions and not self.shards[number].epoch for number in epochs):
+            # This node may have to serve them without home, and must know the features that former owners have used.
+            await self.services.features.load()
+        return await self._promises.keep(epochs)
+
     def _acquired(self, shard: Shard, unbroken: bool, head: int) -> None:
         if not unbroken:
             self._views.taken_over(shard.number, shard.tenure, head)
@@ -442,6 +459,15 @@ class Region:
                 f"{', '.join(sorted(handlers))}."
             )
         return handlers[name]
+
+
+def _waited_for(partitions: Partitions, call: Call[Any]) -> str:
+    """Name the stalled partition that an expired call may have waited for, or else the partitions of its entities."""
+    calls = call.args if call.handler.kind.is_transaction else (call,)
+    needed = dict.fromkeys(partitions.of_stream(str(each.pid)) for each in calls)
+    # Home is needed to move a shard, and to turn a feature on.
+    stalled = [each for each in (*needed, partitions.home) if each.is_stalled]
+    return stalled[0].why_stalled.removesuffix(".") if stalled else f"It needs {' and '.join(map(str, needed))}"
 
 
 def declared_types(registered: Iterable[type[Any]]) -> dict[str, EntityType | None]:

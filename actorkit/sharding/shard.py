@@ -3,7 +3,8 @@
 The epoch alone makes writes safe, because every append carries it. The lease limits how long answers may come from
 memory. It lasts as long as this node is certainly a member, so one lease covers all its shards. It is counted from
 before the node's heartbeat, and shortened by the greatest error of the clock's rate, because only that rate is trusted
-(Gray and Cheriton, "Leases", 1989).
+(Gray and Cheriton, "Leases", 1989). Without the lease, a read of the epoch can confirm the answers that were computed
+before that read began; see ``leases.py``.
 
 Each period of ownership has a number, its *tenure*: the epoch since which no other node can have owned the shard.
 Tenures only grow. Calls that are unanswered when a tenure ends are routed again. This module does no I/O.
@@ -12,19 +13,30 @@ Tenures only grow. Calls that are unanswered when a tenure ends are routed again
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from math import inf
+from time import monotonic
+from typing import Any, Final
 
 from actorkit.persistence.calls import Call
+
+_RECENT_S: Final = 1.0
+"""How long a shard seems owned after a read has confirmed it."""
 
 
 class Shard:
     """One shard, owned by this node or another. Implements ``ShardOwnership`` for its entities."""
 
-    def __init__(self, number: int, is_member: Callable[[], bool], ask_store: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        number: int,
+        is_member: Callable[[], bool],
+        ask_store: Callable[[], None],
+        now_s: Callable[[], float] = monotonic,
+    ) -> None:
         """Create a shard that this node does not own yet.
 
-        ``is_member()`` returns whether the node's lease is valid. ``ask_store()`` asks the store to renew the lease or
-        to grant a new epoch.
+        ``is_member()`` returns whether the node's lease is valid. ``ask_store()`` asks the store to renew the lease, to
+        confirm the epoch or to grant a new one.
         """
         self.number = number
         self.belongs_here = False
@@ -60,9 +72,15 @@ class Shard:
 
         It becomes ``None`` when one of those calls is requeued. Later calls then wait, so that they cannot overtake it.
         """
+        self.reads = 0
+        """The number of reads that have begun to confirm the epoch. One runs at a time."""
+        self._confirmed_reads = 0
+        self._confirmed_s = -inf
+        self._now_s = now_s
         self._is_member = is_member
         self._ask_store = ask_store
-        self._waiters: dict[Callable[[], None], None] = {}
+        self._waiters: dict[Callable[[], None], int] = {}
+        """Each callback of ``wait_for_lease``, with the value of ``reads`` when it began to wait."""
 
     @property
     def wanted(self) -> bool:
@@ -76,6 +94,21 @@ class Shard:
 
     def lease_is_valid(self) -> bool:
         return self.ready and self._is_member()
+
+    def was_owned_after(self, reads: int) -> bool:
+        return self.lease_is_valid() or (self.ready and self._confirmed_reads > reads)
+
+    def seems_owned(self) -> bool:
+        return self.lease_is_valid() or (self.ready and self._now_s() < self._confirmed_s + _RECENT_S)
+
+    def begin_read(self) -> int:
+        """Record that a read of the epoch begins. Return the epoch that it must show."""
+        self.reads += 1
+        return self.epoch
+
+    def confirm_read(self) -> None:
+        self._confirmed_reads = self.reads
+        self._confirmed_s = self._now_s()
 
     def acquired(self, epoch: int) -> bool:
         """Record the epoch that the store granted. Return True if the tenure continues, so entities stay valid."""
@@ -107,12 +140,12 @@ class Shard:
 
     def wait_for_lease(self, then: Callable[[], None]) -> None:
         if then not in self._waiters:
-            self._waiters[then] = None
+            self._waiters[then] = self.reads
             self._ask_store()
 
     def take_waiters(self) -> list[Callable[[], None]]:
-        """Remove and return the ``wait_for_lease`` callbacks, once the lease is valid or the shard is lost."""
-        if not self._waiters or (self.epoch and not self.lease_is_valid()):
-            return []
-        waiters, self._waiters = self._waiters, {}
-        return list(waiters)
+        """Remove and return the ``wait_for_lease`` callbacks that need not wait any longer."""
+        waiters = [then for then, reads in self._waiters.items() if not self.epoch or self.was_owned_after(reads)]
+        for then in waiters:
+            del self._waiters[then]
+        return waiters

@@ -143,7 +143,7 @@ class Participant:
         elif may_store and not is_last and entity.gate.answers is not None:
             entity.hold(call)
             entity.gate.on_empty = partial(self._soon, self._run_when_ready)
-        elif may_store and not is_last and not entity.shard.lease_is_valid():
+        elif may_store and not is_last and not entity.shard.seems_owned():
             entity.hold(call)
             entity.shard.wait_for_lease(partial(self._soon, self._run_when_ready))
         else:

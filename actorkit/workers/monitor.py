@@ -114,7 +114,7 @@ class PoolMonitor:
     # --------------------------------------------------------------------------------------------------------- workers
 
     def _pass_time(self, seconds: float) -> None:
-        if seconds > _TICK_S + self._lease_s / 2 or not self._shard.lease_is_valid():
+        if seconds > _TICK_S + self._lease_s / 2 or not self._shard.seems_owned():
             self._steady_s = 0.0
             return
         self._steady_s += seconds

@@ -45,7 +45,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot renew its membership, so it serves no entities."
+          summary: "{{ $labels.instance }} cannot renew its membership."
           description: Check the node's connection to the journal's database.
       - alert: ActorkitCommitsFailing
         expr: increase(actorkit_journal_failed_batches_total[4m]) > 0

@@ -1,4 +1,4 @@
-"""A node stays ready while a partition other than home has failed, and names that partition."""
+"""A node stays ready while a partition other than home has failed, and names it. See also ``test_home.py``."""
 
 import asyncio
 from contextlib import suppress
@@ -105,16 +105,6 @@ async def test_a_view_that_has_loaded_the_partition_keeps_answering(start):
     databases[1].fault = "down"
     await stays_ready(system, 10)
     assert list(system.view(AlertShelf.cents).items()) == [THERE]
-
-
-async def test_a_node_is_not_ready_without_home(start):
-    journal, databases = journal_of()
-    system = await start(journal)
-    await until(lambda: system.ready is None)
-    databases[0].fault = "down"
-    await until(lambda: "Partition 0" in (system.ready or ""))
-    databases[0].fault = ""
-    await until(lambda: system.ready is None)
 
 
 async def test_one_database_shows_no_partitions(actor_system):

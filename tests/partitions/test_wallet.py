@@ -95,8 +95,7 @@ class Service:
     async def _others_go_on(self, partition: int) -> None:
         # The outage outlasts the nodes' leases, which only home renews.
         await asyncio.sleep(SETTINGS.cluster.lease_s)
-        if partition != HOME:
-            await self.customers.go_on(without=partition)
+        await self.customers.go_on(without=partition)
 
 
 @asynccontextmanager
@@ -127,6 +126,7 @@ async def wallet_service(*, nodes: int) -> AsyncIterator[Service]:
 @pytest.mark.timeout(600)
 async def test_the_money_is_exact_while_nodes_and_servers_fail() -> None:
     async with wallet_service(nodes=2) as service:
+        await service.freeze_primary(HOME)
         await service.freeze_primary(1)
         await service.kill_primary(2, and_node=True)
         await service.fail_over(1)

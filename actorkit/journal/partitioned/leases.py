@@ -2,7 +2,7 @@
 
 Outside home, acquiring is a compare-and-set: read the lease, check at home that its owner has gone, and take it if the
 epoch is still the same. A removed member never returns under its name, so that check stays true. A request that arrives
-late finds another epoch, and fences nobody.
+late finds another epoch, and fences nobody. Without home, an owner can still raise the epochs of its own shards.
 """
 
 from __future__ import annotations
@@ -44,14 +44,15 @@ class PartitionedLeases:
     async def _try_to_take(self, partition: Partition, shards: list[int], owner: str) -> dict[int, Acquired | Held]:
         """Return the answer for each shard whose epoch has not changed meanwhile."""
         home, leases = self._partitions.home, await _read(partition, shards)
-        members = await home.call(_members)
-        if any(each.owner and each.owner not in members for each in leases):
-            members = await home.replicated(_members, current=True)
-        answers: dict[int, Acquired | Held] = {
-            each.shard: Held(each.shard, each.epoch, each.owner)
-            for each in _of_members(leases, members)
-            if owner not in members or each.owner not in ("", owner)
-        }
+        members = await self._members_if_available()
+        if members is None:
+            held = [each for each in leases if each.owner != owner]
+        else:
+            if any(each.owner and each.owner not in members for each in leases):
+                members = await home.replicated(_members, current=True)
+            leases = _of_members(leases, members)
+            held = [each for each in leases if owner not in members or each.owner not in ("", owner)]
+        answers: dict[int, Acquired | Held] = {each.shard: Held(each.shard, each.epoch, each.owner) for each in held}
         if free := {each.shard: each.epoch for each in leases if each.shard not in answers}:
             taken = await partition.call(lambda parts: crossings_of(parts).take_leases(free, owner=owner))
             answers.update((each.shard, each) for each in taken)
@@ -75,11 +76,15 @@ class PartitionedLeases:
             leases = sorted((each for page in pages for each in page), key=lambda each: each.shard)
         else:
             leases = await partitions.scatter(shards, partitions.of_shard, _read)
-        if any(each.owner for each in leases) and not partitions.home.problem:
-            # Most callers need only the heads. No member can be removed while home is down.
+        # Most callers need only the heads. No member can be removed while home is down.
+        members = await self._members_if_available() if any(each.owner for each in leases) else None
+        return leases if members is None else _of_members(leases, members)
+
+    async def _members_if_available(self) -> set[str] | None:
+        if not self._partitions.home.problem:
             with suppress(JournalUnavailable):
-                return _of_members(leases, await partitions.home.watched(_members))
-        return leases
+                return await self._partitions.home.watched(_members)
+        return None
 
 
 def _read(partition: Partition, shards: list[int]) -> Awaitable[list[ShardStatus]]:

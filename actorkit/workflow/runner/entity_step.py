@@ -30,13 +30,22 @@ class EntityStep(OpenStep):
         return self.step.is_idempotent and self.step.name.endswith(".enter")
 
     def start(self) -> None:
+        dispatcher = self.dispatcher
+        has_lease = dispatcher.shard.lease_is_valid()
+        if dispatcher.is_lost or not (has_lease or dispatcher.shard.seems_owned()):
+            # Another node may execute the run by now.
+            dispatcher.start_later(self, dispatcher.services.settings.retry_first_s)
+            return
+        dispatcher.remote += 1
+        if has_lease:
+            self._call()
+        else:
+            dispatcher.shard.wait_for_lease(self._call)
+
+    def _call(self) -> None:
         dispatcher, step = self.dispatcher, self.step
         services, asked = dispatcher.services, step.work
         assert isinstance(asked, Call)
-        if dispatcher.is_lost or not dispatcher.shard.lease_is_valid():
-            # Another node may execute the run by now.
-            dispatcher.start_later(self, services.settings.retry_first_s)
-            return
         is_command = asked.handler.kind.writes
         key = dispatcher.key_of(step) if is_command and not step.is_idempotent else None
         deadline_s = asked.deadline_s or services.settings.call_deadline_s
@@ -51,10 +60,10 @@ class EntityStep(OpenStep):
         except ConfigurationError as error:
             # For example, the journal cannot store transactions.
             call.close()
+            dispatcher.remote -= 1
             dispatcher.hold(self, f"{step.key} cannot run on this node. {error_text(error)}", error_text(error))
             services.loop.call_soon(dispatcher.changed)
         else:
-            dispatcher.remote += 1
             answer.add_done_callback(partial(dispatcher.proceed_after, self._answered))
 
     def _answered(self, answer: asyncio.Future[Any]) -> bool:

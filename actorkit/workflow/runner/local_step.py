@@ -155,7 +155,8 @@ class LocalStep(TaskStep):
             self._release()
             dispatcher.deferred.append(self)
             return False
-        if not dispatcher.shard.lease_is_valid() or (self.is_recorded and services.outages.of_shard(shard)):
+        has_lease = dispatcher.shard.lease_is_valid()
+        if not (has_lease or dispatcher.shard.seems_owned()) or (self.is_recorded and services.outages.of_shard(shard)):
             # Another node may have paused or ended the run by now, or the attempt cannot be stored.
             self._release()
             dispatcher.start_later(self, _LEASE_POLL_S)
@@ -165,8 +166,10 @@ class LocalStep(TaskStep):
         if self.is_recorded:
             dispatcher.saver.add_attempts(self.record(running=True), self._use_slot)
             services.loop.call_soon(dispatcher.changed)
-        else:
+        elif has_lease:
             self._use_slot()
+        else:
+            dispatcher.shard.wait_for_lease(self._use_slot)
         return True
 
     def _use_slot(self) -> None:

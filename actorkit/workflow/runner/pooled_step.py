@@ -298,12 +298,10 @@ class PooledStep(OpenStep):
 
     @property
     def _may_act(self) -> bool:
-        """True if the run's coordinator is active, and no other node can own the run."""
+        """True if the run's coordinator is active, and the run seems to be this node's. The pool fences it."""
         number, tenure = self.dispatcher.fence
         shard = self.dispatcher.services.region.shards[number]
-        return (
-            not self.dispatcher.is_leaving and bool(shard.epoch) and shard.tenure == tenure and shard.lease_is_valid()
-        )
+        return not self.dispatcher.is_leaving and shard.tenure == tenure and shard.seems_owned()
 
     @property
     def _pool_stream(self) -> str:

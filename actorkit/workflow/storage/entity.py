@@ -132,7 +132,7 @@ class RunEntity(
         """Set ``removals`` on each of the ``actors``, from the counts in the journal."""
         services = entity_of(actors[0]).services
         streams = [entity_of(actor).stream for actor in actors]
-        counts = await services.provided(RunEnvironment).removals(services.store, streams)
+        counts = await services.provided(RunEnvironment).removals(services, streams)
         for actor, count in zip(actors, counts, strict=True):
             actor.removals = count
 

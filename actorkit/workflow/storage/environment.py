@@ -8,11 +8,14 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
-from actorkit.journal.protocols import Append, RunNote, Store
+from actorkit.journal.partitioned.groups import router_of
+from actorkit.journal.protocols import Append, RunNote
 from actorkit.journal.reading.removed_ids import removal_counts
 from actorkit.logs import get_logger
 from actorkit.persistence.attachments import Attachment
+from actorkit.persistence.services import EntityServices
 from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.events import PendingSignal
 from actorkit.workflow.model.messages import Activity
@@ -106,10 +109,25 @@ class RunEnvironment:
     journal_id: str
     _has_warned: bool = False
 
-    async def removals(self, store: Store, streams: Sequence[str]) -> Sequence[int | None]:
+    async def removals(self, services: EntityServices, streams: Sequence[str]) -> Sequence[int | None]:
         """Count, for each run id, the earlier runs that retention has removed. An unknown count is ``None``."""
-        counts = await removal_counts(store, streams)
+        counts = await _removal_counts(services, streams)
         if counts is None and not self._has_warned:
             self._has_warned = True
             _log.warning("workflow.random_step_keys", why=_NO_COUNTS, hint=_KEEP_COUNTS)
         return [None] * len(streams) if counts is None else counts
+
+
+async def _removal_counts(services: EntityServices, streams: Sequence[str]) -> list[int] | None:
+    """Read the counts, which lie at home. A journal that has never used retention can do without them."""
+    if (router := router_of(services.store)) is None:
+        return await removal_counts(services.store, streams)
+    home = router.partitions.home
+    if not (why := home.problem):
+        try:
+            return await home.watched(lambda _: removal_counts(home.store, streams))
+        except JournalUnavailable as error:
+            why = str(error)
+    if services.features.was_used("retention"):
+        raise JournalUnavailable(f"A new run needs home, which knows the ids of the runs that were removed. {why}")
+    return [0] * len(streams)
