@@ -17,10 +17,11 @@ _RETRY_S: Final = 1.0
 
 
 class PartitionReader:
-    """Does the work of a ``ShardReader``. Each partition gets an equal share of a batch."""
+    """Does the work of a ``ShardReader``. The partitions that it reads get equal shares of a batch."""
 
     def __init__(self, store: Store, records_max: int, partitions: int) -> None:
-        self._readers = [ShardReader(store, -(-records_max // partitions)) for _ in range(partitions)]
+        self._records_max = records_max
+        self._readers = [ShardReader(store, records_max) for _ in range(partitions)]
         self._reads: dict[int, asyncio.Task[list[Page]]] = {}
         self._retry_at_s = [0.0] * partitions
         self.problems: dict[int, str] = {}
@@ -33,10 +34,12 @@ class PartitionReader:
         """Returns the next batch after these cursors. Raises ``BrokenLog``."""
         time, count, had_late = asyncio.get_running_loop().time, len(self._readers), bool(self._reads)
         begun: list[asyncio.Task[list[Page]]] = []
+        used = {shard % count for shard in shards}
         for number, reader in enumerate(self._readers):
             if not (own := {shard: cursors[shard] for shard in shards if shard % count == number}):
                 self.problems.pop(number, None)
             elif number not in self._reads and time() >= self._retry_at_s[number]:
+                reader.records_max = -(-self._records_max // len(used))
                 read = self._reads[number] = asyncio.create_task(reader.next(list(own), own))
                 read.add_done_callback(lambda read: read.cancelled() or read.exception())
                 begun += [] if number in self.problems else [read]

@@ -123,7 +123,7 @@ class ShardReader:
 
     def __init__(self, store: Store, records_max: int) -> None:
         self._store = store
-        self._records_max = records_max
+        self.records_max = records_max
         self._first = 0
         """The shard that the next batch begins with, so that none starves."""
         self._ahead: asyncio.Task[list[Page]] | None = None
@@ -140,7 +140,7 @@ class ShardReader:
         # Another process may have consumed some of it meanwhile.
         pages = [page for page in pages if cursors.get(page.shard, ())[:2] == page.after[:2]]
         pages = pages or await self._read(shards, cursors)
-        if sum(page.last.position - page.after.position for page in pages) >= self._records_max:
+        if sum(page.last.position - page.after.position for page in pages) >= self.records_max:
             after = {**cursors, **{page.shard: page.last for page in pages}}
             self._ahead = asyncio.create_task(self._read_ahead(shards, after))
         return pages
@@ -156,7 +156,7 @@ class ShardReader:
             return []
 
     async def _read(self, shards: Sequence[int], cursors: Mapping[int, Cursor]) -> list[Page]:
-        left, until = self._records_max, dict[int, int]()
+        left, until = self.records_max, dict[int, int]()
         behind = [each for each in await self._store.status(shards) if each.head > cursors[each.shard].position]
         for status in sorted(behind, key=lambda each: (each.shard < self._first, each.shard)):
             if left <= 0:

@@ -107,6 +107,17 @@ async def test_a_batch_does_not_wait_for_a_silent_partition(actor_system, fault)
     assert (first.shard % 2, second.shard % 2) == (0, 1)
 
 
+@pytest.mark.parametrize("shards", [range(SHARDS), range(0, SHARDS, 2)], ids=["both partitions", "one partition"])
+async def test_a_batch_is_full_whichever_partitions_the_node_has(actor_system, shards):
+    store, _ = journal_of()
+    system = await actor_system(Tally, journal=store, shards=SHARDS)
+    await begun(system.get(Tally, id).add(1) for n in (0, 1) for id in ids_in(n, 20))
+    reader = PartitionReader(store, 10, 2)
+    pages = await reader.next(shards, dict.fromkeys(shards, Cursor(0)))
+    reader.close()
+    assert sum(page.last.position - page.after.position for page in pages) == 10
+
+
 @pytest.mark.parametrize("seed", slow_after(2, range(10)))
 async def test_the_merge_keeps_causes_first_and_transactions_whole(actor_system, monkeypatch, seed):
     """Every call to a partition takes a random time, so no reading of the heads is one moment."""
