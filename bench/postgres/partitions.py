@@ -1,6 +1,7 @@
-"""What do partitions cost, and what do they gain? ``python -m bench.postgres.partitions costs|scaling|freeze``
+"""What do partitions cost, and what do they gain? ``python -m bench.postgres.partitions costs|nodes|scaling|freeze``
 
-Each measurement has one node, which calls 1,000 entities with 1,000 operations in flight.
+``nodes`` runs a cluster of processes. The others have one node, which calls 1,000 entities with 1,000 operations in
+flight.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from actorkit.journal.parts import parts_of
 from actorkit.logs import configure
 from bench.pools import Counter
 from bench.postgres.costs import ENTITIES, IN_FLIGHT, WORKLOADS, Operation, server_cpu_s
+from bench.processes import Process
 from examples.wallet.domain import Wallet
 from tests.replication.pair import Pair, running_pair
 from tests.support.partitions import create_journal, schema_urls
@@ -105,6 +107,57 @@ def costs(partitions: int, in_flight: int, names: tuple[str, ...]) -> None:
         cells = [" and ".join(f"{median(each[side][n] for each in rounds):,.0f}" for side in (0, 1)) for n in range(3)]
         ratio = median(sum(many[:2]) / sum(one[:2]) for one, many in rounds)
         print(f"| {name} | {' | '.join(cells)} | {ratio:.2f} |", flush=True)
+
+
+@asynccontextmanager
+async def _cluster(server: PostgresServer, partitions: int, size: int) -> AsyncIterator[list[Process]]:
+    urls = schema_urls(server, partitions)
+    url = urls[0] if partitions == 1 else create_journal(urls)
+    async with AsyncExitStack() as stack:
+        members = []
+        for number in range(size):
+            members.append(await Process.start("bench.postgres.calling_node", url, f"node-{number}"))
+            stack.push_async_callback(members[-1].kill)
+        await asyncio.gather(*(member.tell("settle", size=size) for member in members))
+        yield members
+
+
+async def _round(server: PostgresServer, members: list[Process], callers: int, seconds: float) -> list[float]:
+    """Return a command's CPU time in the server and in the nodes, and the most partitions that a node appended to."""
+    before_s = server_cpu_s(server)
+    loads = await asyncio.gather(*(member.tell("load", callers=callers, seconds=seconds) for member in members))
+    server_s = server_cpu_s(server) - before_s
+    commands = sum(load["commands"] for load in loads)
+    nodes_s = sum(load["cpu_s"] for load in loads)
+    return [server_s * 1e6 / commands, nodes_s * 1e6 / commands, max(load["partitions"] for load in loads)]
+
+
+async def _nodes(servers: list[PostgresServer], partitions: int, size: int, callers: int, seconds: float) -> None:
+    async with _cluster(servers[0], 1, size) as one, _cluster(servers[1], partitions, size) as many:
+        sides = list(zip(servers, (one, many), strict=True))
+        for warming in (callers // 20 + 1, callers):
+            for side in sides:
+                await _round(*side, warming, seconds / 2)
+        rounds = [[await _round(*side, callers, seconds) for side in sides] for _ in range(ROUNDS)]
+    for number, what in enumerate(("server CPU, µs", "node CPU, µs", "the most partitions that a node appends to")):
+        print(f"{what}: " + " and ".join(f"{median(each[side][number] for each in rounds):,.0f}" for side in (0, 1)))
+    print("ratio of all CPU in each round: " + ", ".join(f"{sum(many[:2]) / sum(one[:2]):.2f}" for one, many in rounds))
+
+
+@main.command()
+@click.option("--partitions", default=32)
+@click.option("--size", default=8, help="The number of nodes.")
+@click.option("--callers", default=200, help="The callers on each node.")
+@click.option("--seconds", default=10.0, help="The length of a round.")
+def nodes(partitions: int, size: int, callers: int, seconds: float) -> None:
+    """Compare a command in a cluster on one database and in one on partitions, in interleaved rounds."""
+    # Each cluster has its own server, so that the idle one does not count.
+    with running_server() as first, running_server() as second:
+        for server in (first, second):
+            server.stop()
+            server.options["max_connections"] = str(6 * size * partitions + 100)
+            server.start()
+        actorkit.run(_nodes([first, second], partitions, size, callers, seconds))
 
 
 @asynccontextmanager

@@ -100,9 +100,9 @@ class PostgresServer:
     def start(self) -> None:
         """Starts the server, also after ``kill``, and returns when it answers."""
         options = {
+            "max_connections": "200",
             **self.options,
             "unix_socket_directories": str(self.directory),
-            "max_connections": "200",
             "shared_buffers": "64MB",
             "max_wal_size": "2GB",
         }
