@@ -33,8 +33,9 @@ import structlog
 
 from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Status
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
-from actorkit.journal.partitioned.groups import generations, router_of
+from actorkit.journal.partitioned.groups import by_partition, generations, router_of
 from actorkit.journal.partitioned.partition import Partition, crossings_of
 from actorkit.journal.protocols import Acquired, Held, Store
 from actorkit.journal.removal import last_records
@@ -62,6 +63,8 @@ _CONFIRM_S: Final = 0.25
 """Without the lease, the time between reads that no answer waits for. They keep ``Shard.seems_owned`` up to date."""
 _LOG_INTERVAL_S: Final = 60.0
 """The interval between ``leases.waiting`` log events, while this node waits for other nodes to give up shards."""
+_GROUPS_SINCE: Final = 4
+"""The first protocol version that places shards by partition. While an older node may own shards, no node does so."""
 
 
 class Leases:
@@ -108,8 +111,8 @@ class Leases:
             for number in range(store.shards)
         ]
         self._handoffs = Handoffs(self.shards, settings=settings, quiet=quiet, may_go=may_go)
-        self._up: dict[str, str] = {}
-        """The members that were up when the placement was last computed. Maps each name to its address."""
+        self._placed_for: tuple[dict[str, str], int] | None = None
+        """The inputs of the last placement: the addresses of the members that were up, by name, and the partitions."""
         self._placed = asyncio.Event()
         self._router = router_of(store)
         self._generations = [] if self._router is None else generations(store)
@@ -117,7 +120,7 @@ class Leases:
         self._may_acquire = [asyncio.Event() for _ in range(self.partitions)]
         self._must_confirm = [asyncio.Event() for _ in range(self.partitions)]
         self._was_displaced = False
-        self._is_giving_up = False
+        self._releases_in_flight = 0
         self._doubtful_until_s = float("-inf")
         """The event loop time until which the store may still carry out a request that failed or timed out."""
         self._awaited: dict[int, list[str]] = {}
@@ -158,7 +161,7 @@ class Leases:
         delayed, as it is during the grace period of running steps.
         """
         until_s = self._loop.time() + self._settings.drain_timeout_s
-        while self._is_giving_up or any(shard.epoch for shard in self.shards):
+        while self._releases_in_flight or any(shard.epoch for shard in self.shards):
             if self._handoffs.is_delayed:
                 until_s = self._loop.time() + self._settings.drain_timeout_s
             if self._loop.time() >= until_s or not self._cluster.up:
@@ -174,11 +177,13 @@ class Leases:
     # --------------------------------------------------------------------------------------------------- the members
 
     def _place(self) -> None:
-        """Recompute the placement if the members that are up have changed. If none is up, keep the old placement."""
+        """Recompute the placement if the owning members have changed. If none is up, keep the old placement."""
         up = {member.node.name: member.address for member in self._cluster.up}
-        if up and up != self._up:
-            self._up = up
-            for shard, name in zip(self.shards, place(len(self.shards), up), strict=True):
+        owners = (member for member in self._cluster.members if member.owns and member.status is not Status.JOINING)
+        partitions = self.partitions if all(member.protocol >= _GROUPS_SINCE for member in owners) else 1
+        if up and (up, partitions) != self._placed_for:
+            self._placed_for = up, partitions
+            for shard, name in zip(self.shards, place(len(self.shards), up, partitions), strict=True):
                 shard.belongs_here = up[name] == self._remoting.address
                 shard.belongs_to = None if shard.belongs_here else up[name]
             self._placed.set()
@@ -363,27 +368,36 @@ class Leases:
     # ----------------------------------------------------------------------------------------------------- giving up
 
     async def keep_handing_off(self) -> None:
-        """Run forever, and give up the shards that ``Handoffs.poll`` returns, with one store request per poll."""
+        """Run forever, and give up the shards that ``Handoffs.poll`` returns, with one request to each partition."""
         try:
-            while True:
-                self._placed.clear()
-                drained = self._handoffs.poll(self._loop.time())
-                self._publish_tenures()
-                if drained:
-                    self._is_giving_up = True
-                    await self._give_up(self._lose(drained))
-                    self._is_giving_up = False
-                    self.handed_off += len(drained)
-                    self._handoffs.given_up(self._loop.time(), drained)
-                    for shard in drained:
-                        if shard.belongs_to is not None:
-                            self._remoting.send(shard.belongs_to, ShardGivenUp(shard.number))
-                else:
-                    is_busy = self._handoffs.moving or self._handoffs.is_delayed
-                    await (asyncio.sleep(_POLL_S) if is_busy else self._placed.wait())
+            async with asyncio.TaskGroup() as releases:
+                while True:
+                    self._placed.clear()
+                    drained = self._handoffs.poll(self._loop.time())
+                    self._publish_tenures()
+                    for shards in by_partition(self._store, drained, lambda shard: shard.number):
+                        self._releases_in_flight += 1
+                        release = self._hand_off(shards, self._lose(shards))
+                        if self.partitions == 1:
+                            await release
+                        else:
+                            # Calls wait for the shards that are draining, so no partition may hold up the next poll.
+                            releases.create_task(release)
+                    if not drained:
+                        is_busy = self._handoffs.moving or self._handoffs.is_delayed
+                        await (asyncio.sleep(_POLL_S) if is_busy else self._placed.wait())
         finally:
             # No later poll would end the delay, and the node's stop would wait for ever.
             self._handoffs.is_delayed = False
+
+    async def _hand_off(self, shards: Sequence[Shard], epochs: dict[int, int]) -> None:
+        await self._give_up(epochs)
+        self._releases_in_flight -= 1
+        self.handed_off += len(shards)
+        self._handoffs.given_up(self._loop.time(), shards)
+        for shard in shards:
+            if shard.belongs_to is not None:
+                self._remoting.send(shard.belongs_to, ShardGivenUp(shard.number))
 
     def _lose(self, shards: Sequence[Shard]) -> dict[int, int]:
         """Mark these shards as not owned and discard their entities. Return their former epochs, by shard number."""

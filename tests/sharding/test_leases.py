@@ -79,6 +79,7 @@ class Process:
         self.owner = "this one"
         self.is_member = True
         self.up: list[Member] = []
+        self.members: list[Member] = []
         self.peers = [SimpleNamespace(address="there")]
         self.looks = 0
         self.lost: list[int] = []
@@ -118,6 +119,7 @@ class Process:
 
     def are_up(self, *addresses: str) -> None:
         self.up = [Member(NodeId(address, "1"), address) for address in addresses]
+        self.members = self.up
         self._changed()
 
     async def join(self, member: str) -> None:
