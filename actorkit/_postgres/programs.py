@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import shutil
+import subprocess
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote, urlencode
@@ -52,9 +53,9 @@ class Program:
 
     async def check_version(self) -> None:
         """Raise ``ConfigurationError`` if the program is older than the server."""
-        process = await asyncio.create_subprocess_exec(self._command[0], "--version", stdout=asyncio.subprocess.PIPE)
-        output, _ = await process.communicate()
-        found = re.search(rb"\) (\d+)", output)
+        # The thread waits for the process even if the caller is cancelled.
+        done = await asyncio.to_thread(subprocess.run, [self._command[0], "--version"], capture_output=True, timeout=60)
+        found = re.search(rb"\) (\d+)", done.stdout)
         if found and int(found[1]) < self._server_major:
             raise ConfigurationError(
                 f"{self._what} has version {int(found[1])}, and is too old for that server. Put the client programs "

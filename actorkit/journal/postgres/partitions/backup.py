@@ -127,7 +127,7 @@ class _Source:
         file = dump_file(directory, self.number)
         options = f"--schema={identifier(self._schema)}", f"--snapshot={self._snapshot}", f"--file={file}"
         async with free:
-            await asyncio.to_thread(file.touch, mode=0o600)
+            file.touch(mode=0o600)
             await self._program.run(*options, "--lock-wait-timeout=60s", limit_s=DUMP_MAX_S)
         self.holding.terminate()
         return Dump(self.url, self.meta.get(COUNTER, 0), await asyncio.to_thread(digest_of, file))
