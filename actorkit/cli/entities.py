@@ -216,6 +216,8 @@ def _for_people(
     ]
     if transaction is not None:
         lines += [f"    with {_participant(each)}" for each in transaction.entities if each.entity != entity]
+        if transaction.may_have_more:
+            lines.append("    and perhaps with others, whose list is removed or cannot be read")
     if entry.context:
         lines.append(f"    context {_named(entry.context)}")
     if changed is not None:

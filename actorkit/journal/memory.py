@@ -374,7 +374,8 @@ class MemoryJournal:
         for name in names:
             events, outcomes = self._streams[name].events, self._streams[name].outcomes
             is_deleted = bool(events) and events[-1].type == DELETED_TYPE
-            found.append(ScannedStream(name, is_deleted, bool(outcomes) and (is_deleted or not events)))
+            has_leftovers = bool(outcomes) and (is_deleted or not events)
+            found.append(ScannedStream(name, is_deleted, has_leftovers, len(outcomes) > 1))
         return found
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:

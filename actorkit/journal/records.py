@@ -385,13 +385,15 @@ DELETED_TYPE: Final = "actorkit.Deleted"
 
 
 class ScannedStream(NamedTuple):
-    """A stream's name, and two flags that say whether the stream is deleted and whether it needs cleanup."""
+    """A stream's name, and flags that say whether the stream is deleted and whether it needs cleanup."""
 
     stream: str
     is_deleted: bool = False
     """True if the stream's newest event is a deletion."""
     has_leftovers: bool = False
     """True if the stream is deleted or has no events, but the database still has the outcome of a command on it."""
+    has_outcomes: bool = False
+    """True if the database has at least two records of the stream that hold no event."""
 
 
 # ----------------------------------------------------------------------------------------------------- outbox and inbox

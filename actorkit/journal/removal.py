@@ -5,7 +5,7 @@ state. The API and the database call it an *origin*. Recovery begins at the newe
 it may be removed. A stream that ends with a deletion may be removed whole, and its name then starts again at sequence
 1.
 
-If a stream is deleted or has no events, its expired outcomes may be removed without a stream start.
+Expired outcomes without events may be removed without a stream start.
 
 Positions are never reused. Every removed position is listed as part of a **gap**, in the transaction that removes it. A
 position that has no record and lies in no gap means corruption. Gaps only grow, so a reader that finds records missing

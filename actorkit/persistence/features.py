@@ -8,6 +8,7 @@ from typing import Final
 import structlog
 
 from actorkit.errors import ConfigurationError
+from actorkit.journal.engine.features import SUPPORTED, check_members
 from actorkit.journal.partitioned.groups import home_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Feature, Store
@@ -62,11 +63,14 @@ class JournalFeatures:
     async def turn_on(self, feature: Feature) -> str:
         """Turn a feature on. Return "" on success, or else the journal's reason. Raises ``JournalError``."""
         try:
-            if feature != "transactions" and parts_of(self._store).removals is None:
+            if feature not in ("transactions", "compact_transactions") and parts_of(self._store).removals is None:
                 raise ConfigurationError(
                     f"The journal store {type(self._store).__name__} does not support {feature}. Use one of the "
                     "built-in stores, or implement actorkit.journal.removal.RemovalStore."
                 )
+            if feature in SUPPORTED and feature not in await self._store.features():
+                # These are optional, so no call should wait while the store watches an old member's heartbeats.
+                await check_members(self._store, feature)
             await self._store.use_feature(feature)
         except ConfigurationError as error:
             if feature not in self._rejected_until_s:

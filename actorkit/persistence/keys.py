@@ -29,7 +29,7 @@ entity already has ``keys_max`` keys.
 """
 
 _FINGERPRINT_BYTES: Final = len(fingerprint(""))
-_RESENT_WINDOW_MIN_US: Final = 60_000_000
+RESENT_WINDOW_MIN_US: Final = 60_000_000
 """Longer than any hold of a transaction. If a resent hop missed its key, its entity would store its part twice."""
 _SINGLE_READS_MAX: Final = 8
 """The most keys that one entity reads individually at the same time, after a batched read left them unresolved."""
@@ -156,7 +156,7 @@ class Keys:
             return 0
         if call.attempt == 1:
             return window_start_us
-        return min(window_start_us, self._services.clock.wall_us() - _RESENT_WINDOW_MIN_US)
+        return min(window_start_us, self._services.clock.wall_us() - RESENT_WINDOW_MIN_US)
 
     def keys_found(self, asked: Sequence[AskedKey], found: Sequence[bytes | None] | JournalError) -> None:
         entity = self._entity

@@ -77,3 +77,8 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
 
     keys_of_all_max_bytes: int = 128 << 20
     """The maximum memory that all entities use for `keys_in_memory`. Beyond it, keys are looked up in the journal."""
+
+    compact_transactions: bool = False
+    """Whether a journal that has transactions of release 0.3.0 stores new ones compactly, with each reply only at its
+    own entity. This ends rollback to 0.3.0, once no such node is a member. Other journals do so anyway.
+    """

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Final, NamedTuple
 
 from actorkit.errors import JournalCorrupt, JournalUnavailable
@@ -25,7 +25,7 @@ from actorkit.projection.cursors import Cursor
 from actorkit.projection.reading import heads_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import promised
-from actorkit.transactions.records import Share, record_in
+from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
 from actorkit.transactions.shares import events_of, promise_of, transaction_id
 
 _QUEUED_BATCHES: Final = 8
@@ -173,15 +173,41 @@ class TransactionMerger:
                     "it. If this error persists, run `actorkit journal verify`."
                 )
             self._enqueue(await self._read())
-        shares = _shares_in(last, id)
-        if not first.sequence and first.stream != shares[-1].stream:
+        described = _described_in(last, id)
+        if not first.sequence and first.stream != described.shares[-1].stream:
             # This record has not committed the transaction, and has nothing to apply.
             return {}
+        events = await self._collect(first, described.shares, is_new=is_new)
+        while events and described.layout is Layout.EXCERPT:
+            records = chain(queued, *events.values())
+            known = [_described_in(each, id) for each in records if each.outcome is not None]
+            if listing := next((each for each in known if each.layout is Layout.LISTING), None):
+                return await self._collect(first, listing.shares, is_new=is_new)
+            # Retention has removed both listings. The other shares name their neighbours, and lie nearby in the merge.
+            if self._may_read_ahead():
+                self._enqueue(await self._read())
+                continue
+            more = [share for each in known for share in each.shares if share.events and share.stream not in events]
+            if not more:
+                break
+            further = await self._collect(first, [*dict.fromkeys(more)], is_new=is_new)
+            if further is None:
+                return None
+            events |= further
+        return events
+
+    def _may_read_ahead(self) -> bool:
+        return self._has_more and len(self._queue) < _QUEUED_BATCHES * self._records_max
+
+    async def _collect(
+        self, first: Recorded, shares: Sequence[Share], *, is_new: bool
+    ) -> dict[str, list[Recorded]] | None:
+        """As ``_pull``, for some shares of the transaction."""
+        id = transaction_id(first)
+        queued = self._queued[id]
         wanted = [share for share in shares if share.events]
         missing = wanted
-        while missing := _missing(missing, queued):
-            if not self._has_more or len(self._queue) >= _QUEUED_BATCHES * self._records_max:
-                break
+        while (missing := _missing(missing, queued)) and self._may_read_ahead():
             self._enqueue(await self._read())
         if missing and is_new and not self._has_more:
             return None
@@ -248,14 +274,14 @@ def _missing(shares: Sequence[Share], records: Sequence[Recorded]) -> list[Share
     return [share for share in shares if share.stream not in present]
 
 
-def _shares_in(record: Recorded, id: str) -> tuple[Share, ...]:
+def _described_in(record: Recorded, id: str) -> TransactionRecord:
     try:
         transaction = record_in(record.outcome)
     except UNDECODABLE:
         transaction = None
     if transaction is None or all(share.stream != record.stream for share in transaction.shares):
         raise _damaged(f"description of transaction {id} in {record.stream}")
-    return transaction.shares
+    return transaction
 
 
 def _id_in(promise: bytes, stream: str) -> str:

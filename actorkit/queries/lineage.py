@@ -336,6 +336,8 @@ class _Reader:
         transaction = await read_transaction(self._store, record)
         if transaction is None and (id := transaction_id(record)):
             self._notes.append(f"The list of the entities of {id} cannot be read. Run `actorkit journal verify`.")
+        elif transaction is not None and transaction.summary.may_have_more:
+            self._notes.append(f"{transaction.summary.id} may have more entities. Their list is removed or unreadable.")
         return transaction
 
     async def _take_transaction(

@@ -27,13 +27,16 @@ from actorkit.journal.partitioned.groups import Outages
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.services import EntityServices
+from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.values import EXACT
 from actorkit.transactions.admission import Admission, Bottleneck
 from actorkit.transactions.api import Item, digest_of, size_of
 from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict
 from actorkit.transactions.order import KnownLevels
 from actorkit.transactions.participant import AWAITED_HOLDERS, FIRST, READ
-from actorkit.transactions.records import ID_PREFIX, TransactionRecord
+from actorkit.transactions.preparation import is_prepared, prepare
+from actorkit.transactions.records import ID_PREFIX, TransactionRecord, joined
+from actorkit.transactions.shares import record_at
 
 _REORDERINGS_MAX: Final = 8
 """A busy entity may send back this many attempts of a transaction. It must take the later ones in their order."""
@@ -47,6 +50,10 @@ _POSTPONED_MIN_S: Final = 0.02
 _POSTPONED_MAX_S: Final = 1.0
 _HOLD_MAX_S: Final = 16.0
 _UNANSWERED_MAX: Final = 16_384
+
+
+class RepliesRemoved(OutcomeUnknown):
+    """A repeated transaction cannot be answered, because retention has removed one of its entities."""
 
 
 class Coordinator:
@@ -81,7 +88,7 @@ class Coordinator:
     def start(self, call: Call[Any]) -> None:
         """Run a transaction whose call has begun. Raises ``ConfigurationError`` if the store cannot keep promises."""
         services = self.services
-        is_ready = not call.handler.kind.writes or services.features.is_on("transactions")
+        is_ready = not call.handler.kind.writes or is_prepared(services)
         if not is_ready and parts_of(services.store).promises is None:
             call.withdraw()
             raise ConfigurationError(
@@ -140,10 +147,9 @@ class _Transaction:
 
     async def prepare_journal(self) -> None:
         """Mark the journal as one with transactions, which locks out earlier releases. Then begin the transaction."""
-        features = self._coordinator.services.features
         try:
             async with self._coordinator.preparing:
-                why_not = "" if self._call.has_ended else await features.require("transactions")
+                why_not = "" if self._call.has_ended else await prepare(self._coordinator.services)
         except JournalError as error:
             why_not = f"the journal cannot be prepared for transactions: {error}"
         if why_not:
@@ -217,7 +223,9 @@ class _Transaction:
             verdict = answer.result()
             if verdict.levels:
                 self._coordinator.levels.learn(verdict.levels)
-            if verdict.record is not None:
+            if verdict.record is not None and verdict.is_partial:
+                self._coordinator.services.begin_task(self._gather(verdict.record.id), "actorkit.transaction")
+            elif verdict.record is not None:
                 self._await_appends(verdict.record)
             else:
                 self._aborted(verdict, had_s)
@@ -250,6 +258,31 @@ class _Transaction:
         call.bucket = coordinator.deadlines.within(remaining_s)
         call.bucket[call] = None
         coordinator.services.loop.call_later(pause_s, self._apply)
+
+    async def _gather(self, id: str) -> None:
+        """Answer a repeated transaction, from the records in which each of its entities has stored its own replies."""
+        call, store = self._call, self._coordinator.services.store
+        stored: dict[str, TransactionRecord] = {}
+        try:
+            async with asyncio.timeout(self._remaining_s()):
+                for stream in self._requests:
+                    if (found := await record_at(store, id, stream, call.key or id)) is not None:
+                        stored[stream] = found
+        except TimeoutError:
+            why = "its replies were not read before the deadline. Retry"
+        except JournalError as error:
+            why = f"its replies cannot be read: {error}"
+        except UNDECODABLE as error:
+            why = f"a stored reply is damaged ({error}). Run `actorkit journal verify`"
+        else:
+            if (record := joined(stored)) is not None:
+                self._await_appends(record)
+                return
+            missing = ", ".join([stream for stream in self._requests if stream not in stored][:5])
+            why = f"the transaction has ended as {id}, but the journal no longer has the replies of {missing}"
+            self._fail(RepliesRemoved(call.pid.id, why))
+            return
+        self._fail(OutcomeUnknown(call.pid.id, f"the transaction has ended as {id}, but {why}"))
 
     def _await_appends(self, record: TransactionRecord) -> None:
         """Reply once all events are in their streams, so that the caller finds them in histories and views.
@@ -299,7 +332,8 @@ class _Transaction:
     def _first_difference(self, record: TransactionRecord) -> int | None:
         """Return the index of the first call whose arguments differ from those of an earlier transaction, if any."""
         for index, (item, stored) in enumerate(zip(self._items, record.calls, strict=True)):
-            if not item.handler.signature.is_digest_of(stored.digest, item.args, item.pid.type):
+            # The digest is missing if retention has removed the entity, after its key had expired.
+            if stored.digest and not item.handler.signature.is_digest_of(stored.digest, item.args, item.pid.type):
                 return index
         return None
 

@@ -5,6 +5,7 @@ An entity's events may be in its log, still in its promise, or removed by retent
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
@@ -14,8 +15,8 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.persistence.history import HistoryEntry
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import promised
-from actorkit.transactions.records import Share, TransactionRecord, is_transaction_id, record_in
-from actorkit.transactions.shares import promise_of, transaction_id
+from actorkit.transactions.records import Layout, Share, TransactionRecord, is_transaction_id, record_in
+from actorkit.transactions.shares import promise_of, record_at, transaction_id
 
 Status = Literal["stored", "unchanged", "promised", "removed", "unreadable"]
 
@@ -45,12 +46,14 @@ class Participant(msgspec.Struct, frozen=True):
         return "" if first is None else str(first) if first == last else f"{first} to {last}"
 
 
-class TransactionSummary(msgspec.Struct, frozen=True):
+class TransactionSummary(msgspec.Struct, frozen=True, omit_defaults=True):
     """A transaction, as the history of one of its entities shows it."""
 
     id: str
     entities: list[Participant]
     """In the order of their first calls. Empty if the transaction's description cannot be read."""
+    may_have_more: bool = False
+    """True if the entities that stored the list of all entities are removed or unreadable."""
 
     @property
     def event_id(self) -> str:
@@ -108,14 +111,28 @@ async def read_transaction(store: Store, record: Recorded) -> StoredTransaction 
         return None
     if described is None:
         return None
+    described = await _listing_of(store, described, record)
     participants: list[Participant] = []
     events: dict[str, list[Recorded]] = {}
-    for index in dict.fromkeys(call.share for call in described.calls):
+    for index in dict.fromkeys([*(call.share for call in described.calls), *range(len(described.shares))]):
         share, calls = described.shares[index], [call.handler for call in described.calls if call.share == index]
         status, events[share.stream] = await _find(store, id, share, record)
         versions = (share.after + 1, share.after + share.events) if share.events else (None, None)
         participants.append(Participant(share.stream, calls, status, *versions))
-    return StoredTransaction(TransactionSummary(id, participants), described, events)
+    summary = TransactionSummary(id, participants, may_have_more=described.layout is Layout.EXCERPT)
+    return StoredTransaction(summary, described, events)
+
+
+async def _listing_of(store: Store, described: TransactionRecord, known: Recorded) -> TransactionRecord:
+    """Return a record that lists all entities of the transaction, or ``described`` if none can be read."""
+    for share in described.shares if described.layout is Layout.EXCERPT else ():
+        if share.stream != known.stream:
+            version = share.after + share.events if share.events else 0
+            with suppress(JournalUnavailable, *UNDECODABLE):
+                found = await record_at(store, described.id, share.stream, known.key or "", version)
+                if found is not None and found.layout is Layout.LISTING:
+                    return found
+    return described
 
 
 async def promised_records(store: Store, entity: str) -> list[Recorded]:

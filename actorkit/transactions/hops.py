@@ -19,7 +19,7 @@ from actorkit.persistence.failures import Failure, failure_of
 from actorkit.persistence.records import CommandOutcome
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.signatures import Signature
-from actorkit.transactions.records import CallRecord, Share, TransactionRecord, decode_record
+from actorkit.transactions.records import CallRecord, Layout, Share, TransactionRecord, decode_record
 
 HOLD_S: Final = 2.0
 """How long a held entity waits for its verdict at first. The caller's deadline shortens it by half at most, because
@@ -96,6 +96,11 @@ class Verdict(msgspec.Struct, frozen=True):
     """The load level of each visited entity whose ``Stop`` had another."""
     is_recalled: bool = False
     """True if ``record`` comes from an entity's stored keys, so that it may be that of another attempt."""
+
+    @property
+    def is_partial(self) -> bool:
+        """True if ``record`` has only the replies of the entity that recalled it."""
+        return self.is_recalled and self.record is not None and self.record.layout is not Layout.FULL
 
 
 def stored_verdict(outcome: CommandOutcome) -> Verdict:

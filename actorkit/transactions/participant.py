@@ -45,8 +45,9 @@ from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.records import decode_outcome
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import HOLD_S, HOP_SIGNATURE, Hop, Verdict, stored_verdict
+from actorkit.transactions.preparation import COMPACT, is_prepared, prepare
 from actorkit.transactions.promises import committed, completed
-from actorkit.transactions.records import Share, TransactionRecord, encode_record
+from actorkit.transactions.records import Layout, Share, TransactionRecord, encode_record, record_for
 from actorkit.transactions.work import Work
 
 if TYPE_CHECKING:
@@ -71,7 +72,7 @@ _HOLD_MIN_S: Final = HOLD_S / 2
 _TAKEN_BACK_AT: Final = 0.9
 """If the caller's time is too short for a hold, a hop that still waits is taken back after this share of it."""
 _RECORD_MAX_BYTES: Final = 256_000
-"""The limit on the replies of a transaction that writes. Each of its entities stores all of them."""
+"""The limit on the replies of a transaction that writes. Its verdict has all of them, and so has a full record."""
 
 
 class Participant:
@@ -138,7 +139,7 @@ class Participant:
             self._abort(_again(entity.stream, "its shard is moving to another node"))
         elif may_store and self._holds.router is not None and (why := self._holds.why_stalled(hop)):
             self._abort(_again(entity.stream, why))
-        elif may_store and not entity.services.features.is_on("transactions"):
+        elif may_store and not is_prepared(entity.services):
             self._turn_on("transactions")
         elif may_store and not is_last and entity.gate.answers is not None:
             entity.hold(call)
@@ -167,11 +168,11 @@ class Participant:
 
     def _turn_on(self, feature: Feature) -> None:
         """Turn a feature of the journal on, and then have the transaction run again."""
-        entity, features = self._entity, self._entity.services.features
+        entity, services = self._entity, self._entity.services
 
         async def turn_on() -> None:
             try:
-                why_not = await features.require(feature)
+                why_not = await (prepare(services) if feature == "transactions" else services.features.require(feature))
             except JournalError as error:
                 verdict = _again(entity.stream, f"the journal cannot be prepared for {feature}: {error}")
             else:
@@ -250,7 +251,8 @@ class Participant:
             rejection = decode_outcome(hop.rejection).rejection() if hop.rejection else None
             self._abort(Verdict(error=rejection or HandlerFailed(entity.stream, "a call failed"), index=hop.rejected))
             return
-        record = _record_of(self._call.command_id, hop)
+        layout = Layout.LISTING if services.features.is_on(COMPACT) else Layout.FULL
+        record = _record_of(self._call.command_id, hop, layout)
         verdict = Verdict(record, encode_record(record), levels=self._levels)
         if draft is None:
             self._abort(verdict)
@@ -262,8 +264,8 @@ class Participant:
             self._abort(Verdict(error=HandlerFailed(entity.stream, f"{why}. Return less, and query the rest")))
             return
         stamp = services.stamps.next(draft.time_us)
-        append = completed(draft, record, verdict.encoded, stamp=stamp, fulfils=False)
-        self._store(replace(append, promises=committed(hop.promises, verdict.encoded, stamp)), verdict)
+        append = completed(draft, record_for(record, len(self._hop.shares)), stamp=stamp, fulfils=False)
+        self._store(replace(append, promises=committed(hop.promises, record, stamp)), verdict)
 
     # ---------------------------------------------------------------------------------------------------- the way back
 
@@ -301,6 +303,10 @@ class Participant:
 
     def _conclude(self, verdict: Verdict) -> None:
         entity, draft, record = self._entity, self._promised, verdict.record
+        if record is not None and verdict.is_partial and record.id == self._call.command_id:
+            # The record cannot complete the draft. If this attempt is the committed one, its promise can.
+            self._resolve_doubt(verdict, self._hop.stops[1].stream, "the verdict was recalled from a stored key")
+            return
         if draft is None or record is None or not self._commits(record, draft):
             if draft is not None and draft.shard in verdict.outdated:
                 # No append of its own may ever tell this node that the shard has another epoch.
@@ -316,7 +322,7 @@ class Participant:
             self._call.reply(verdict)
         # The append keeps the promise's epoch: under a later one, it has been stored already.
         stamp = entity.services.stamps.next(draft.time_us)
-        self._store(completed(draft, record, verdict.encoded, stamp=stamp, fulfils=True), verdict)
+        self._store(completed(draft, record_for(record, len(self._hop.shares)), stamp=stamp, fulfils=True), verdict)
 
     def _commits(self, record: TransactionRecord, draft: Append) -> bool:
         """Return whether a record has committed this draft.
@@ -382,11 +388,11 @@ def _outdated(stream: str, shards: Sequence[int]) -> Verdict:
     return replace(_again(stream, "another entity of the transaction has moved meanwhile"), outdated=tuple(shards))
 
 
-def _record_of(id: str, hop: Hop) -> TransactionRecord:
+def _record_of(id: str, hop: Hop, layout: Layout) -> TransactionRecord:
     shares, calls = hop.shares, [call for _, call in sorted(hop.calls)]
     if hop.rejected is not None:
         shares, calls = tuple(replace(each, events=0) for each in shares), [replace(each, reply=b"") for each in calls]
-    return TransactionRecord(id, shares, tuple(calls), hop.rejected, hop.rejection)
+    return TransactionRecord(id, shares, tuple(calls), hop.rejected, hop.rejection, layout)
 
 
 def _take_part(entity: Entity, call: Call[Verdict]) -> bool:

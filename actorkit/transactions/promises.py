@@ -25,7 +25,7 @@ from actorkit.persistence.ownership import ShardOwnership
 from actorkit.persistence.records import decode_metadata, encode_metadata, with_transaction
 from actorkit.persistence.services import EntityServices
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.transactions.records import TransactionRecord, decode_record
+from actorkit.transactions.records import TransactionRecord, decode_record, encode_record, record_for
 
 _log = structlog.get_logger("actorkit.transactions")
 
@@ -53,27 +53,31 @@ def encode_draft(draft: Append) -> bytes:
     return _encode(draft)
 
 
-def committed(promises: Sequence[Promise], record: bytes, stamp: int) -> tuple[Promise, ...]:
-    """Add a transaction's result to the promises of a hop, whose bodies are encoded drafts."""
-    return tuple([replace(each, body=_encode(_Body(msgspec.Raw(each.body), record, stamp))) for each in promises])
+def committed(promises: Sequence[Promise], record: TransactionRecord, stamp: int) -> tuple[Promise, ...]:
+    """Add a transaction's result to the promises of a hop. They are in the order of the shares, and hold drafts."""
+    result: list[Promise] = []
+    for index, promise in enumerate(promises):
+        body = _Body(msgspec.Raw(promise.body), encode_record(record_for(record, index)), stamp)
+        result.append(replace(promise, body=_encode(body)))
+    return tuple(result)
 
 
 def promised(body: bytes) -> tuple[Append, TransactionRecord]:
     """Decode a stored promise into its append and its transaction. Raises one of ``UNDECODABLE`` if it is damaged."""
     stored = _decode_body(body)
     record = decode_record(stored.record)
-    return completed(_decode_draft(stored.draft), record, stored.record, stamp=stored.stamp, fulfils=True), record
+    return completed(_decode_draft(stored.draft), record, stamp=stored.stamp, fulfils=True), record
 
 
-def completed(draft: Append, record: TransactionRecord, encoded: bytes, *, stamp: int, fulfils: bool) -> Append:
-    """Return an entity's append as it is stored, given the transaction's ``record`` and its ``encoded`` form."""
+def completed(draft: Append, record: TransactionRecord, *, stamp: int, fulfils: bool) -> Append:
+    """Return an entity's append as it is stored, given the entity's ``record`` of the transaction."""
     if record.rejected is not None:
         draft = replace(draft, events=(), sends=(), reminders=(), lanes=(), forms=(), origin=None)
     assert draft.outcome is not None
     return replace(
         draft,
         metadata=encode_metadata(replace(decode_metadata(draft.metadata), stamp=stamp)),
-        outcome=with_transaction(draft.outcome, encoded, record.rejection),
+        outcome=with_transaction(draft.outcome, encode_record(record), record.rejection),
         fulfils=fulfils,
     )
 
@@ -146,7 +150,7 @@ class PromiseKeeper:
             stored = _decode_body(promise.body)
             draft, record = replace(_decode_draft(stored.draft), epoch=epoch), decode_record(stored.record)
             services.stamps.observe(stored.stamp)
-            append = completed(draft, record, stored.record, stamp=services.stamps.next(draft.time_us), fulfils=True)
+            append = completed(draft, record, stamp=services.stamps.next(draft.time_us), fulfils=True)
             services.writers[promise.shard].submit(append, landed)
         except UNDECODABLE as error:
             landed(JournalCorrupt(f"it cannot be decoded: {error}"))

@@ -1,21 +1,43 @@
 """The stored description of a transaction. This module does no I/O.
 
 Each entity of a transaction stores one append, in its own stream. All of these have the transaction's id as their
-command id, and the same idempotency key: the caller's, or else that id. The outcome of each append contains the same
+command id, and the same idempotency key: the caller's, or else that id. The outcome of each append contains a
 ``TransactionRecord``. An append without events is a record of its own, with the sequence 0.
+
+An entity stores only its own replies, and a bounded number of shares. The list of all entities is stored by the first
+and the last entity that has events, so it stays while retention has removed only one of them. See ``Layout``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from enum import IntEnum
 from typing import Final
 
 import msgspec
+from msgspec.structs import astuple, replace
 
 from actorkit.errors import Rejected
 from actorkit.persistence.records import decode_outcome
 
 ID_PREFIX: Final = "tx:"
+_NONE: Final = b"\xc0"
+
+
+class Layout(IntEnum):
+    """How much of its transaction a stored record describes."""
+
+    FULL = 0
+    """All of it, with all replies. Each entity stores this unless the journal uses ``compact_transactions``."""
+    LISTING = 1
+    """All shares and calls. Other entities' digests are empty, and so are their replies except ``None``.
+
+    The record of a new verdict has this layout too, but lacks nothing.
+    """
+    EXCERPT = 2
+    """The entity's own calls and the code of a rejection. The shares, in order, are its own, the next, the nearest
+    with events on each side, those that have the listing, and the last.
+    """
 
 
 class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -51,14 +73,72 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The index of the call that was rejected, or ``None`` if the transaction took effect."""
     rejection: bytes = b""
     """That call's rejection, as ``encode_rejection`` returns it."""
+    layout: Layout = Layout.FULL
 
     def error(self) -> Rejected | None:
         """Return the rejection, or ``None`` if the transaction took effect."""
         return None if self.rejected is None else decode_outcome(self.rejection).rejection()
 
+    def calls_of(self, stream: str) -> list[CallRecord]:
+        return [call for call in self.calls if self.shares[call.share].stream == stream]
 
-encode_record: Final[Callable[[TransactionRecord], bytes]] = msgspec.msgpack.Encoder().encode
+    def common(self) -> object:
+        """Return a value that is equal for the records of all entities of one transaction."""
+        return self if self.layout is Layout.FULL else (self.id, self.rejected, self.shares[-1])
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
 decode_record: Final[Callable[[bytes], TransactionRecord]] = msgspec.msgpack.Decoder(TransactionRecord).decode
+
+
+def encode_record(record: TransactionRecord) -> bytes:
+    """Encode a record. A full one has the bytes that release 0.3.0 wrote."""
+    return _encode(astuple(record)[:-1] if record.layout is Layout.FULL else record)
+
+
+def record_for(record: TransactionRecord, index: int) -> TransactionRecord:
+    """Return the record that the entity of the share ``index`` stores, given the verdict's record."""
+    if record.layout is Layout.FULL:
+        return record
+    shares, last = record.shares, len(record.shares) - 1
+    writers = [at for at, share in enumerate(shares) if share.events]
+    if record.rejected is not None:
+        listers = [record.calls[record.rejected].share]
+    elif writers:
+        listers = [writers[0], writers[-1]]
+    else:
+        listers = [last]
+    if index in listers:
+        calls = [each if each.share == index else _without_data(each) for each in record.calls]
+        return replace(record, calls=tuple(calls))
+    before, after = [at for at in writers if at < index], [at for at in writers if at > index]
+    kept = sorted({index, (index + 1) % len(shares), *before[-1:], *after[:1], *listers, last})
+    calls = [replace(each, share=kept.index(index)) for each in record.calls if each.share == index]
+    rejection = record.rejection and _encode((b"", None, decode_outcome(record.rejection).code, (), {}))
+    kept_shares = tuple([shares[at] for at in kept])
+    return TransactionRecord(record.id, kept_shares, tuple(calls), record.rejected, rejection, Layout.EXCERPT)
+
+
+def _without_data(call: CallRecord) -> CallRecord:
+    return CallRecord(call.share, call.handler, _NONE if call.reply == _NONE else b"", b"")
+
+
+def joined(stored: Mapping[str, TransactionRecord]) -> TransactionRecord | None:
+    """Undo ``record_for``, given the records by stream. Return ``None`` if the result cannot be known."""
+    listing = next((each for each in stored.values() if each.layout is not Layout.EXCERPT), None)
+    if listing is None or listing.layout is Layout.FULL:
+        return listing
+    own = {stream: each.calls_of(stream) for stream, each in stored.items()}
+    calls: list[CallRecord] = []
+    for call in listing.calls:
+        left = own.get(listing.shares[call.share].stream)
+        if left:
+            calls.append(replace(left.pop(0), share=call.share))
+        elif call.reply or listing.rejected is not None:
+            calls.append(call)
+        else:
+            return None
+    return replace(listing, calls=tuple(calls))
 
 
 def is_transaction_id(command_id: str) -> bool:

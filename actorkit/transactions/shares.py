@@ -15,7 +15,8 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import Promise
 from actorkit.persistence.records import decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.transactions.records import ID_PREFIX, Share, is_transaction_id
+from actorkit.transactions.promises import promised
+from actorkit.transactions.records import ID_PREFIX, Share, TransactionRecord, is_transaction_id, record_in
 
 _MARK: Final = ID_PREFIX.encode()
 _PROMISES_AT_ONCE: Final = 32
@@ -54,3 +55,24 @@ async def events_of(store: Store, id: str, share: Share) -> list[Recorded]:
     """Return the events of the transaction ``id`` that the share's stream has, in the database or in the archive."""
     found = await store.read_stream(share.stream, after=share.after, limit=share.events)
     return [record for record in found if transaction_id(record) == id]
+
+
+async def record_at(store: Store, id: str, stream: str, key: str, version: int = 0) -> TransactionRecord | None:
+    """Return one entity's record of the transaction ``id``, or ``None`` if it was removed.
+
+    It is found by the ``version`` of its last event, or else by its ``key``. Raises one of ``UNDECODABLE`` for damage.
+    """
+
+    async def in_stream() -> TransactionRecord | None:
+        if version:
+            found = next(iter(await store.read_stream(stream, after=version - 1, limit=1)), None)
+        else:
+            found = await store.find_key(stream, key, since_us=0)
+        return record_in(found.outcome) if found is not None and transaction_id(found) == id else None
+
+    if (record := await in_stream()) is not None:
+        return record
+    promise = await promise_of(store, stream)
+    if promise is not None and (record := promised(promise.body)[1]).id == id:
+        return record
+    return await in_stream()

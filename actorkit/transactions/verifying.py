@@ -23,7 +23,7 @@ from actorkit.journal.tools.survey import FAULTS_MAX, Survey, retried, survey
 from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import promised
-from actorkit.transactions.records import Share, TransactionRecord, record_in
+from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
 from actorkit.transactions.shares import events_of, promise_of, promises_in, transaction_id
 
 _SUMS: Final = 1 << 20
@@ -102,8 +102,8 @@ class _Check:
                 continue
             self._ranges[record.shard] = self._ranges.get(record.shard, (record.position,))[0], record.position
             # The shares form a ring. Each adds its own term and that of the next, so only a whole ring adds nothing.
-            shares, index, whole = transaction.shares, _index(transaction, record.stream), hash(transaction)
-            term = hash((whole, index)) ^ hash((whole, (index + 1) % len(shares)))
+            shares, index, whole = transaction.shares, _index(transaction, record.stream), hash(transaction.common())
+            term = hash((whole, shares[index])) ^ hash((whole, shares[(index + 1) % len(shares)]))
             cut = hash((whole, record.stream)) if self._length != max(shares[index].events, 1) else 0
             self._sums[hash(id) % _SUMS] ^= term ^ cut
             self._event_sums[hash(id) % _SUMS] ^= _event_term(shares, index, whole) ^ cut
@@ -134,13 +134,17 @@ class _Check:
                 yield page
 
     async def _follow_ring(self, known: _Known, stream: str) -> None:
-        """Check the shares that follow this stream's, up to the first whose own record continues the check."""
+        """Check the shares that follow this stream's, up to the first whose own record continues the check.
+
+        An excerpt does not know the share behind a removed one, so a listing checks all shares.
+        """
+        is_listing = known.transaction.layout is Layout.LISTING
         shares, index = known.transaction.shares, _index(known.transaction, stream)
         for share in (*shares[index + 1 :], *shares[: index + 1]):
             problem, last = await retried(partial(self._look_up, known, share))
             if problem:
                 self._fault(f"transaction {known.transaction.id} is half stored: {problem}")
-            if last is not None and last.position <= self._ranges.get(last.shard, (0, 0))[1]:
+            if not is_listing and last is not None and last.position <= self._ranges.get(last.shard, (0, 0))[1]:
                 return
 
     async def _look_up(self, known: _Known, share: Share) -> tuple[str, Recorded | None]:
@@ -163,7 +167,7 @@ class _Check:
             first, last = share.after + 1, share.after + share.events
             which = f"event {first}" if first == last else f"some of the events {first} to {last}"
             return f"{stream} lacks {which} of it, and has no promise", None
-        if records and _described(records[-1], id) != known.transaction:
+        if records and not _agrees(records[-1], known.transaction, share):
             return f"the record of {stream} describes it differently, or not at all", None
         return "", records[-1] if records else None
 
@@ -231,7 +235,7 @@ def _event_term(shares: Sequence[Share], index: int, whole: int) -> int:
     later = (at % len(shares) for at in range(index + 1, index + 1 + len(shares)))
     if (following := next((at for at in later if shares[at].events), None)) is None:
         return 0
-    return hash((whole, index)) ^ hash((whole, following))
+    return hash((whole, shares[index])) ^ hash((whole, shares[following]))
 
 
 def _removed(known: _Known, share: Share, start: _Start | None) -> int:
@@ -252,6 +256,12 @@ def _described(record: Recorded, id: str) -> TransactionRecord | None:
         return None
     share = transaction.shares[index]
     return transaction if record.sequence == (share.after + share.events if share.events else 0) else None
+
+
+def _agrees(record: Recorded, known: TransactionRecord, share: Share) -> bool:
+    """Return whether the last record of a share describes the transaction as another entity does."""
+    own = _described(record, known.id)
+    return own is not None and own.common() == known.common() and share in own.shares
 
 
 def _index(transaction: TransactionRecord, stream: str) -> int:

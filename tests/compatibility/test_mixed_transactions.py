@@ -6,8 +6,9 @@ from functools import partial
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 
-from actorkit import ActorSystem
+from actorkit import ActorSystem, IdempotencyKeyReused
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import old
@@ -80,3 +81,39 @@ async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(
         assert await on_old(audit, middle) == [COINS + 4, 1494]
         assert await on_old(transfer, "t7", middle, last, 4) == [1519, 1490]
         await shows(partial(on_old, viewed), {first: 1491, middle: 1490, last: 1519})
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)
+async def test_only_a_setting_ends_the_rollback_of_a_journal_with_old_transactions(tmp_path, url, monkeypatch):
+    monkeypatch.setattr("actorkit.persistence.features._RETRY_AFTER_S", 0)
+    old_node = partial(old, unpack_release("0.3.0", tmp_path / "0.3.0"), inspect.getsource(shared_tills), url)
+    compact = replace(SETTINGS, persistence=replace(SETTINGS.persistence, compact_transactions=True))
+    async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:
+        await system.get(SharedTill, "a").fill(10)
+
+    async with old_node() as node:
+        assert await call_old(node, transfer, "t1", "a", "b", 1) == [1, 9]
+        node.stdin.close()
+        await node.wait()
+    async with ActorSystem(url, name="new", settings=SETTINGS) as system:
+        assert await transfer(system, "t2", "a", "b", 1) == [2, 8]
+
+    async with old_node() as node, ActorSystem(url, name="new", settings=compact) as system:
+        assert await transfer(system, "t3", "a", "b", 1) == [3, 7]
+        assert await call_old(node, transfer, "t2", "a", "b", 1) == [2, 8]
+        assert await call_old(node, transfer, "t3", "a", "b", 1) == [3, 7]
+        assert "compact_transactions" not in await system.store.features()
+        node.stdin.close()
+        await node.wait()
+        assert await transfer(system, "t4", "a", "b", 1) == [4, 6]
+        assert "compact_transactions" in await system.store.features()
+        for number in range(1, 5):
+            assert await transfer(system, f"t{number}", "a", "b", 1) == [number, 10 - number]
+        tills = system.get(SharedTill, "b"), system.get(SharedTill, "a")
+        with pytest.raises(IdempotencyKeyReused):
+            await system.atomically(tills[0].book("t1", 1), tills[1].book("t1", -2), idempotency_key="t1")
+    async with old_node() as node:
+        assert not node.ready
+        assert b"uses compact_transactions" in node.said

@@ -21,7 +21,15 @@ from actorkit.testing.contract.kit import OWNER, take_shards
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Request, Stop, Verdict
 from actorkit.transactions.participant import HOPS
 from actorkit.transactions.promises import committed, encode_draft, promised
-from actorkit.transactions.records import CallRecord, Share, TransactionRecord, decode_record, encode_record
+from actorkit.transactions.records import (
+    CallRecord,
+    Layout,
+    Share,
+    TransactionRecord,
+    decode_record,
+    encode_record,
+    record_for,
+)
 from tests.support.waiting import until
 
 RECORDED = Path(__file__).parent / "transactions.json"
@@ -115,10 +123,23 @@ def test_the_recorded_messages_and_record_are_read():
     assert repr(verdict) == repr(VERDICT)
 
 
+def test_the_records_of_a_compact_transaction_have_these_bytes():
+    shares = tuple(Share(stream, 1, 2) for stream in "abcde")
+    calls = tuple(CallRecord(index, "h", b"r", b"d") for index in range(5))
+    record = TransactionRecord("tx:1", shares, calls, layout=Layout.LISTING)
+    listed = {stream: [stream, 1, 2] for stream in "abcde"}
+    others = [[index, "h", b"", b""] for index in range(1, 5)]
+    listing = ["tx:1", [*listed.values()], [[0, "h", b"r", b"d"], *others], None, b"", 1]
+    excerpt = ["tx:1", [listed[stream] for stream in "abce"], [[1, "h", b"r", b"d"]], None, b"", 2]
+    assert encode_record(record_for(record, 0)) == msgspec.msgpack.encode(listing)
+    assert encode_record(record_for(record, 1)) == msgspec.msgpack.encode(excerpt)
+
+
 def test_a_promise_has_the_recorded_bytes():
     for promise in (each for commit in commits() for each in commit.promises):
         draft, record, stamp = msgspec.msgpack.decode(promise.body, type=tuple[Append, bytes, int])
-        assert committed([msgspec.structs.replace(promise, body=encode_draft(draft))], record, stamp) == (promise,)
+        sent = msgspec.structs.replace(promise, body=encode_draft(draft))
+        assert committed([sent], decode_record(record), stamp) == (promise,)
         assert promised(promise.body)[0].stream == promise.stream
 
 
@@ -155,7 +176,11 @@ async def _record():
             found.extend(msgspec.msgpack.encode(each) for each in batch if each.promises)
             return await super().append(batch)
 
-    async with ActorSystem(Recording(), shards=SHARDS) as system:
+    journal = Recording()
+    await journal.open(SHARDS)
+    # As in a journal of release 0.3.0, the records are full.
+    await journal.use_feature("transactions")
+    async with ActorSystem(journal, shards=SHARDS) as system:
         await transfer(system)
         with pytest.raises(TooMuch):
             await rejected_transfer(system)

@@ -18,7 +18,7 @@ from actorkit.journal.removal import gaps_of
 from actorkit.persistence.records import Metadata, encode_metadata, encode_outcome
 from actorkit.projection import Cause, Projection, on
 from actorkit.transactions.promises import committed, completed, encode_draft
-from actorkit.transactions.records import Share, TransactionRecord, encode_record
+from actorkit.transactions.records import Layout, Share, TransactionRecord, record_for
 
 
 class Booked(Event, name="ledger.booked"):
@@ -119,7 +119,9 @@ def stream(id):
 class Scribe:
     """Owns all shards of an open store. A held pocket stores its share only when the test says so."""
 
-    def __init__(self, store):
+    def __init__(self, store, layout):
+        self.layout = layout
+        self.width_max = 4
         self.store, self.held = store, {}
         self._versions, self._stamps = {}, count(1_000)
         self.order = []
@@ -158,18 +160,18 @@ class Scribe:
         id = f"tx:{stamp}"
         *drafts, last = [self._draft(pocket, some, id, id, stamp) for pocket, some in amounts.items()]
         shares = tuple(Share(each.stream, each.expected, len(each.events)) for each in (*drafts, last))
-        record = TransactionRecord(id, shares, ())
+        record = TransactionRecord(id, shares, (), layout=self.layout)
         promises = [Promise(each.shard, each.epoch, each.stream, encode_draft(each)) for each in drafts]
-        append = completed(last, record, encode_record(record), stamp=stamp, fulfils=False)
-        await self._store(msgspec.structs.replace(append, promises=committed(promises, encode_record(record), stamp)))
-        self.held |= {each.stream.partition("/")[2]: (each, record) for each in drafts}
+        append = completed(last, record_for(record, len(drafts)), stamp=stamp, fulfils=False)
+        await self._store(msgspec.structs.replace(append, promises=committed(promises, record, stamp)))
+        self.held |= {each.stream.partition("/")[2]: (each, record_for(record, n)) for n, each in enumerate(drafts)}
         return id
 
     async def fulfil(self, *ids):
         """Store the shares of these held pockets, or of all."""
         for id in ids or list(self.held):
             draft, record = self.held.pop(id)
-            await self._store(completed(draft, record, encode_record(record), stamp=next(self._stamps), fulfils=True))
+            await self._store(completed(draft, record, stamp=next(self._stamps), fulfils=True))
 
     async def remove(self, id, *, until=None):
         """Remove a pocket's records like retention: all of them, or the events up to a version."""
@@ -195,13 +197,13 @@ class Scribe:
         elif draw < 0.66 and removes:
             await self.remove(chance.choice(free))
         else:
-            ids = chance.sample(free, chance.randint(1, min(4, len(free))))
+            ids = chance.sample(free, chance.randint(1, min(self.width_max, len(free))))
             await self.commit(**{id: [1] * chance.choice([0, 1, 1, 2, 7]) for id in ids})
 
 
-async def scribe_of(store, shards=4):
+async def scribe_of(store, shards=4, layout=Layout.LISTING):
     await store.open(shards)
-    return await Scribe(store).start()
+    return await Scribe(store, layout).start()
 
 
 def interleave(scribe, chance, **options):

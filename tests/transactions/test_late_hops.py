@@ -19,7 +19,7 @@ from actorkit.testing import ActorSystems
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.testing.forwarding import ForwardingStore
 from actorkit.transactions.holds import Holds
-from actorkit.transactions.records import record_in
+from actorkit.transactions.records import joined, record_for, record_in
 from actorkit.transactions.shares import transaction_id
 from actorkit.transactions.verifying import verify_journal
 from tests.support.waiting import until
@@ -191,13 +191,14 @@ class Bank:
 def committed(steps, kind, calls, records):
     """Check a transaction's outcomes against the journal. Return its description if it has taken effect."""
     own = [each for each in records if each.outcome and transaction_id(each) in dict(calls)]
-    record = record_in(own[0].outcome) if own else None
-    if record is None:
+    if not own:
         assert not any(isinstance(outcome, tuple) for _, outcome in calls)
         assert kind == "keyless" or not any(isinstance(outcome, TooLittle) for _, outcome in calls)
         return None
     assert sorted(each.stream for each in own) == sorted({STREAMS[name] for name, _ in steps}), "not stored once"
-    assert {record_in(each.outcome) for each in own} == {record}
+    stored = {each.stream: record_in(each.outcome) for each in own}
+    record = joined(stored)
+    assert stored == {share.stream: record_for(record, index) for index, share in enumerate(record.shares)}
     assert isinstance(dict(calls)[record.id], OutcomeUnknown | (tuple if record.rejected is None else TooLittle))
     # A rejection that is not remembered binds only the attempts that were sent ahead of it in the same order.
     untrue = (TooLittle if kind in ("twice", "forgotten") else Rejected) if record.rejected is None else tuple

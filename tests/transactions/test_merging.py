@@ -10,6 +10,7 @@ from actorkit.persistence.records import decode_metadata
 from actorkit.projection.causal import CausalReader
 from actorkit.projection.cursors import Cursor
 from actorkit.projection.transactions import TransactionMerger
+from actorkit.transactions.records import Layout
 from actorkit.transactions.shares import transaction_id
 from tests.support.tiers import slow
 from tests.transactions.ledger import WatchedJournal, interleave, scribe_of, stream
@@ -69,11 +70,13 @@ async def stored(store):
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("removes", [False, True], ids=["", "retention"])
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
-async def test_any_history_is_read_like_its_model(seeds, removes):
+@pytest.mark.parametrize("layout", [Layout.FULL, Layout.LISTING], ids=["full", "compact"])
+async def test_any_history_is_read_like_its_model(seeds, removes, layout):
     """Writes, removals, restarts and failing events happen between all reads."""
     for seed in seeds:
         chance = random.Random(seed)
-        scribe = await scribe_of(WatchedJournal(), shards=chance.choice([1, 2, 5]))
+        scribe = await scribe_of(WatchedJournal(), shards=chance.choice([1, 2, 5]), layout=layout)
+        scribe.width_max = 4 if removes else 8
         for _ in range(chance.choice([0, 60])):
             await scribe.anything(chance, removes=removes)
         consumer = Consumer(scribe.store, chance.choice([1, 2, 5, 100]))
@@ -137,6 +140,22 @@ async def test_a_removed_entity_is_looked_up_once():
     assert seen == [
         each for each in scribe.order if each[1] != stream("p1") and (each[1] != stream("p2") or each[2] > 19)
     ]
+
+
+@pytest.mark.parametrize(("removed", "commands_between"), [("a", 50), ("g", 50), ("ag", 50), ("acg", 0), ("aceg", 0)])
+async def test_a_wide_transaction_stays_together_without_the_entities_that_list_it(removed, commands_between):
+    scribe = await scribe_of(WatchedJournal())
+    await scribe.commit(**{id: [1] for id in "abcdefg"})
+    for id in "dfbeca":
+        await scribe.fulfil(id)
+        for _ in range(1 + commands_between):
+            await scribe.book("other", 1)
+    for id in removed:
+        await scribe.remove(id)
+    consumer = Consumer(scribe.store, 2)
+    await consumer.finish()
+    batches = [sorted(each.stream for each in batch if transaction_id(each)) for batch in consumer.batches]
+    assert [batch for batch in batches if batch] == [[stream(id) for id in "abcdefg" if id not in removed]]
 
 
 async def test_each_deleted_entity_costs_one_read():

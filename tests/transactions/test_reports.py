@@ -240,14 +240,13 @@ async def test_a_stopping_system_finishes_its_transactions(actor_system):
 
 async def test_a_first_burst_prepares_the_journal_once(actor_system):
     class SlowToPrepare(FaultyJournal):
-        requests = 0
-
         async def use_feature(self, feature):
-            self.requests += 1
+            requests.append(feature)
             await asyncio.sleep(0.005)
             await self.inner.use_feature(feature)
 
+    requests = []
     journal = SlowToPrepare(MemoryJournal())
     system = await actor_system(Wallet, journal=journal)
     await asyncio.gather(*(atomically(system.get(Wallet, f"w{n}").deposit(1)) for n in range(20)))
-    assert journal.requests == 1
+    assert requests == ["compact_transactions", "transactions"]

@@ -295,7 +295,7 @@ async def test_retention_may_remove_an_entity_while_a_transaction_holds_it(url):
         assert await faults_of(system.store) == []
 
 
-async def test_the_records_of_queries_are_removed_only_from_deleted_or_empty_entities(url, tmp_path):
+async def test_the_records_of_queries_expire_except_for_the_newest_of_a_living_entity(url, tmp_path):
     async def swept():
         await system.retention.sweep()
         return [await system.store.count_keys(f"storage.purse/{id}", since_us=0) for id in ("live", "empty", "closed")]
@@ -307,10 +307,13 @@ async def test_the_records_of_queries_are_removed_only_from_deleted_or_empty_ent
         await closed.move(1)
         for _ in range(3):
             await atomically(live.coins(), empty.coins(), closed.coins(), z.move(1))
-        clock.skip(days=30)
+        clock.skip(hours=25)
         assert await swept() == [3, 3, 3]
+        assert "retention" not in await system.store.features()
+        clock.skip(days=30)
+        assert await swept() == [1, 0, 1]
         await closed.close()
-        assert await swept() == [3, 0, 0]
+        assert await swept() == [1, 0, 0]
         assert await faults_of(system.store) == []
         later = datetime.now(UTC) + timedelta(days=90)
         await archive_journal(system.store, to=tmp_path / "archive", older_than=timedelta(days=30), now=later)

@@ -14,6 +14,7 @@ from actorkit import (
     Schedule,
     atomically,
     command,
+    query,
     workflow,
 )
 from actorkit.built_in import BUILT_IN_TYPES
@@ -22,6 +23,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.queries.run_timeline import read_run
 from actorkit.testing.forwarding import ForwardingStore
 from actorkit.workflow.storage.entity import RunEntity
+from tests.support.waiting import until
 from tests.transactions.bank import NotYet, Wallet
 from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted  # noqa: F401
 from tests.workflow.tills import Booked, Cash, Till, TillBusy, TillShort, cents_of
@@ -379,6 +381,10 @@ class Basket(PersistentActor[Cash, Booked], keep_deleted=timedelta(days=1)):
     def empty(self) -> None:
         self.emit(Booked(-self.state.cents))
 
+    @query
+    def total(self) -> int:
+        return self.state.cents
+
     @command
     def discard(self) -> None:
         self.delete()
@@ -407,4 +413,31 @@ async def test_a_rewind_does_not_repeat_a_transaction_whose_first_entity_was_rem
     plan.update(fails=False)
     await run.rewind("atomically(Basket.empty, Till.put)", force=True)
     await run.result()
+    assert await cents_of(system, "shop") == [200]
+
+
+@workflow(name="tx-total")
+async def check_total(run: Run) -> None:
+    await run.atomically(run.get(Basket, "b").total(), run.get(Basket, "b").empty(), run.get(Till, "shop").put(100))
+    await run.get(Basket, "b").discard()
+    await run.wait(Approval)
+    raise LookupError("a bug")
+
+
+async def test_a_rewind_is_held_if_retention_has_removed_a_reply_of_its_transaction(actor_system):
+    system = await actor_system(Basket)
+    run = system.get(check_total, "c")
+    await run.start()
+    await reaches(run, "waiting")
+    actor_system.clock.jump(timedelta(days=2).total_seconds())
+    await system.retention.sweep()
+    await run.signal(Approval())
+    await reaches(run, "held")
+    await run.rewind("atomically(Basket.total, Basket.empty, Till.put)", force=True)
+
+    async def names_the_entity():
+        status = await run.status()
+        return status.phase == "held" and "Basket/b" in status.why
+
+    await until(names_the_entity)
     assert await cents_of(system, "shop") == [200]

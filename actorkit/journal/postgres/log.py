@@ -80,13 +80,13 @@ IS_DELETED: Final = f"{_ENDS_DELETED} IS TRUE"
 _SCAN_STREAMS: Final = f"""
     SELECT name, {IS_DELETED}, (
         SELECT sequence IS NULL FROM record WHERE record.stream = stream.id ORDER BY sequence DESC LIMIT 1) IS TRUE
-        AND {_ENDS_DELETED} IS NOT FALSE
+        AND {_ENDS_DELETED} IS NOT FALSE, (
+        SELECT sequence IS NULL FROM record WHERE record.stream = stream.id ORDER BY sequence DESC LIMIT 1 OFFSET 1
+        ) IS TRUE
     FROM stream WHERE name >= $1 AND name < $2 AND name > $3 ORDER BY name LIMIT $4"""  # noqa: S608
-"""Lists streams, each with two flags.
+"""Lists streams, each with the flags of ``ScannedStream``.
 
-The first flag is true if the stream is deleted. The second is true if the stream has records without an event, and is
-either deleted or has no events at all. Such records have a null sequence, which comes first in descending order, so one
-index seek finds them.
+Records without an event have a null sequence, which comes first in descending order, so one index seek finds them.
 """
 
 _READ_EVENTS: Final = f"""

@@ -146,7 +146,8 @@ IS_DELETED = f"{_NEWEST_TYPE} IS '{DELETED_TYPE}'"
 
 _SCAN_STREAMS = f"""
     SELECT name, {IS_DELETED}, EXISTS (SELECT 1 FROM record WHERE record.stream = stream.id AND sequence IS NULL)
-        AND coalesce({_NEWEST_TYPE} = '{DELETED_TYPE}', 1)
+        AND coalesce({_NEWEST_TYPE} = '{DELETED_TYPE}', 1),
+        (SELECT 1 FROM record WHERE record.stream = stream.id AND sequence IS NULL LIMIT 1 OFFSET 1)
     FROM stream WHERE name >= ?1 AND name < ?2 AND name <> ?3 ORDER BY name LIMIT ?4"""  # noqa: S608 - our own constant
 
 
@@ -203,7 +204,7 @@ class SqliteLog:
     async def scan_streams(self, type: str, *, after: str, limit: int) -> list[ScannedStream]:
         # "0" is the character after "/", so this is the range of all names that begin with "type/".
         rows = await self._database.read(_SCAN_STREAMS, (max(f"{type}/", after), f"{type}0", after, max(limit, 0)))
-        return [ScannedStream(name, bool(is_deleted), bool(has_leftovers)) for name, is_deleted, has_leftovers in rows]
+        return [ScannedStream(name, *map(bool, flags)) for name, *flags in rows]
 
     async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
         rows = await self._database.read(_SKIM_EVENTS, (stream, first, last))

@@ -7,18 +7,21 @@ the transaction's append in its log, or a promise of that append.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded
+from actorkit.journal.records import Promise
 from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.untyped import restored
 from actorkit.testing.checkers.contents import Contents, command_id_of, outcome_of
 from actorkit.testing.checkers.history import Operation, Outcome, Violation, plain
-from actorkit.transactions.records import ID_PREFIX, TransactionRecord, is_transaction_id, record_in
+from actorkit.transactions.promises import promised as promised_append
+from actorkit.transactions.records import ID_PREFIX, Layout, TransactionRecord, is_transaction_id, joined, record_in
 
 _decode_reply: Final = msgspec.msgpack.Decoder(ext_hook=restored).decode
 
@@ -40,6 +43,8 @@ class Commit(msgspec.Struct, eq=False):
     places: dict[str, Place] = {}
     stamps: dict[str, int] = {}
     """The stamp of its append in each stream. A promised append has none yet."""
+    lacks_replies: bool = False
+    """True for a transaction of which some entity's replies are not in the journal."""
 
 
 def stored_id(operation: Operation) -> str:
@@ -49,9 +54,11 @@ def stored_id(operation: Operation) -> str:
     return ID_PREFIX + operation.command_id if operation.is_transaction else operation.command_id
 
 
-def stored_result(record: Recorded) -> tuple[Outcome, Any]:
-    """Return the record's outcome and value as an ``Operation`` has them. An unreadable outcome is unknown."""
-    transaction, outcome = _transaction_in(record), outcome_of(record)
+def stored_result(commit: Commit) -> tuple[Outcome, Any]:
+    """Return the commit's outcome and value as an ``Operation`` has them. An unreadable outcome is unknown."""
+    transaction, outcome = commit.transaction, outcome_of(commit.record)
+    if commit.lacks_replies:
+        return Outcome.UNKNOWN, None
     if transaction is not None and (error := transaction.error()) is not None:
         details = plain(error.details)
         return Outcome.REJECTED, {"code": error.code, "details": details, "call_index": transaction.rejected}
@@ -81,14 +88,17 @@ class Commits:
         """Each stream's commits, in the order of its log."""
         self.violations: list[Violation] = []
         """The transactions that are not whole."""
-        self._transactions: dict[str, Commit] = {}
+        self.transactions: dict[str, Commit] = {}
+        self._described: dict[str, dict[str, TransactionRecord]] = {}
+        """Each transaction's records, by stream."""
         self._versions: dict[str, int] = {}
         for stream, records in contents.by_stream().items():
             for append in _appends(records):
                 self._add(stream, append)
+        self._join(contents.promises)
         promised = {promise.stream for promise in contents.promises}
         thinned = {gap.shard for gap in contents.gaps}
-        for commit in self._transactions.values():
+        for commit in self.transactions.values():
             assert commit.transaction is not None
             for share in commit.transaction.shares:
                 stream, place = share.stream, Place(share.after, share.events)
@@ -107,23 +117,38 @@ class Commits:
         last, events = append[-1], sum(record.sequence > 0 for record in append)
         version = self._versions[stream] = last.sequence or self._versions.get(stream, 0)
         id, transaction = command_id_of(last) or "", _transaction_in(last)
-        commit = None if transaction is None else self._transactions.get(id)
+        commit = None if transaction is None else self.transactions.get(id)
         if commit is None or stream in commit.places:
             first, commit = commit, Commit(id, last, transaction)
             self.all.append(commit)
             if first is not None:
                 self._found(id, f"it is stored twice at {stream}")
             elif transaction is not None:
-                self._transactions[id] = commit
+                self.transactions[id] = commit
             elif is_transaction_id(id):
                 self._found(id, f"its append to {stream} does not describe the transaction")
-        elif (commit.transaction, commit.record.key) != (transaction, last.key):
+        elif not _is_same(commit.transaction, transaction) or commit.record.key != last.key:
             self._found(id, f"{stream} and {commit.record.stream} have different descriptions or keys of it")
+        if transaction is not None:
+            self._described.setdefault(id, {})[stream] = transaction
         if transaction is not None and all(share.stream != stream for share in transaction.shares):
             self._found(id, f"it is stored at {stream}, which is none of its entities")
         commit.places[stream] = Place(version - events, events)
         commit.stamps[stream] = stamp_of(last.metadata)
         self.by_stream.setdefault(stream, []).append(commit)
+
+    def _join(self, promises: Sequence[Promise]) -> None:
+        """Give each compact transaction the shares and the replies of all its entities."""
+        for promise in promises:
+            with suppress(*UNDECODABLE):
+                _, record = promised_append(promise.body)
+                self._described.setdefault(record.id, {})[promise.stream] = record
+        for id, commit in self.transactions.items():
+            stored = self._described[id]
+            whole = joined(stored)
+            commit.lacks_replies = whole is None
+            listing = next((each for each in stored.values() if each.layout is Layout.LISTING), commit.transaction)
+            commit.transaction = whole or listing
 
     def _check_share(self, commit: Commit, stream: str, described: Place) -> None:
         assert commit.transaction is not None
@@ -143,6 +168,10 @@ class Commits:
 
     def _found(self, id: str, what: str) -> None:
         self.violations.append(Violation("P24", f"transaction {id}", what))
+
+
+def _is_same(one: TransactionRecord | None, other: TransactionRecord | None) -> bool:
+    return one is not None and other is not None and one.common() == other.common()
 
 
 def _appends(records: Sequence[Recorded]) -> Iterator[Sequence[Recorded]]:

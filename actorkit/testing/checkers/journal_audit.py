@@ -12,7 +12,7 @@ by a model only (see ``linearizability``).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from actorkit.ids import shard_of
@@ -22,7 +22,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.snapshots import OTHER_HISTORY, UNDECODABLE_SNAPSHOT, restore_state
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
 from actorkit.testing.checkers.attempts import KEY_REUSED
-from actorkit.testing.checkers.commits import Commits, stored_id, stored_result
+from actorkit.testing.checkers.commits import Commit, Commits, stored_id, stored_result
 from actorkit.testing.checkers.contents import Contents, command_id_of
 from actorkit.testing.checkers.history import History, Operation, Outcome, Violation
 from actorkit.testing.checkers.shares import by_entity
@@ -170,9 +170,12 @@ def check_acknowledged(
     operations = history.operations if isinstance(history, History) else tuple(history)
     shares = by_entity(operations)
     streams = contents.by_stream()
+    transactions = Commits(contents).transactions
     violations: list[Violation] = []
     for entity in sorted(shares) if entities is None else entities:
-        checked = _Acknowledged(entity, streams.get(entity, []), shares.get(entity, []), refusals_decided_anew)
+        checked = _Acknowledged(
+            entity, streams.get(entity, []), shares.get(entity, []), refusals_decided_anew, transactions
+        )
         violations += checked.by_key()
         violations += checked.by_command_id()
         if complete:
@@ -182,8 +185,14 @@ def check_acknowledged(
 
 class _Acknowledged:
     def __init__(
-        self, entity: str, records: Sequence[Recorded], operations: Sequence[Operation], anew: Collection[str]
+        self,
+        entity: str,
+        records: Sequence[Recorded],
+        operations: Sequence[Operation],
+        anew: Collection[str],
+        transactions: Mapping[str, Commit],
     ) -> None:
+        self.transactions = transactions
         self.entity = entity
         self.operations = operations
         self.unstored = {*anew, *KEY_REUSED}
@@ -233,7 +242,12 @@ class _Acknowledged:
                 yield self._violation(f"key {key!r} has an effect at position {record.position}, but no client used it")
 
     def _same_answer(self, who: str, operation: Operation, record: Recorded) -> Iterator[Violation]:
-        outcome, stored = stored_result(record)
+        id = command_id_of(record) or ""
+        commit = self.transactions.get(id) or Commit(id, record, None)
+        if commit.lacks_replies:
+            # Retention has removed another entity, or ``check_journal`` reports a half-stored transaction.
+            return
+        outcome, stored = stored_result(commit)
         if outcome is Outcome.UNKNOWN:
             yield self._violation(f"{who} was acknowledged, but position {record.position} has no readable outcome")
             return

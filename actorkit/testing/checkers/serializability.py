@@ -195,7 +195,7 @@ class _Check:
         if len(self._users_of_key(first)) > 1:
             self._found(_named(first), "its key has taken effect more than once")
         action = self._stored[commit]
-        outcome, value = stored_result(commit.record)
+        outcome, value = stored_result(commit)
         action.operation = msgspec.structs.replace(first, outcome=outcome, value=value)
         action.began = min(each.began for each in joined)
         action.ended = min(each.ended or _NEVER for each in joined)

@@ -2,7 +2,7 @@
 
 It removes finished runs, earlier histories of runs, and old records of built-in entities. It removes the events of a
 deleted entity if its type sets ``keep_deleted``. It also removes expired idempotency keys if their entity is deleted or
-has no events.
+has no events, and the expired records that transactions leave where they emit no event.
 
 Each node sweeps the shards that it owns. A finished run first deletes itself with an ordinary command, so that the
 deletion is ordered with every other call to it. From then on it is like any stream with a *stream start* (a deletion or
@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
 from itertools import chain
@@ -30,7 +31,7 @@ from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import Feature, RunEntry, Store
 from actorkit.journal.reading.listing import scan_streams
 from actorkit.journal.reading.removed_ids import count_removals
-from actorkit.journal.removal import PendingOrigin, Removal
+from actorkit.journal.removal import PendingOrigin, Removal, gaps_of
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
 from actorkit.sharding.region import Region
@@ -68,6 +69,8 @@ class Retention:
         self._services = services
         self._sweepers: list[_Sweeper] = []
         self._types: set[str] = set()
+        self._expiring: set[str] = set()
+        """The types that have a retention period."""
         self._tasks = Tasks("actorkit.retention", self._crashed, services.loop)
         self._is_closed = False
 
@@ -78,10 +81,15 @@ class Retention:
         if removing is None or entity_type.name in self._types or self._is_closed:
             return
         self._types.add(entity_type.name)
+        if keep is not None:
+            self._expiring.add(entity_type.name)
 
         def sweepers(partition: int) -> list[_Sweeper]:
             parts = self._region, self._services, removing, entity_type, partition
-            return [*([] if keep is None else [_HistorySweeper(*parts, keep)]), _LeftoverSweeper(*parts)]
+            return [
+                *([] if keep is None else [_HistorySweeper(*parts, keep)]),
+                _LeftoverSweeper(*parts, self._expiring),
+            ]
 
         for sweeper in chain.from_iterable(PerPartition(self._services.store, sweepers).all):
             self._sweepers.append(sweeper)
@@ -160,6 +168,9 @@ class _Sweeper(ABC):
 
     @abstractmethod
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None: ...
+
+    async def _turn_on(self, feature: Feature) -> bool:
+        return not await self._services.features.require(feature)
 
     async def _list(self, read: Callable[..., Awaitable[T]], after: object) -> T:
         """Read the next page of a listing of this sweeper's partition."""
@@ -270,9 +281,6 @@ class _HistorySweeper(_Sweeper):
                     return
                 await self._trim(trimmer, {stream: newest[stream] for stream in streams})
 
-    async def _turn_on(self, feature: Feature) -> bool:
-        return not await self._services.features.require(feature)
-
     async def _expire(self, trimmer: Trimmer, streams: list[str], ended_us: Mapping[str, int]) -> dict[str, int]:
         """Delete the finished runs that nothing needs any more.
 
@@ -315,21 +323,51 @@ class _HistorySweeper(_Sweeper):
 class _LeftoverSweeper(_Sweeper):
     """Removes the expired command outcomes of entities that are deleted or have no events.
 
-    For example, a call leaves such an outcome if it arrives after its run was removed.
+    For example, a call leaves such an outcome if it arrives after its run was removed. Of other entities,
+    it removes the expired outcomes of transactions.
     """
+
+    def __init__(
+        self,
+        region: Region,
+        services: EntityServices,
+        removing: Removals,
+        entity_type: EntityType,
+        partition: int,
+        expiring: Container[str],
+    ) -> None:
+        super().__init__(region, services, removing, entity_type, partition)
+        self._expiring = expiring
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         store, after = self._services.store, ""
-        # No user has asked for this sweep, so it must not turn on a feature that locks older releases out.
-        if (await store.features()).isdisjoint({"deletion", "retention"}):
+        features = await store.features()
+        # No user has asked for this sweep, so it must not lock a release out. Any with transactions has retention.
+        may_remove = not features.isdisjoint({"deletion", "retention"})
+        if not may_remove and "transactions" not in features:
             return
 
         async def plan(is_deleted: Mapping[str, bool], stream: str) -> Removal | None:
             shard = self._region.shard_of(stream)
-            return await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
+            removal = await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
+            return removal if removal is not None and (may_remove or await self._turn_on("retention")) else None
 
         while page := await self._list(partial(scan_streams, type=self.type), after):
             after = page[-1].stream
+            if "transactions" in features:
+                for streams in self._batches(each.stream for each in page if each.has_outcomes):
+                    await self._each(streams, partial(self._remove_shares, trimmer))
             is_deleted = {each.stream: each.is_deleted for each in page if each.has_leftovers}
             for streams in self._batches(is_deleted):
                 await self._remove(streams, partial(plan, is_deleted))
+
+    async def _remove_shares(self, trimmer: Trimmer, stream: str) -> bool:
+        """Remove the expired records without events that transactions have left. Return False if interrupted."""
+        async with aclosing(trimmer.expired_shares(stream, self._expiring)) as batches:
+            async for records in batches:
+                shard = self._region.shard_of(stream)
+                removal = Removal(shard.number, shard.epoch, stream, records[0].position, gaps_of(records), until=0)
+                if not await self._turn_on("retention") or await self._removing.remove_records([removal]) != [True]:
+                    return False
+                self._services.counters.records_removed += len(records)
+        return True

@@ -7,7 +7,7 @@ step.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncGenerator, Container, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from actorkit.errors import JournalCorrupt
@@ -15,15 +15,20 @@ from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import Removal, gaps_of
+from actorkit.persistence.keys import RESENT_WINDOW_MIN_US
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
+from actorkit.transactions.shares import transaction_id
 from actorkit.workflow.model.state import Phase
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
 
 _RECORDS_AT_ONCE: Final = 100
 """The most records that retention removes in one transaction. Commands of other entities may have to wait for it."""
+_PAGE_BYTES: Final = 4 << 20
+"""The memory for one read of an entity's outcomes. PostgreSQL sorts all of them for each read, so pages are long."""
+_RECORD_BYTES: Final = 512
 _SMALL_BYTES: Final = 1 << 16
 _STEP_KEY_CHARS: Final = 32
 _KEYS_MAX: Final = 1_000
@@ -43,6 +48,7 @@ class Trimmer:
         self._store = store
         self._removing = removing
         self._keys_since_us = now_us - int(settings.keys_window_s * 1e6)
+        self._resent_since_us = now_us - RESENT_WINDOW_MIN_US
         self._skew_us = int(settings.clocks_differ_max_s * 1e6)
         self._runs: dict[str, _Run | None] = {}
 
@@ -115,6 +121,28 @@ class Trimmer:
         whole = len(free) == len(outcomes) and not is_deleted
         return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole)
 
+    async def expired_shares(self, stream: str, expiring: Container[str]) -> AsyncGenerator[list[Recorded]]:
+        """Yield the expired records without events that transactions have left in a stream, in batches.
+
+        ``expiring`` has the entity types with a retention period. The steps of other workflows never expire. The newest
+        outcome stays: it shows an activation that the archive may hold more idempotency keys.
+        """
+        after, limit = 0, _RECORDS_AT_ONCE
+        while True:
+            page = await self._removing.read_outcomes(stream, after=after, before=POSITION_MASK, limit=limit + 1)
+            free: list[Recorded] = []
+            for record in filter(transaction_id, page[:-1]):
+                run = _run_of(record)
+                if (not run or run.partition("/")[0] in expiring) and await self._has_expired(record):
+                    free.append(record)
+            for start in range(0, len(free), _RECORDS_AT_ONCE):
+                yield free[start : start + _RECORDS_AT_ONCE]
+            if len(page) <= limit or page[-1].time_us >= self._keys_since_us:
+                return
+            after = page[-2].position
+            largest_bytes = _RECORD_BYTES + max(len(record.outcome or b"") for record in page)
+            limit = max(_PAGE_BYTES // largest_bytes, _RECORDS_AT_ONCE)
+
     async def _has_expired(self, record: Recorded) -> bool:
         """Return True if no retry can look for this stored command outcome any more.
 
@@ -122,10 +150,10 @@ class Trimmer:
         """
         if record.time_us >= self._keys_since_us:
             return False
-        cause = decode_metadata(record.metadata).causation
-        if len(record.key or "") != _STEP_KEY_CHARS or "/" not in cause:
-            return True
-        return await self._run(cause, record.time_us) is None
+        if record.time_us >= self._resent_since_us and transaction_id(record):
+            return False
+        run = _run_of(record)
+        return not run or await self._run(run, record.time_us) is None
 
     async def _count_needless(self, events: Sequence[Recorded]) -> int:
         for count, event in enumerate(events):
@@ -163,6 +191,12 @@ class Trimmer:
                 self._runs.clear()
             self._runs[stream] = run
         return run if run is not None and run.began_us <= time_us + self._skew_us else None
+
+
+def _run_of(record: Recorded) -> str:
+    """Return the run whose step may have stored this record, or "" if it is no step's."""
+    cause = decode_metadata(record.metadata).causation
+    return cause if len(record.key or "") == _STEP_KEY_CHARS and "/" in cause else ""
 
 
 def _cut(events: Sequence[Recorded], needless: int) -> int:

@@ -8,6 +8,7 @@ from typing import Any
 
 from actorkit.errors import ConfigurationError, IdempotencyKeyReused, Rejected
 from actorkit.persistence.calls import Call
+from actorkit.transactions.coordinator import RepliesRemoved
 from actorkit.workflow.attempt.retries import failure_of
 from actorkit.workflow.model.outcomes import rejection_as_stored
 from actorkit.workflow.model.texts import error_text
@@ -77,6 +78,9 @@ class EntityStep(OpenStep):
             dispatcher.finish(self, self.step.reply.encode(answer.result()))
         elif isinstance(error, IdempotencyKeyReused):
             why = f"Non-determinism: {self.step.key} is called with other arguments than before. {error}"
+            dispatcher.hold(self, why, error_text(error))
+        elif isinstance(error, RepliesRemoved):
+            why = f"{self.step.key} cannot be repeated. Terminate the run, and finish its work by other means. {error}"
             dispatcher.hold(self, why, error_text(error))
         elif isinstance(error, Rejected):
             dispatcher.finish(self, rejection=rejection_as_stored(error))

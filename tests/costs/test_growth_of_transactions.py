@@ -1,0 +1,44 @@
+"""The bytes that a transaction writes grow with its calls, in its records and in its promises."""
+
+import pytest
+
+from actorkit import atomically
+from actorkit.journal.memory import MemoryJournal
+from actorkit.testing import ActorSystems
+from tests.costs.counting import stored_bytes
+from tests.transactions.bank import TooLittle, Wallet
+
+
+def bytes_per_entity(width, *, is_rejected):
+    """Return the bytes of each record and of each promise."""
+    promises = []
+
+    class Counting(MemoryJournal):
+        async def append(self, batch):
+            promises.extend(len(promise.body) for each in batch for promise in each.promises)
+            return await super().append(batch)
+
+    async def book(systems):
+        journal = Counting()
+        system = await systems(Wallet, journal=journal)
+        wallets = [system.get(Wallet, f"hotel-17/night-{number:02}") for number in range(width)]
+        last = wallets[-1].withdraw(1) if is_rejected else wallets[-1].note("x" * 120)
+        booking = atomically(*(each.note("x" * 120) for each in wallets[:-1]), last, idempotency_key="stay")
+        if is_rejected:
+            with pytest.raises(TooLittle):
+                await booking
+        else:
+            await booking
+        await atomically(*(each.balance() for each in wallets))
+        return (await stored_bytes(journal)).total() / width, sum(promises) / len(promises)
+
+    systems = ActorSystems()
+    return systems.run(book(systems))
+
+
+@pytest.mark.parametrize("is_rejected", [False, True])
+def test_an_entity_costs_about_as_much_among_64_as_among_4(is_rejected):
+    record_of_4, promise_of_4 = bytes_per_entity(4, is_rejected=is_rejected)
+    record_of_64, promise_of_64 = bytes_per_entity(64, is_rejected=is_rejected)
+    assert record_of_64 <= 1.3 * record_of_4
+    assert promise_of_64 <= 1.3 * promise_of_4
