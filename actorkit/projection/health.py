@@ -12,7 +12,7 @@ import structlog
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.journal.partitioned.groups import partition_count
+from actorkit.journal.partitioned.groups import Outages, activity_in, partition_count
 from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
@@ -126,6 +126,8 @@ class Health:
         self._heads: Mapping[int, int] | None = None
         """The heads at the previous check. Under steady load, the cursors never reach the current ones."""
         self._reached: Mapping[int, int] | None = None
+        self._heads_mark: object = None
+        """While this stays the same, a routine check of a partitioned journal uses ``_heads`` again."""
         self._logged: Problem | None = None
         self._reported = ""
         self._log_again_s = self._switch_again_s = self._clear_again_s = 0.0
@@ -140,8 +142,10 @@ class Health:
         """Makes the next check compare all digests."""
         self._is_thorough = True
 
-    async def check(self, *, reached: Mapping[int, int] | None = None) -> None:
+    async def check(self, *, reached: Mapping[int, int] | None = None, is_routine: bool = False) -> None:
         """Concurrent callers share one check. ``reached`` are heads that the projection has caught up with."""
+        if not is_routine:
+            self._heads_mark = None
         if reached is not None:
             self._reached, self._switch_again_s = reached, 0.0
         needed = self._begun + 1
@@ -174,7 +178,7 @@ class Health:
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
             try:
                 with partial_reads() as missing:
-                    heads = await heads_of(self._store)
+                    heads = await self._read_heads(state, is_thorough)
                     is_thorough |= missing.keys() != self._missing.keys()
                     self._set_missing(missing)
                     self.stopped = await self._why_stopped(state, heads, is_thorough)
@@ -207,6 +211,15 @@ class Health:
         await self._report(
             state, self.stopped or self.blocked or (Problem("not_shown", not_shown) if not_shown else None)
         )
+
+    async def _read_heads(self, state: sa.Row[Any] | None, is_thorough: bool) -> Mapping[int, int]:
+        """Spares the partitions a read while no cursor moves, and nothing waits for the heads."""
+        store, before = self._store, self._heads_mark
+        self._heads_mark = dict(self.cursors), Outages(store).silent(), activity_in(store, partition_count(store) - 1)
+        is_filling = state is not None and state.state == "filling"
+        if self._heads is None or self._heads_mark != before or is_thorough or is_filling:
+            return await heads_of(store)
+        return self._heads
 
     def _set_missing(self, missing: dict[int, str]) -> None:
         for number in sorted(missing.keys() - self._missing.keys()):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
@@ -19,7 +19,13 @@ _RETRY_S: Final = 1.0
 class PartitionReader:
     """Does the work of a ``ShardReader``. The partitions that it reads get equal shares of a batch."""
 
-    def __init__(self, store: Store, records_max: int, partitions: int) -> None:
+    def __init__(
+        self, store: Store, records_max: int, partitions: int, mark_of: Callable[[int], object] = lambda _: object()
+    ) -> None:
+        """A partition in which nothing was found is read again only when its cursors or its ``mark_of`` change."""
+        self._mark_of = mark_of
+        self._marks: dict[int, object] = {}
+        """The cursors and the mark of each partition before its last read, unless that has failed or found records."""
         self._records_max = records_max
         self._readers = [ShardReader(store, records_max) for _ in range(partitions)]
         self._reads: dict[int, asyncio.Task[list[Page]]] = {}
@@ -39,6 +45,10 @@ class PartitionReader:
             if not (own := {shard: cursors[shard] for shard in shards if shard % count == number}):
                 self.problems.pop(number, None)
             elif number not in self._reads and time() >= self._retry_at_s[number]:
+                mark = own, self._mark_of(number)
+                if mark == self._marks.get(number):
+                    continue
+                self._marks[number] = mark
                 reader.records_max = -(-self._records_max // len(used))
                 read = self._reads[number] = asyncio.create_task(reader.next(list(own), own))
                 read.add_done_callback(lambda read: read.cancelled() or read.exception())
@@ -49,10 +59,14 @@ class PartitionReader:
         self.has_more = False
         for number in [number for number, read in self._reads.items() if read.done()]:
             try:
-                pages += self._reads.pop(number).result()
+                mark = self._marks.pop(number)
+                found = self._reads.pop(number).result()
             except JournalUnavailable as error:
                 self.problems[number], self._retry_at_s[number] = str(error), time() + _RETRY_S
             else:
+                pages += found
+                if not found:
+                    self._marks[number] = mark
                 self.problems.pop(number, None)
                 self.has_more |= self._readers[number].has_more
         self.is_complete = not (had_late or self._reads or self.problems)

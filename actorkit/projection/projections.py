@@ -15,6 +15,7 @@ from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.bare_loop import BareLoop
 from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
+from actorkit.journal.partitioned.groups import activity_in, partition_count
 from actorkit.journal.partitioned.writers import Writer
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
@@ -257,6 +258,11 @@ class _OfNode:
     def mark(self) -> object:
         return self._node.writer.batches, len(self._node.region.served_shards)
 
+    def mark_of(self, partition: int) -> object:
+        # An append whose outcome is unknown may be stored until its shard has a new epoch.
+        shards = self._node.region.shards[partition :: partition_count(self.store)]
+        return activity_in(self.store, partition), [shard.epoch for shard in shards]
+
 
 class _Apart:
     """All events, for a process that is no node."""
@@ -268,4 +274,7 @@ class _Apart:
         return range(self.store.shards)
 
     def mark(self) -> object:
+        return object()
+
+    def mark_of(self, partition: int) -> object:
         return object()

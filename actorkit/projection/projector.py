@@ -63,6 +63,10 @@ class EventSource(Protocol):
         """A value that usually changes when something was stored in these shards."""
         ...
 
+    def mark_of(self, partition: int) -> object:
+        """A value that changes when something was stored in these shards of one partition."""
+        ...
+
 
 class Projector:
     """Runs one version of a projection."""
@@ -94,7 +98,9 @@ class Projector:
     def start(self) -> None:
         """Projects until ``close`` is called."""
         if (partitions := partition_count(self._source.store)) > 1:
-            self._reader = PartitionReader(self._source.store, self._settings.events_max, partitions)
+            self._reader = PartitionReader(
+                self._source.store, self._settings.events_max, partitions, self._source.mark_of
+            )
         _TAKEN.labels(self._output.name)
         self.health.gauges.open()
         self._tasks.keep_running(partial(self._repeat, self._measure_lag, _CHECK_S, first_s=_CHECK_S))
@@ -139,7 +145,7 @@ class Projector:
 
     async def _check(self) -> None:
         known = dict(self._cursors)
-        await self.health.check()
+        await self.health.check(is_routine=True)
         stored = self.health.cursors
         # A rebuild has reset them.
         self._is_stale |= any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items())

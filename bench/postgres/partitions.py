@@ -1,4 +1,4 @@
-"""What do partitions cost, and what do they gain? ``python -m bench.postgres.partitions costs|nodes|scaling|freeze``
+"""What do partitions cost and gain? ``python -m bench.postgres.partitions costs|nodes|scaling|freeze|idle``
 
 ``nodes`` runs a cluster of processes. The others have one node, which calls 1,000 entities with 1,000 operations in
 flight.
@@ -38,6 +38,8 @@ ROUND_S = 5.0
 WAL_BYTES_PER_S = 1_000_000
 FROZEN_S = 12.0
 """Longer than the time limits for statements and commits."""
+IDLE_S = 30.0
+"""The period of the rarest polls."""
 _SOCKET = ".s.PGSQL.5432"
 _numbers = count()
 
@@ -252,6 +254,27 @@ def freeze() -> None:
     """Freeze one of four partitions at 1,000 commands a second, and time the commands on the others."""
     with running_server() as healthy, running_server() as frozen:
         actorkit.run(_freeze(healthy, frozen))
+
+
+async def _idle(server: PostgresServer, partitions: int) -> None:
+    async with _node(schema_urls(server, partitions)):
+        await asyncio.sleep(IDLE_S / 2)
+        server_s, node_s = server_cpu_s(server), time.process_time()
+        await asyncio.sleep(IDLE_S)
+        node_s, server_s = time.process_time() - node_s, server_cpu_s(server) - server_s
+    print(f"{partitions}: {node_s / IDLE_S:.1%} of a core in the node, and {server_s / IDLE_S:.1%} in the server")
+
+
+@main.command()
+@click.option("--partitions", default=32)
+def idle(partitions: int) -> None:
+    """Compare the CPU time of an idle node that owns all shards, on one database and on partitions."""
+    with running_server() as server:
+        server.stop()
+        server.options["max_connections"] = str(6 * partitions + 100)
+        server.start()
+        for each in (1, partitions):
+            actorkit.run(_idle(server, each))
 
 
 if __name__ == "__main__":

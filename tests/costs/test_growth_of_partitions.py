@@ -6,6 +6,9 @@ from collections import Counter
 import pytest
 
 from actorkit import SystemSettings
+from actorkit.projection.cursors import Cursor
+from actorkit.projection.partition_reader import PartitionReader
+from actorkit.projection.projections import _OfNode
 from actorkit.testing.simulation.store import StoreConnection
 from tests.partitions.operated import Database, journal_of
 from tests.partitions.outages import Tally, begun, ids_in
@@ -48,3 +51,17 @@ async def test_a_node_hardly_calls_a_partition_in_which_it_has_no_shard(simulate
         await tally.add(1)
         await asyncio.sleep(1)
     assert 0 < calls[caller.region.services.store.partitions.all[1].store] <= IDLE_S / 20
+
+
+async def test_a_projection_reads_only_the_partition_that_was_written(actor_system, monkeypatch):
+    store, databases = journal_of(4)
+    system = await actor_system(Tally, journal=store, shards=4, settings=SystemSettings())
+    await system.served()
+    reader, cursors = PartitionReader(store, 100, 4, _OfNode(system).mark_of), dict.fromkeys(range(4), Cursor(0))
+    assert await reader.next(range(4), cursors) == []
+    await system.get(Tally, *ids_in(2, 1, of=4)).add(1)
+    calls = count_calls(monkeypatch, Database)
+    for _ in range(2):  # The cursor has not moved, so the record is found again.
+        (page,) = await reader.next(range(4), cursors)
+        assert page.shard == 2
+    assert calls.keys() == {databases[0], databases[2]}
