@@ -116,7 +116,7 @@ class RemovalSpec(StoreSpec):
             return
         scanned = await scan_streams(store, "pool", after="", limit=9)
         assert [each.stream for each in scanned] == [f"pool/{id}" for id in "abcde"]
-        assert [each[1:] for each in scanned] == [
+        assert [(each.is_deleted, each.has_leftovers) for each in scanned] == [
             (True, False),
             (True, True),
             (False, False),
