@@ -134,8 +134,8 @@ class Placements:
 
     def attach(self, sender: str, message: Attach) -> None:
         token = message.token
-        # The ticket of a paused run goes back to its place in the queue.
-        must_wait = message.is_paused and message.call is not None
+        # The ticket of a paused workflow goes back to its place in the queue.
+        must_wait = message.keeps_place and message.call is not None
         if must_wait and self.attempts.get(token) in self._ready:
             self._forget(token)
         attempt = self.attempts.get(token)
@@ -150,7 +150,7 @@ class Placements:
             if message.call is not None:
                 self._ready[attempt] = message.call
         attempt.add_reader(sender, message.parts)
-        if message.call is None:
+        if message.call is None or (message.is_paused and attempt in self._ready):
             self._stop(attempt)
         self._start_ready()
         for channel in message.rejected if attempt in self.running else ():

@@ -332,6 +332,23 @@ async def test_a_placement_that_crosses_the_pause_returns_to_its_place(actor_sys
     assert effects == list("cba")
 
 
+async def test_a_placement_that_crosses_the_pause_of_one_run_frees_the_slot(actor_system, monkeypatch):
+    system = await actor_system()
+    paused = system.get(push, "a")
+    async with Worker(system, {serial.name: 1}):
+        with monkeypatch.context() as patch:
+            patch.setattr(system.runner.services.workers, "send", lambda *_: True)
+            await paused.start("a")
+            await asyncio.sleep(0.5)
+        await paused.pause()
+        async with asyncio.timeout(10):
+            await system.get(push, "b")("b", 0)
+        await reaches(paused, "paused")
+        await paused.resume()
+        await paused.result()
+    assert effects == ["b", "a"]
+
+
 async def test_queued_steps_leave_if_a_node_does_not_pass_over_them(actor_system, monkeypatch):
     system = await actor_system(settings=settings(pools="workers"))
     await system.get(push, "a").start("a")

@@ -128,6 +128,8 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag="step-attach"):
     rejected: tuple[RejectedChannel, ...]
     is_paused: bool = False
     """True if the attempt may finish, but must not start."""
+    keeps_place: bool = False
+    """True if the pool passes over this paused run's ticket. Any other ticket would be placed again at once."""
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag="step-report"):

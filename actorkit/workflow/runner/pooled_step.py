@@ -406,7 +406,8 @@ class PooledStep(OpenStep):
             claim = prepare_claim(self)
             call = StepCall(*what, trace, self.progress, self._timeout_s, self.is_alone, step.reason, claim)
         rejected = tuple(self._rejected.values())
-        return Attach(place.worker, place.token, place.round, call, self._parts, rejected, self.dispatcher.is_paused)
+        pause = self.dispatcher.is_paused, self.dispatcher.keeps_places
+        return Attach(place.worker, place.token, place.round, call, self._parts, rejected, *pause)
 
     def _detach(self) -> None:
         if self._links.followers.get(self.place.token) is self:

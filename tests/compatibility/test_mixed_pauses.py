@@ -1,0 +1,96 @@
+"""A workflow with queued runs is paused and resumed in a cluster with a real node of release 0.3.0."""
+
+import asyncio
+import inspect
+from functools import partial
+from itertools import count, product
+
+import pytest
+
+from actorkit import ActorSystem, Worker
+from actorkit.limits import read_limit
+from actorkit.workers import read_pool
+from tests.compatibility import paused_queues as app
+from tests.compatibility.history import unpack_release
+from tests.compatibility.old_programs import old
+from tests.compatibility.test_mixed_transactions import call_old
+from tests.support.waiting import until
+
+KINDS = ["limit", "pool"]
+
+
+def is_on_new(system, stream):
+    return bool(system.region.shard_of(stream).epoch)
+
+
+def queues_on_both(system):
+    """Return the kind and name of a limit and of a pool on each node."""
+    return [
+        (kind, next(name for name in app.NAMES if is_on_new(system, f"actorkit.{kind}/{name}") == new))
+        for kind, new in product(KINDS, [False, True])
+    ]
+
+
+async def start_everywhere(system, workflow, queues):
+    """For each queue, start a run on each node."""
+    runs = []
+    for (kind, name), new in product(queues, [False, True]):
+        ids = (f"{kind}-{name}-{number}" for number in count())
+        run = system.get(workflow, next(id for id in ids if is_on_new(system, f"{workflow.name}/{id}") == new))
+        await run.start(kind, name)
+        runs.append(run)
+    return runs
+
+
+async def waiting_in(system, kind, name):
+    status = await (read_limit if kind == "limit" else read_pool)(system.store, name)
+    if status is None:
+        return 0
+    return len(status.waiters if kind == "limit" else status.queue)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("url", "pausing"),
+    [
+        pytest.param("sqlite", "new", marks=pytest.mark.slow),
+        pytest.param("sqlite", "old", marks=pytest.mark.long),
+        pytest.param("postgres", "new", marks=pytest.mark.long),
+    ],
+    indirect=["url"],
+)
+async def test_queued_runs_wait_for_the_resume_and_block_no_other_workflow(tmp_path, url, pausing):
+    app.EFFECTS.clear()
+    async with old(unpack_release("0.3.0", tmp_path / "0.3.0"), inspect.getsource(app), url) as node:
+        assert node.ready, node.said
+        on_old = partial(call_old, node)
+
+        async def effects():
+            return sorted(app.EFFECTS + await on_old(app.effects))
+
+        async with ActorSystem(url, name="new", shards=app.SHARDS, settings=app.SETTINGS) as system:
+            await until(lambda: system.region.served_shards)
+            queues = queues_on_both(system)
+            limits = [app.LIMITS[name] for kind, name in queues if kind == "limit"]
+            for limit in limits:
+                await limit.override(system, at_once=0)
+            mails = await start_everywhere(system, app.queued_mail, queues)
+
+            async def all_are_queued():
+                return [await waiting_in(system, *queue) for queue in queues] == [2] * len(queues)
+
+            await until(all_are_queued)
+            await (app.pause(system) if pausing == "new" else on_old(app.pause))
+            for limit in limits:
+                await limit.reset(system)
+            async with Worker(system, {name: 1 for kind, name in queues if kind == "pool"}):
+                bills = await start_everywhere(system, app.queued_bill, queues)
+                await asyncio.gather(*(run.result() for run in bills))
+                expected = sorted(run.name for run in bills)
+                assert await effects() == expected
+
+                await (on_old(app.resume) if pausing == "new" else app.resume(system))
+                await asyncio.gather(*(run.result() for run in mails))
+                assert await effects() == expected + sorted(run.name for run in mails)
+            assert [await waiting_in(system, *queue) for queue in queues] == [0] * len(queues)
+            assert len(system.region.served_shards) == 1
