@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import text
-from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
+from sqlalchemy import Column, Integer, MetaData, Table, Text, text
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 
 from actorkit import (
     Cron,
@@ -36,7 +36,7 @@ from actorkit import (
     step_key,
     workflow,
 )
-from actorkit.projection import AtLeastOnce, Cause, on
+from actorkit.projection import AtLeastOnce, Cause, Projection, on
 from actorkit.sql import AsyncTransaction
 
 BONUS_AFTER_H = 36
@@ -335,6 +335,32 @@ async def shop_payout(run: Run) -> int:
     paid = await transfer_out(run.id, cents)
     await notify()
     return paid
+
+
+class Statement(Projection, ordered=True):
+    """All movements of money, in the order of their causes."""
+
+    lines = Table(
+        "statement_line",
+        MetaData(),
+        Column("number", Integer, primary_key=True),
+        Column("shopper", Text),
+        Column("version", Integer),
+        Column("note", Text),
+        Column("transaction", Text),
+    )
+
+    @on(Deposited)
+    async def deposited(self, event: Deposited, cause: Cause, db: AsyncConnection) -> None:
+        await self._add(event.note, cause, db)
+
+    @on(Withdrawn)
+    async def withdrawn(self, event: Withdrawn, cause: Cause, db: AsyncConnection) -> None:
+        await self._add("", cause, db)
+
+    async def _add(self, note: str, cause: Cause, db: AsyncConnection) -> None:
+        line = {"shopper": cause.entity, "version": cause.version, "note": note, "transaction": cause.transaction}
+        await db.execute(self.lines.insert().values(line))
 
 
 class Receipts(AtLeastOnce, everything=True):

@@ -6,13 +6,14 @@ import asyncio
 import json
 from collections import Counter
 from contextlib import suppress
+from itertools import groupby
 from typing import Any
 
 import msgspec
 import pytest
 import sqlalchemy as sa
 
-from actorkit import ActorkitError, Rejected, Sealed, atomically
+from actorkit import ActorkitError, CallError, Rejected, Sealed, atomically
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import shard_of
 from actorkit.journal.archive import Cleanup
@@ -31,10 +32,11 @@ from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.listing import RunFilter
 from actorkit.workflow.storage.pause_list import paused_workflows
 from actorkit.workflow.storage.stored_state import stored_state
+from tests.support.waiting import until
 from tests.system import application as app
 from tests.system.databases import cli
 from tests.system.deployment import SHARDS, Deployment
-from tests.system.machine import check, eventually
+from tests.system.machine import PATIENCE_S, check, eventually
 from tests.system.model import SCHEDULE, Model, Shopper
 
 _WAITS_FOR = {
@@ -296,7 +298,7 @@ async def projections_stop_only_after_a_restore(model: Model, real: Deployment) 
     """A projection that has read beyond a restored backup may stop. The operator then rebuilds it."""
     if not real.has_projections:
         return
-    for name in ("balances", "receipts"):
+    for name in real.node.outputs:
         try:
             await _caught_up(real, name)
         except ProjectionStopped:
@@ -312,7 +314,7 @@ async def projections_stop_only_after_a_restore(model: Model, real: Deployment) 
 async def _caught_up(real: Deployment, name: str) -> None:
     for node in real.nodes:
         assert node.projections is not None
-        projection = node.release.Balances if name == "balances" else node.receipts
+        projection = node.outputs[name]
         await node.projections.caught_up(projection)
         assert await node.projections.problem(projection) == ""
 
@@ -334,6 +336,31 @@ async def tables_have_the_rows_of_the_living(model: Model, real: Deployment) -> 
     if model.release >= 2:
         deposits = {id: sum(event.name == "Deposited" for event in shopper.life) for id, shopper in living.items()}
         assert {row.shopper: row.deposits for row in rows} == deposits
+
+
+@check
+async def the_statement_shows_causes_first_and_transactions_whole(model: Model, real: Deployment) -> None:
+    if real.node.projections is None or real.node.statement is None:
+        return
+    lines = await _statement(real)
+    for id, shopper in model.journal.shoppers.items():
+        versions = [n for n, event in enumerate(shopper.events, 1) if event.name in ("Deposited", "Withdrawn")]
+        assert [line.version for line in lines if line.shopper == id] == versions, id
+    by_version = {(line.shopper, line.version): line.number for line in lines}
+    by_note = {(line.shopper, line.note): line.number for line in lines}
+    for id, event in model.deposits():
+        if event.sent_at is not None:
+            assert by_version[event.sent_at] < by_note[id, event.note], event.note
+    transactions = [id for id, _ in groupby(line.transaction for line in lines) if id]
+    assert len(transactions) == len(set(transactions)), "Other events lie between those of a transaction."
+
+
+async def _statement(real: Deployment) -> list[Any]:
+    node = real.node
+    assert node.projections is not None
+    assert node.statement is not None
+    async with node.projections.engine.connect() as db:
+        return list(await db.execute(sa.select(node.statement.lines).order_by("number")))
 
 
 @check
@@ -478,14 +505,48 @@ async def nothing_is_wrong_without_the_archive(model: Model, real: Deployment) -
 
 async def only_one_partition_is_missing(model: Model, real: Deployment, partition: int) -> None:
     """The shoppers of the others answer, and no tool passes a part of the journal off as the whole."""
+    served = {id: each.cents for id, each in model.journal.shoppers.items() if partition_of(model, id) != partition}
     for id, shopper in model.journal.shoppers.items():
-        if partition_of(model, id) != partition:
-            assert (await real.node.shopper(id).account())[0] == shopper.cents, id
+        account = real.node.shopper(id).account
+        if id in served:
+            assert (await account())[0] == shopper.cents, id
+        else:
+            with suppress(CallError):
+                assert (await account.options(deadline_s=0.1)())[0] == shopper.cents, id
+    if served:
+        accounts = await atomically(*(real.node.shopper(id).account() for id in served))
+        assert [cents for cents, _ in accounts] == list(served.values())
+    await _views_show_all_or_refuse(model, real, partition)
     with pytest.raises(JournalUnavailable, match=f"Partition {partition}"):
         await count_entities(real.node.system.store)
     for command in ("partitions", "verify"):
         output = await cli("journal", command, real.journal.url, may_fail=True)
-        assert (output.status, f"Partition {partition}" in output.text) == (1, True), output.text
+        assert output.status == 1, output.text
+        assert partition == 0 or f"Partition {partition}" in output.text, output.text
+
+
+async def _views_show_all_or_refuse(model: Model, real: Deployment, partition: int) -> None:
+    living = {id: shopper.cents for id, shopper in model.living().items()}
+    served = {id: cents for id, cents in living.items() if partition_of(model, id) != partition}
+    for node in real.nodes:
+        view = node.system.view(app.Shopper.balance)
+
+        def shows_the_served(node: Any = node, view: Any = view) -> bool:
+            shown = {id: entry.value for id, entry in view.partial().items().items()}
+            return (partition == 0 or node.system.ready is None) and served.items() <= shown.items()
+
+        await until(shows_the_served, within_s=PATIENCE_S)
+        with suppress(JournalUnavailable):
+            assert _view_of(node) == living
+
+
+async def only_the_ordered_projection_waits(model: Model, real: Deployment, shopper: str, note: str) -> None:
+    """Checks a deposit that was made during an outage. The missing partition may hold an earlier event."""
+    if (projections := real.node.projections) is None:
+        return
+    await projections.reached(real.node.release.Balances, shopper, deadline_s=PATIENCE_S)
+    if real.node.statement is not None:
+        assert note not in [line.note for line in await _statement(real)]
 
 
 def partition_of(model: Model, shopper: str) -> int:

@@ -21,6 +21,7 @@ from actorkit import ActorSystem, Schedule, SystemSettings, Vault, Worker
 from actorkit.cluster.settings import ClusterSettings
 from actorkit.ids import PersistenceId
 from actorkit.journal.archive.segments import blocks_in, decode_block
+from actorkit.journal.partitioned.groups import home_of
 from actorkit.journal.partitioned.partition import required
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append
@@ -76,8 +77,15 @@ class Node:
     network: Network
     release: Any
     receipts: Any
+    statement: app.Statement | None
     projections: Projections | None = None
     worker: Worker | None = None
+
+    @property
+    def outputs(self) -> dict[str, Any]:
+        """The projections, by name."""
+        ordered = {} if self.statement is None else {"statement": self.statement}
+        return {"balances": self.release.Balances, "receipts": self.receipts, **ordered}
 
     def shopper(self, id: str) -> Any:
         return self.system.get(app.Shopper, id)
@@ -109,6 +117,8 @@ class Deployment:
         self.release = 1
         self.has_projections = True
         self.has_workers = False
+        self._has_statement = partitions > 1
+        """Only the trials that start on partitions pay for the ordered projection."""
         self._server = server
         self._numbers = count()
         self._turn = 0
@@ -193,7 +203,9 @@ class Deployment:
         await system.start()
         # Retention is an operation here, so its own timer must not start a pass.
         await system.retention.close()
-        return Node(system, network, release, app.Receipts(self.outside))
+        return Node(
+            system, network, release, app.Receipts(self.outside), app.Statement() if self._has_statement else None
+        )
 
     async def add_node(self, *, outwait_members: bool = False) -> None:
         """`outwait_members` skips the leases of the members that a backup lists, or that have crashed."""
@@ -325,6 +337,28 @@ class Deployment:
         for node in self.nodes:
             for partition in required(parts_of(node.system.store).router).partitions.all:
                 await partition.probe()
+            node.system.clustering.cluster.look()
+
+    async def restart_during_outage(self) -> None:
+        """A node that stops right after it has acquired shard 0 would leave no copy of the paused workflows."""
+        nodes = len(self.nodes)
+
+        async def is_copied() -> bool:
+            home = home_of(self.node.system.store)
+            (lease,) = await home.status([0])
+            sequences = [each.sequence for each in await home.load_snapshots("actorkit.pauses/copy")]
+            return lease.owner == str(self.nodes[0].system.node) and sequences == [lease.epoch]
+
+        while len(self.nodes) > 1:
+            await self.stop_oldest_node()
+        await until(is_copied, "home has the paused workflows")
+        async with self.stopped():
+            pass
+        while len(self.nodes) < nodes:
+            await self.add_node()
+
+    def outlast_leases(self) -> None:
+        self.clock.lease_skipped_s += _LEASE_S + 1
 
     async def sweep(self) -> None:
         for node in self.nodes:
@@ -336,5 +370,5 @@ class Deployment:
             await (self._open_projections(node) if running else node.close_projections())
 
     async def _open_projections(self, node: Node) -> None:
-        outputs = [node.release.Balances, node.receipts]
+        outputs = list(node.outputs.values())
         node.projections = await Projections(node.system, self.reports.url, outputs).__aenter__()

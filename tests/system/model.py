@@ -48,6 +48,8 @@ class Event:
     """The request whose trace must show the event."""
     through_run: Run | None = None
     may_be_archived: bool = False
+    sent_at: tuple[str, int] | None = None
+    """The shopper and the version of the withdrawal whose message caused this deposit."""
 
 
 @dataclass
@@ -284,7 +286,8 @@ class Model:
         if cents > self.shopper(shopper).cents:
             return False
         self._emit(shopper, "Withdrawn", cents=-cents)
-        self._emit(to, "Deposited", cents=cents, note=note, request=self.request)
+        sent_at = shopper, len(self.shopper(shopper).events)
+        self._emit(to, "Deposited", cents=cents, note=note, request=self.request, sent_at=sent_at)
         return True
 
     def pay(self, payment: Payment) -> tuple[int, int] | int:

@@ -7,19 +7,21 @@ import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
+from itertools import count
 
 import sqlalchemy as sa
 
 import actorkit
 from actorkit import Rejected, Schedule, atomically
-from actorkit.errors import JournalError
+from actorkit.errors import JournalError, Unavailable
+from actorkit.ids import shard_of
 from actorkit.journal.archive import archive_journal
 from tests.support.waiting import until
 from tests.system import application as app
 from tests.system import checks
 from tests.system.crashes import crash_tasks
 from tests.system.databases import Database, Partitioned, Sqlite, cli
-from tests.system.deployment import POLL_S, Deployment
+from tests.system.deployment import POLL_S, SHARDS, Deployment
 from tests.system.machine import PATIENCE_S, Operation, Step, agree, operation, perform
 from tests.system.model import ARCHIVE_AFTER_H, SCHEDULE, STEPS, Model, Payment, Question, Run
 
@@ -542,29 +544,80 @@ async def _move_to(target: Database, model: Model, real: Deployment) -> None:
     model.is_on_postgres = not isinstance(target, Sqlite)
 
 
-@operation(partition=lambda model: range(1, model.partitions), meanwhile=["calls", "time", "restart"], weight=3)
+@operation(partition=lambda model: range(1, model.partitions), meanwhile=["calls", "time", "restart"], weight=4)
 async def partition_outage(model: Model, real: Deployment, partition: int, meanwhile: str) -> None:
-    """The other partitions take commands and transactions. Their messages and timers wait for the missing one."""
+    """The other partitions go on. Their messages and timers wait for the missing one."""
     assert isinstance(real.journal, Partitioned)
-    served = [id for id in SHOPPERS if checks.partition_of(model, id) != partition]
+    held = await _held_booking(model, real, partition)
     async with real.journal.outage(partition):
         if meanwhile == "restart":
-            await restart.function(model, real, 0)
-        await checks.only_one_partition_is_missing(model, real, partition)
-        await deposit.function(model, real, served[0], 10)
-        for step in (pay(served[0], served[-1], 1, "", "keyed"), *(transfer(served[0], to, 1) for to in SHOPPERS[1:])):
-            model.requests += 1
-            with actorkit.context(request=model.request):
-                await step.operation.function(model, real, *step.arguments)
+            await real.restart_during_outage()
+        elif meanwhile == "leases":
+            real.outlast_leases()
+        async with asyncio.timeout(PATIENCE_S + 30):
+            await checks.only_one_partition_is_missing(model, real, partition)
+            await _work_without(partition, model, real, held)
         if meanwhile == "time":
             await pass_time.function(model, real, 37)
             await asyncio.sleep(4 * POLL_S)  # any point of the work is a right one for the partition to return
     await real.probe_partitions()
 
 
-@operation(name=["balances", "receipts"])
+@operation(when=lambda model: model.partitions > 1, meanwhile=["calls", "time", "leases", "leases"], weight=4)
+async def home_outage(model: Model, real: Deployment, meanwhile: str) -> None:
+    """No node can start. The first use of a feature needs home, so a transaction comes first."""
+    await perform(pay("bob", "cyd", 0, "", "keyed"), model, real)
+    await partition_outage.function(model, real, 0, meanwhile)
+
+
+def _id_outside(partition: int, model: Model, workflow: str) -> str:
+    ids = (f"outage-{model.requests}-{number}" for number in count())
+    return next(id for id in ids if shard_of(f"{workflow}/{id}", SHARDS) % model.partitions != partition)
+
+
+async def _held_booking(model: Model, real: Deployment, partition: int) -> str:
+    """The resume is a first use of steering, which needs home."""
+    id = _id_outside(partition, model, app.BOOKING)
+    _prepare(model, real, "collect fails")
+    await real.node.run(app.BOOKING, id).start("undo")
+    model.begin(app.BOOKING, id, "undo")
+    await agree(model, real)
+    await perform(try_again(id, "collect fails"), model, real)
+    return id
+
+
+async def _work_without(partition: int, model: Model, real: Deployment, held: str) -> None:
+    """Makes each kind of call that must succeed: commands, rejections, transactions, messages and workflows."""
+    served = [id for id in SHOPPERS if checks.partition_of(model, id) != partition]
+    first, last = served[0], served[-1]
+
+    async def do(step: Step) -> None:
+        model.requests += 1
+        real.next_node()
+        with actorkit.context(request=model.request):
+            await step.operation.function(model, real, *step.arguments)
+
+    await do(deposit(first, 10))
+    await checks.only_the_ordered_projection_waits(model, real, first, model.request)
+    await do(retry_deposit())
+    await do(transfer(first, last, 1_000_000))
+    await do(pay(first, last, 1_000_000 * (first != last), "", "unkeyed"))
+    await do(pay(first, last, 1, "", "keyed"))
+    await do(retry_payment())
+    await do(try_again(held, ""))
+    assert await real.node.run(app.BOOKING, held).result() == held
+    model.settle()
+    if model.release < 3:
+        # A new run may need home, which counts the removed ones.
+        with suppress(*[Unavailable] * (partition == 0)):
+            await do(print_flyer(_id_outside(partition, model, "flyer"), last))
+    for to in SHOPPERS:
+        await do(transfer(first, to, 1))
+
+
+@operation(name=["balances", "receipts", "statement"])
 async def rebuild(model: Model, real: Deployment, name: str) -> None:
-    await checks.rebuild(model, real, name)
+    await checks.rebuild(model, real, name if name in real.node.outputs else "balances")
 
 
 @operation(when=lambda model: model.release < 3 and len(model.journal.basket_versions) < 10, lives=[10])

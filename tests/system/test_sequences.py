@@ -188,6 +188,10 @@ ON_PARTITIONS: dict[str, list[Step]] = {
         op.approve("order-1", "yes"), op.back_up_amid_payment("reminder"), op.partition_outage(1, "calls"),
         op.post_fees(), op.restore(), op.repartition(2, 0), op.retry_payment(), op.erase("person-0"),
     ],
+    "work goes on without home, and without the list of paused workflows": [
+        op.ask("repair-1", "ann", 5), op.toggle_repairs(), op.ask("repair-1", "ann", 0),
+        op.partition_outage(2, "restart"), op.toggle_second_node(), op.home_outage("leases"), op.toggle_repairs(),
+    ],
     "nodes start and work becomes due while a partition is down": [
         op.toggle_second_node(), op.promise_bonus("bob"), op.toggle_schedule(), op.buy("order-1", "bob"),
         op.buy("order-2", "cyd"), op.approve("order-1", "yes"), op.engrave("gift-1"), op.partition_outage(1, "time"),
@@ -251,7 +255,7 @@ def test_steering_on_sqlite(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.long if n else pytest.mark.slow) for n, name in enumerate(ALL)]
+    "name", [pytest.param(name, marks=pytest.mark.long if n > 1 else pytest.mark.slow) for n, name in enumerate(ALL)]
 )
 def test_on_partitions(name: str, postgres: PostgresServer) -> None:
     run_sequence(ALL[name], postgres, partitions=3)
