@@ -34,6 +34,7 @@ not answered, because it may be promoted to primary at any time.
 """
 _SYSTEM: Final = "SELECT system_identifier FROM pg_control_system()"
 _TIMELINE: Final = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"
+_RECOVERED: Final = "SELECT (extract(epoch FROM stats_reset) * 1000000)::bigint FROM pg_stat_archiver"
 _RECORD: Final = """
     INSERT INTO meta SELECT * FROM unnest($1::text[], $2::bigint[])
     ON CONFLICT (name) DO UPDATE SET value = excluded.value"""
@@ -199,7 +200,7 @@ class Servers:
         self.succession.adopt(seen)
         self.host = session.host
         self._fsync = self._fsync or session.fsync
-        session.expect(table=seen.table, fsync=self._fsync)
+        session.expect(table=seen.table, generation=seen.meta.get("generation", 0), fsync=self._fsync)
         self.on_change()
 
     async def survey(self) -> None:
@@ -266,10 +267,11 @@ class Servers:
     async def _identify(self, session: Session) -> Sighting:
         current = self.succession.current
         if current is not None and current.started_us == session.started_us:
-            return Sighting(started_us=current.started_us, system=current.system, timeline=current.timeline)
+            return replace(current, table=0, secret=b"", meta={})
         system = await _if_revealed(session, _SYSTEM)
         timeline = await _if_revealed(session, _TIMELINE) if session.writable else 0
-        return Sighting(started_us=session.started_us, system=system, timeline=timeline)
+        recovered_us = 0 if self._schema is None else await _if_revealed(session, _RECOVERED)
+        return Sighting(started_us=session.started_us, system=system, timeline=timeline, recovered_us=recovered_us)
 
     async def _with_journal(self, session: Session, seen: Sighting) -> Sighting:
         if self._schema is None:
@@ -293,11 +295,11 @@ class Servers:
         return seen
 
     def must_record_location(self, session: Session) -> bool:
-        """Return True if ``meta`` does not name the session's server yet.
+        """Return True if ``meta`` does not name the session's server yet, or if the server may have lost commits.
 
         The caller must then call ``record_location`` before it writes.
         """
-        return not self._seen[session].is_recorded
+        return self.succession.must_record(self._seen[session])
 
     async def record_location(self, session: Session) -> None:
         """Record in ``meta`` that the journal is on this server. After a fail-over or a restore, also raise the shards'
@@ -308,18 +310,19 @@ class Servers:
         seen = replace(self._seen[session], meta=dict(await raw.fetch("SELECT name, value FROM meta")))
         rows: dict[str, int] = {}
         floor = 0
-        if not seen.is_recorded:
+        if self.succession.must_record(seen):
             epoch_max, now_us = await raw.fetchrow(_LOCK_SHARDS)
             rows, floor = self.succession.plan_location(seen, now_us=now_us, epoch_max=epoch_max or 0)
             await raw.execute(_RECORD, list(rows), list(rows.values()))
             if floor:
                 await raw.execute(_RAISE_EPOCHS, floor)
         await transaction.commit()
-        if floor:
-            _log.warning("journal.moved", place=self.place, epoch=floor, hint="it was promoted, restored or upgraded")
+        if "epoch_floor" in rows:
+            hint = "its server was promoted, restored or upgraded, or has crashed"
+            _log.warning("journal.moved", place=self.place, epoch=floor, hint=hint)
         self._seen[session] = replace(seen, meta={**seen.meta, **rows})
         if self.is_current(session):
-            self.succession.adopt(self._seen[session])
+            self._adopt(session)
 
 
 async def _if_revealed(session: Session, query: str) -> int:

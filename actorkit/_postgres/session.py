@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Mapping, Sequence
+from itertools import count
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -114,6 +115,7 @@ class Session:
         self._schema = ""
         self._guard = ""
         self._statements: dict[str, Any] = {}
+        self._numbers = count()
         raw.add_log_listener(self._on_notice)
 
     async def configure_for_journal(self, address: Address, schema: str, settings: Timeouts) -> None:
@@ -149,13 +151,15 @@ class Session:
         else:
             await self.raw.execute(f"SELECT {', '.join(calls)}")
 
-    def expect(self, *, table: int, fsync: bool) -> None:
+    def expect(self, *, table: int, generation: int, fsync: bool) -> None:
         """Set the checks that a statement's ``{guard}`` makes.
 
-        The guard checks that the table ``meta`` still has the OID ``table``, and that commits are durable. It checks
-        the server's ``fsync`` setting only if ``fsync`` is true.
+        The guard checks that the table ``meta`` still has the OID ``table``, that no process has raised its row
+        ``generation``, and that commits are durable. It checks the server's ``fsync`` only if ``fsync`` is true.
         """
         same = f"to_regclass({literal(f'{self._schema}.meta')})::oid = {table}"
+        if generation > 0:
+            same += f" AND (SELECT value FROM {self._schema}.meta WHERE name = 'generation') <= {generation}"  # noqa: S608
         if self.pooled:
             same += " AND current_setting('transaction_isolation') = 'read committed'"
         checks = {
@@ -167,6 +171,7 @@ class Session:
             checks["actorkit.fsync_off"] = "current_setting('fsync') = 'on'"
         # An uncorrelated subquery becomes a one-time filter, which runs before the rest of the plan.
         self._guard = f"(SELECT {' || '.join(filter(None, [self.local_settings, _check(checks)]))}) IS NOT NULL"
+        self._statements.clear()
 
     async def run(self, statement: str, arguments: Sequence[object]) -> list[Any]:
         """Run a statement as a transaction of its own, and return its rows. Raises asyncpg's errors."""
@@ -199,7 +204,7 @@ class Session:
     async def _prepare(self, text: str) -> Any:
         if self._schema:
             text = self._guard.join(part.replace("{schema}", self._schema) for part in text.split("{guard}"))
-        return await self.raw.prepare(text, name="" if self.pooled else f"actorkit_{len(self._statements)}")
+        return await self.raw.prepare(text, name="" if self.pooled else f"actorkit_{next(self._numbers)}")
 
     async def begin(self) -> Any:
         """Start a transaction with the session's settings, and return it for ``commit``."""

@@ -5,6 +5,11 @@ new server handed out such an epoch again, a former owner's appends would not be
 server, the *home*, in ``meta``. The first node that writes to the journal on another server raises
 ``Store.generation``, and raises all epochs to the server's clock in microseconds, which is above any epoch that a lost
 write can have had.
+
+A server that starts from a disk snapshot keeps its timeline, and looks as it does after a crash. So a process that
+outlives a crash of its server *doubts* the generation, and raises it in the same way, unless another process has. A
+process that did not know the previous server cannot tell how that one ended. It raises only the epochs, because it
+remembers nothing that could be lost. A clean restart under running nodes raises neither.
 """
 
 from __future__ import annotations
@@ -28,6 +33,8 @@ class Sighting:
     system: int = 0
     """PostgreSQL's system identifier. Standbys share it; ``pg_upgrade`` and ``initdb`` make a new one."""
     timeline: int = 0
+    recovered_us: int = 0
+    """When the server last reset its statistics. Every crash recovery does that, and no clean restart."""
     table: int = 0
     """The OID of the table ``meta``, which changes when a dump is restored. It is 0 if no journal can be read."""
     secret: bytes = field(default=b"", repr=False)
@@ -95,11 +102,23 @@ class Succession:
         self.generation = 0
         self._recorded: Sighting | None = None
         """The last server that this process saw recorded in ``meta`` as the journal's location."""
+        self._doubted = 0
+
+    def doubt(self, generation: int) -> None:
+        """Note that commits of ``generation`` may be lost. This process writes again only under a later one."""
+        self._doubted = max(self._doubted, generation)
+
+    def _is_doubted(self, seen: Sighting) -> bool:
+        return 0 < seen.generation <= self._doubted
+
+    def must_record(self, seen: Sighting) -> bool:
+        """Return whether ``plan_location`` must be carried out before this process writes to the server."""
+        return not seen.is_recorded or self._is_doubted(seen)
 
     def is_replaced(self, seen: Sighting) -> bool:
         """Return whether this process knows a newer server that has taken over from the server ``seen``."""
         current = self.current
-        if current is None or current.started_us == seen.started_us:
+        if current is None or current.started_us == seen.started_us or seen.outranks(current):
             return False
         is_at_home = "home_table" in seen.meta and not seen.has_moved
         return current.outranks(seen) or (is_at_home and 0 < seen.generation < self.generation)
@@ -108,7 +127,10 @@ class Succession:
         """Return the reason why this process must not use the server, or ``None`` if it may."""
         current, recorded = self.current, self._recorded
         if self.is_replaced(seen):
-            return "the only server that answers has been replaced by a standby, or the journal has moved away from it"
+            return (
+                "the only server that answers has been replaced by a standby, or the journal has moved away from it. "
+                "If you have restored an older state on purpose, restart the nodes"
+            )
         if current is not None and current.table and seen.secret != current.secret:
             if not seen.table:
                 return "the journal's tables are gone, or the role may no longer read them"
@@ -131,6 +153,9 @@ class Succession:
         """Make ``seen`` the server in use, and update this process's value of ``Store.generation`` from it."""
         current, self.current = self.current, seen
         is_same = current is not None and (current.started_us, current.table) == (seen.started_us, seen.table)
+        if current is not None and current.started_us != seen.started_us:
+            is_clean_restart = current.recovered_us == seen.recovered_us != 0
+            self.doubt(0 if is_clean_restart else self.generation)
         if seen.table and seen.is_recorded:
             self._recorded = seen
         # A restored journal shows an old generation until its first write.
@@ -140,24 +165,27 @@ class Succession:
     def plan_location(self, seen: Sighting, *, now_us: int, epoch_max: int) -> tuple[dict[str, int], int]:
         """Return the ``meta`` rows that record ``seen`` as the journal's server, and the shards' new minimum epoch.
 
-        The minimum is 0 if the epochs need not be raised.
+        The minimum is 0 if the epochs need not be raised. Call this only if ``must_record`` is true.
         """
-        if seen.is_recorded:
-            return {}, 0
         known = self._recorded
         if known is not None and "home_table" not in seen.meta:
             # This copy was made before the journal first recorded its location.
             seen = replace(seen, meta={**seen.meta, **known.home})
         rows = seen.home
-        if not seen.has_moved:
-            return rows, 0
         known_floor = 0 if known is None else known.meta.get("epoch_floor", 0)
-        floor = rows["epoch_floor"] = max(now_us, max(epoch_max, known_floor) + EPOCH_STEP)
-        if seen.is_restored:
+        floor = max(now_us, max(epoch_max, known_floor) + EPOCH_STEP)
+        is_restored = seen.is_restored or self._is_doubted(seen)
+        if not (is_restored or seen.has_moved):
+            previous_us = seen.meta.get("home_started_us")
+            is_known = previous_us is None or (known is not None and known.started_us == previous_us)
+            # An unfinished copy has no owners. The end of this method says why revision 0 keeps its epochs.
+            return rows, 0 if is_known or seen.generation <= 0 or not seen.meta.get("revision") else floor
+        rows["epoch_floor"] = floor
+        if is_restored:
             if seen.generation > 0:
                 # Use the clock, so that a dump that is restored twice gets two different generations.
                 before = seen.meta["generation"] + seen.meta.get("home_timeline", 1)
-                rows["generation"] = max(before, self.generation + 1, now_us // 1_000_000)
+                rows["generation"] = max(before, self.generation + 1, self._doubted + 1, now_us // 1_000_000)
         elif not seen.meta.get("revision") and epoch_max < (seen.timeline - 1) << 32:
             # Before revision 1, `acquire` raises epochs by the timeline alone. Nodes of earlier releases depend on
             # that, and it stops working once the epochs are higher.

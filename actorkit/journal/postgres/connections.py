@@ -180,6 +180,11 @@ class Connections:
         """
         await self.write("SELECT 1")
 
+    async def leave_generation(self, generation: int) -> None:
+        """Raise the generation and all epochs, because commits of ``generation`` are lost. One process does that."""
+        self._servers.succession.doubt(generation)
+        await self.record_location()
+
     def _shielded(self, statement: str, arguments: tuple[object, ...], *, writes: bool) -> Awaitable[list[Any]]:
         # When its caller is cancelled, asyncpg asks the server to cancel the statement. That would also end a commit's
         # wait for the standby, and make a write visible that may still be lost. So the statement runs in its own task.

@@ -2,6 +2,9 @@
 
 A heartbeat locks no shard, so it never waits for an append. It also removes the members whose lock files prove that
 they have died. A commit that such a member still has in flight is fenced, as it is after an expired lease.
+
+A member's number and beats only rise. If they have not, the server has gone back, even if it has never restarted. A
+virtual machine that resumes from a snapshot of its memory does that.
 """
 
 from __future__ import annotations
@@ -46,12 +49,19 @@ class PostgresMembers:
     def __init__(self, connections: Connections, files: MemberFiles | None) -> None:
         self._files = files
         self._connections = connections
+        self._last: tuple[Presence, int] | None = None
+        """This process's row after its last heartbeat, and the generation at that time."""
 
     async def heartbeat(
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
         stalled = [stored_name(other) for other, _ in gone], [beats for _, beats in gone]
+        last = self._last
         present = _members_of(await self._connections.write(_HEARTBEAT, stored_name(member), record, joins, *stalled))
+        if own := next((each for each in present if each.member == member), None):
+            if last is not None and _has_gone_back(own, last[0]):
+                await self._connections.leave_generation(last[1])
+            self._last = own, self._connections.generation
         names, files = [each.member for each in present], self._files
         if files is None or member not in names:
             return present
@@ -76,6 +86,12 @@ class PostgresMembers:
 
     async def list_members(self) -> list[Presence]:
         return _members_of(await self._connections.read("SELECT * FROM member ORDER BY number"))
+
+
+def _has_gone_back(own: Presence, before: Presence) -> bool:
+    """Compare a row with an earlier one of the same member, or a new row with an earlier one of any member."""
+    is_comparable = own.member == before.member or own.beats == 1
+    return is_comparable and (own.number, own.beats) <= (before.number, before.beats)
 
 
 def _members_of(rows: Sequence[Sequence[Any]]) -> list[Presence]:

@@ -78,9 +78,7 @@ def restore(journal: Path, backup: Path) -> Path | None:
             source.backup(db)
             # Later commits are discarded. A new generation lets readers that have seen them notice the restore.
             generation, epoch = _successors(journal)
-            db.execute("UPDATE meta SET value = max(value + 1, ?) WHERE name = 'generation'", (generation,))
-            # The epoch is all that tells the two histories apart once retention has removed their records.
-            db.execute("UPDATE shard SET epoch = max(epoch + ?, ?)", (_EPOCH_STEP, epoch))
+            begin_generation(db, generation=generation, epoch=epoch)
         # Before the journal is moved away, so that a full disk leaves it in place.
         sync(part)
         if journal.exists():
@@ -96,14 +94,22 @@ def restore(journal: Path, backup: Path) -> Path | None:
     return former
 
 
+def begin_generation(db: sqlite3.Connection, *, generation: int, epoch: int = 0) -> None:
+    """Raise the generation and all epochs to the clock, and at least to these values."""
+    generation, epoch = max(generation, int(time.time())), max(epoch, time.time_ns() // 1000)
+    db.execute("UPDATE meta SET value = max(value + 1, ?) WHERE name = 'generation'", (generation,))
+    # The epoch is all that tells the two histories apart once retention has removed their records.
+    db.execute("UPDATE shard SET epoch = max(epoch + ?, ?)", (_EPOCH_STEP, epoch))
+
+
 def _successors(journal: Path) -> tuple[int, int]:
     """Return the generation and the epoch for a restored journal, both higher than any in the replaced journal."""
-    generation, epoch = int(time.time()), time.time_ns() // 1000
+    generation = epoch = 0
     # A missing or damaged journal is the usual reason for a restore. The clock must do then.
     with suppress(sqlite3.Error, TypeError), closing(_connect_untouched(journal)) as db:
-        generation = max(generation, _generation(db) + 1)
+        generation = generation_of(db) + 1
         # The step covers the epochs that are only in the WAL.
-        epoch = max(epoch, db.execute("SELECT max(epoch) FROM shard").fetchone()[0] + _EPOCH_STEP)
+        epoch = db.execute("SELECT max(epoch) FROM shard").fetchone()[0] + _EPOCH_STEP
     return generation, epoch
 
 
@@ -112,7 +118,7 @@ def _connect_untouched(file: Path) -> sqlite3.Connection:
     return sqlite3.connect(f"{file.resolve().as_uri()}?immutable=1&mode=ro", uri=True)
 
 
-def _generation(db: sqlite3.Connection) -> int:
+def generation_of(db: sqlite3.Connection) -> int:
     generation: int = db.execute("SELECT value FROM meta WHERE name = 'generation'").fetchone()[0]
     return generation
 
@@ -165,7 +171,7 @@ def _check_journal(file: Path) -> int:
         with closing(connect_read_only(file)) as db:
             schema = stored_schema(db)
             damage = "ok" if schema is None else db.execute("PRAGMA quick_check(1)").fetchone()[0]
-            is_unfinished = schema is not None and damage == "ok" and _generation(db) < 0
+            is_unfinished = schema is not None and damage == "ok" and generation_of(db) < 0
     except sqlite3.DatabaseError as error:
         _check_not_busy(file, error)
         raise ConfigurationError(f"{file} cannot be read as a journal: {error}") from error

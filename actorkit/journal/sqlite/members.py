@@ -1,29 +1,41 @@
-"""The members of a SQLite journal. ``member_files`` tells which of them have died."""
+"""The members of a SQLite journal. ``member_files`` tells which of them have died.
+
+A heartbeat also notices a file that has gone back in place, as it does when SQLite's backup API writes into it.
+"""
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 from actorkit.journal.engine.member_files import MemberFiles
 from actorkit.journal.records import Presence
+from actorkit.journal.sqlite.backup import begin_generation, generation_of
 from actorkit.journal.sqlite.database import SqliteDatabase
 
 _MEMBERS = "SELECT member, number, beats, record FROM member ORDER BY number"
+_TOUCH = "UPDATE meta SET value = value + 1 WHERE name = 'touched' RETURNING value"
 
 
 class SqliteMembers:
     """The ``Members`` of a SQLite store."""
 
-    def __init__(self, database: SqliteDatabase) -> None:
+    def __init__(self, database: SqliteDatabase, on_generation: Callable[[int], None]) -> None:
         self._database = database
+        self._on_generation = on_generation
+        self._generation = 0
+        self._touched = 0
+        """The counter ``touched`` after this process's last heartbeat. Each heartbeat raises it."""
 
     async def heartbeat(
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
         files = self._database.require_writer().member_files
 
-        def heartbeat(db: sqlite3.Connection) -> list[Presence]:
+        def heartbeat(db: sqlite3.Connection) -> tuple[list[Presence], int, int]:
+            ((touched,),) = db.execute(_TOUCH).fetchall()
+            if touched <= self._touched and generation_of(db) <= self._generation:
+                begin_generation(db, generation=self._generation + 1)
             for other, beats in gone:
                 if db.execute("DELETE FROM member WHERE member = ? AND beats = ?", (other, beats)).rowcount:
                     files.remove(other)
@@ -40,9 +52,11 @@ class SqliteMembers:
                 files.remove_stale()
             else:
                 files.remove(member)
-            return [Presence(*row) for row in db.execute(_MEMBERS)]
+            return [Presence(*row) for row in db.execute(_MEMBERS)], generation_of(db), touched
 
-        return await self._database.write(heartbeat)
+        present, self._generation, self._touched = await self._database.write(heartbeat)
+        self._on_generation(self._generation)
+        return present
 
     async def leave(self, member: str) -> None:
         files = self._database.require_writer().member_files

@@ -106,7 +106,7 @@ class SqliteJournal(ComposedStore):
             run_attributes=SqliteRunAttributes(database),
             snapshots=SqliteSnapshots(database),
             leases=SqliteLeases(database),
-            members=SqliteMembers(database),
+            members=SqliteMembers(database, self._set_generation),
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),
             removed_ids=SqliteRemovedIds(database),
@@ -117,6 +117,9 @@ class SqliteJournal(ComposedStore):
             row_deletion=SqliteRows(database),
             local_file=self,
         )
+
+    def _set_generation(self, generation: int) -> None:
+        self.generation = generation
 
     @property
     def file(self) -> Path:

@@ -17,7 +17,8 @@ a crash at this very moment would leave::
             return crash
 
 A crash may lose or keep a batch that was not acknowledged. It must never keep a part of one append, nor a part of a
-batch if the store declares ``multi_stream_atomic``.
+batch if the store declares ``multi_stream_atomic``. A store that cannot tell a crash from a loss of commits raises all
+epochs before its next write.
 """
 
 from __future__ import annotations
@@ -127,11 +128,13 @@ class JournalCrashSpec(StoreSpec):
         await left.open(None)
         successor = Presence(SUCCESSOR, before.number + 1, 1, b"")
         assert await left.announce(SUCCESSOR, b"", joins=True) == [before, successor]
-        assert await left.acquire([1, 2], owner=SUCCESSOR) == [Held(1, 1, OWNER), Held(2, 2, OWNER)]
+        one, two = [each.epoch for each in await left.status([1, 2])]
+        assert (one, two) == (1, 2) or min(one, two) > 2, "the epochs must all stay or all rise"
+        assert await left.acquire([1, 2], owner=SUCCESSOR) == [Held(1, one, OWNER), Held(2, two, OWNER)]
         await left.announce(SUCCESSOR, b"", gone=[(OWNER, before.beats)])
-        assert await left.acquire([1, 2], owner=SUCCESSOR) == [Acquired(1, 2, 0), Acquired(2, 3, 0)]
-        late = [some_append(0, stream="pool/2", shard=2, epoch=2), some_append(0, stream="pool/2", shard=2, epoch=3)]
-        assert await left.append(late) == [Fenced(3), Appended(1)]
+        assert await left.acquire([1, 2], owner=SUCCESSOR) == [Acquired(1, one + 1, 0), Acquired(2, two + 1, 0)]
+        late = [some_append(0, stream="pool/2", shard=2, epoch=epoch) for epoch in (2, two + 1)]
+        assert await left.append(late) == [Fenced(two + 1), Appended(1)]
         await left.close()
 
     @pytest.mark.parametrize("after_s", [0.0, 0.000_3, 0.001, 0.003, 0.006, 0.01, 0.02, 0.05])
@@ -201,6 +204,7 @@ class JournalCrashSpec(StoreSpec):
         """Check that a successor can take over, and append where the crash left off."""
         await left.depart(OWNER)
         await left.announce(SUCCESSOR, b"", joins=True)
-        acquired = await left.acquire([2], owner=SUCCESSOR)
-        assert acquired == [Acquired(2, 2, kept)]
-        assert await left.append([some_append(kept, stream="pool/2", shard=2, epoch=2)]) == [Appended(kept + 1)]
+        epoch = (await left.status([2]))[0].epoch + 1
+        assert epoch >= 2
+        assert await left.acquire([2], owner=SUCCESSOR) == [Acquired(2, epoch, kept)]
+        assert await left.append([some_append(kept, stream="pool/2", shard=2, epoch=epoch)]) == [Appended(kept + 1)]

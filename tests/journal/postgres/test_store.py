@@ -89,8 +89,11 @@ async def test_it_goes_on_by_itself_after_a_restart_of_the_server(postgres: Post
         with pytest.raises(JournalUnavailable):
             await journal.append([some_append(1)])
         postgres.start()
-        assert await journal.append([some_append(1)]) == [Appended(2)]
+        # A crash looks like a disk snapshot.
+        assert isinstance((await journal.append([some_append(1)]))[0], Fenced)
         assert [each.member for each in await journal.announce("me", b"")] == ["me"]
+        (lease,) = await journal.acquire([0], owner="me")
+        assert await journal.append([some_append(1, epoch=lease.epoch)]) == [Appended(2)]
         assert len(await journal.read_log(0, after=0, limit=9)) == 2
 
 
@@ -166,7 +169,7 @@ async def test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(own_po
         standby = PostgresServer(Path(directory), copy_of=own_postgres)
         own_postgres.start()
         async with opened(own_postgres, schema) as journal:
-            assert await take_shards(journal, [0], owner="second") == [Acquired(0, 2, 0)]
+            (lost,) = await take_shards(journal, [0], owner="second")
             generation = journal.generation
         try:
             standby.start()
@@ -174,9 +177,9 @@ async def test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(own_po
                 await connection.fetchval("SELECT pg_promote()")
             async with opened(standby, schema) as journal:
                 (acquired,) = await take_shards(journal, [0], owner="third")
-                assert acquired.epoch > 2
+                assert acquired.epoch > lost.epoch
                 # The second owner has not heard of it.
-                assert await journal.append([some_append(0, epoch=2)]) == [Fenced(acquired.epoch)]
+                assert await journal.append([some_append(0, epoch=lost.epoch)]) == [Fenced(acquired.epoch)]
                 assert await journal.append([some_append(0, epoch=acquired.epoch)]) == [Appended(1)]
                 assert journal.generation > generation
         finally:
@@ -199,13 +202,14 @@ async def test_a_former_primary_is_neither_read_nor_written_once_its_standby_was
         try:
             await both.open(4)
             # It reads from the primary, and has connections there.
-            assert await both.append([some_append(0)]) == [Appended(1)]
+            (lease,) = await take_shards(both, [0], owner="me")
+            assert await both.append([some_append(0, epoch=lease.epoch)]) == [Appended(1)]
             assert len(await both.read_stream("pool/a", after=0, limit=9)) == 1
             async with asking(standby, schema) as connection:
                 await connection.fetchval("SELECT pg_promote()")
             own_postgres.stop()
             with pytest.raises(AppendUncertain):
-                await both.append([some_append(1)])
+                await both.append([some_append(1, epoch=lease.epoch)])
             assert await both.read_stream("pool/a", after=0, limit=9) == []
             own_postgres.start()
             assert await both.read_stream("pool/a", after=0, limit=9) == []

@@ -1,0 +1,242 @@
+"""A journal goes back under running nodes without a promotion, or its server restarts and loses nothing."""
+
+import asyncio
+import sqlite3
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
+
+import pytest
+
+from actorkit import ActorSystem, CallError, PersistentActor, atomically, command, published, query
+from actorkit.errors import JournalError, JournalUnavailable
+from actorkit.journal.protocols import Appended, Fenced
+from actorkit.journal.sqlite.backup import back_up
+from actorkit.journal.urls import journal_from_url
+from actorkit.projection import Projections, ProjectionStopped, Table, key, on
+from actorkit.testing.contract.kit import some_append, take_shards
+from actorkit.testing.contract.promises import pending
+from actorkit.testing.faulty_journal import FaultyJournal
+from tests.partitions.life_cycle import eventually
+from tests.replication.disks import copy_files, shut_down, start_from_snapshot, take_snapshot
+from tests.replication.pair import sql
+from tests.retention.kit import faults_of
+from tests.support.pgbouncer import running_pgbouncer
+from tests.support.postgres import running_server
+from tests.support.waiting import until
+from tests.transactions import test_storage as storage
+
+slow, long = pytest.mark.slow, pytest.mark.long
+
+
+class Purse(PersistentActor[storage.Coins, storage.Moved], name="going-back.purse"):
+    @command
+    def put(self, coins: int) -> None:
+        self.emit(storage.Moved(coins))
+
+    @query
+    def coins(self) -> int:
+        return self.state.coins
+
+    @published
+    def balance(self) -> int:
+        return self.state.coins
+
+
+class Totals(Table, entity=Purse):
+    purse: str = key()
+    coins: int = 0
+
+    @on(storage.Moved)
+    def moved(self, event: storage.Moved) -> None:
+        self.coins += event.coins
+
+
+@pytest.fixture(scope="module")
+def server():
+    with running_server() as server:
+        yield server
+
+
+@pytest.fixture
+def url(server):
+    return f"{server.url}&schema={server.new_schema()}"
+
+
+async def start(stack, url):
+    nodes = [await stack.enter_async_context(ActorSystem(url, shards=4, entities=[Purse])) for _ in range(2)]
+    await until(lambda: all(each.region.served_shards for each in nodes))
+    return nodes
+
+
+async def all_show(nodes, expected):
+    """Wait until the entities and the views of all nodes have these balances."""
+
+    async def shown():
+        with suppress(CallError):
+            views = [{id: each.value for id, each in node.view(Purse.balance).items().items()} for node in nodes]
+            return views == [expected] * len(nodes) and expected == {
+                id: await nodes[0].get(Purse, id).coins() for id in expected
+            }
+
+    await until(shown, f"all nodes show {expected}")
+
+
+async def put(nodes, ids, amount):
+    for id in ids:
+        await nodes[0].get(Purse, id).put.options(deadline_s=60)(amount)
+
+
+async def epochs_of(store):
+    return [each.epoch for each in await eventually(store.status)]
+
+
+@pytest.mark.verifies("P24", "a disk snapshot")
+@pytest.mark.parametrize("pooled", [pytest.param(False, marks=slow), pytest.param(True, marks=long)])
+async def test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, pooled):
+    has_verdict, has_gone_back = asyncio.Event(), asyncio.Event()
+
+    class Late(FaultyJournal):
+        async def append(self, batch):
+            if any(append.fulfils for append in batch):
+                has_verdict.set()
+                await has_gone_back.wait()
+            return await super().append(batch)
+
+    with ExitStack() as stack:
+        if pooled:
+            url = url.replace(server.url, stack.enter_context(running_pgbouncer(server, "transaction")))
+        async with storage.node(Late(journal_from_url(url))) as system:
+            a, z = system.get(storage.Purse, "a"), system.get(storage.Purse, "z")
+            await a.move(10)
+            await system.store.use_feature("transactions")
+            await take_snapshot(server)
+            running = asyncio.ensure_future(atomically(a.move(-5), z.move(5), idempotency_key="t", deadline_s=90))
+            await has_verdict.wait()
+            await start_from_snapshot(server)
+            # The append then finds a working connection.
+            await eventually(system.store.status)
+            has_gone_back.set()
+            assert await running == (5, 5)
+        async with storage.node(url) as system:
+            assert await storage.balances(system) == [5, 5]
+            assert await pending(system.store) == []
+            assert await faults_of(system.store) == []
+
+
+@pytest.mark.parametrize("copy", [pytest.param("running", marks=slow), pytest.param("stopped", marks=long)])
+async def test_entities_views_and_projections_notice_a_copy_of_the_files(server, url, copy, tmp_path):
+    async with AsyncExitStack() as stack:
+        nodes = await start(stack, url)
+        tables = await stack.enter_async_context(Projections(url, f"sqlite:///{tmp_path}/tables.db", [Totals]))
+        await put(nodes, "abcd", 1)
+        if copy == "running":
+            await take_snapshot(server)
+        else:
+            await shut_down(server)
+            copy_files(server)
+            await asyncio.to_thread(server.start)
+        await put(nodes, "abcdef", 10)
+        await all_show(nodes, dict.fromkeys("abcd", 11) | dict.fromkeys("ef", 10))
+        await tables.caught_up(Totals)
+        lost = await epochs_of(nodes[0].store)
+        await start_from_snapshot(server)
+        await all_show(nodes, dict.fromkeys("abcd", 1))
+        assert min(await epochs_of(nodes[0].store)) > max(lost)
+        # The logs get their former lengths, with other records.
+        await put(nodes, "abcdef", 20)
+        await all_show(nodes, dict.fromkeys("abcd", 21) | dict.fromkeys("ef", 20))
+        with pytest.raises(ProjectionStopped):
+            await tables.caught_up(Totals)
+
+
+@slow
+async def test_a_clean_restart_raises_neither_epochs_nor_the_generation(server, url):
+    async with storage.opened(url) as store:
+        await take_shards(store, [0], owner="me")
+        await shut_down(server)
+        await asyncio.to_thread(server.start)
+        await eventually(lambda: store.announce("me", b""))
+        assert await store.append([some_append(0)]) == [Appended(1)]
+        assert store.generation == 1
+
+
+@slow
+async def test_a_new_process_hands_out_no_lost_epoch_and_follows_the_generation_of_a_survivor(server, url):
+    async with storage.opened(url) as survivor:
+        await take_shards(survivor, [0], owner="me")
+        await take_snapshot(server)
+        (lost,) = await take_shards(survivor, [1], owner="me")
+        await start_from_snapshot(server)
+        async with storage.opened(url) as new:
+            (taken,) = await take_shards(new, [1], owner="new")
+            assert taken.epoch > lost.epoch
+            (result,) = await eventually(lambda: survivor.append([some_append(0)]))
+            assert isinstance(result, Fenced)
+            await new.announce("new", b"")
+            assert new.generation == survivor.generation > 1
+
+            # The generation rises once for each loss, not once for each process.
+            before = new.generation
+            server.stop()
+            await asyncio.to_thread(server.start)
+            await eventually(lambda: new.announce("new", b""))
+            after = new.generation
+            await eventually(lambda: survivor.announce("me", b""))
+            await new.announce("new", b"")
+            assert new.generation == survivor.generation == after > before
+
+
+@long
+async def test_a_snapshot_from_before_an_earlier_crash_is_refused_with_the_remedy(server, url):
+    async with storage.opened(url) as store:
+        await take_shards(store, [0], owner="me")
+        await take_snapshot(server)
+        server.stop()
+        await asyncio.to_thread(server.start)
+        await eventually(lambda: store.announce("me", b""))
+        await start_from_snapshot(server)
+        with suppress(JournalError):
+            await store.status()
+        with pytest.raises(JournalUnavailable, match="restart the nodes"):
+            await store.append([some_append(0)])
+
+
+@slow
+@pytest.mark.parametrize("joined", ["before the snapshot", "after it"])
+async def test_a_heartbeat_notices_a_server_that_has_gone_back_without_a_restart(server, url, joined):
+    """The rows go back as they do when a virtual machine resumes from a snapshot of its memory."""
+    schema = url.rpartition("=")[2]
+    async with storage.opened(url) as store:
+        (lost,) = await take_shards(store, [0], owner="me")
+        await store.announce("me", b"")
+        if joined == "before the snapshot":
+            await sql(server, f"UPDATE {schema}.member SET beats = beats - 1")
+        else:
+            await sql(server, f"DELETE FROM {schema}.member", f"UPDATE {schema}.meta SET value = 0 WHERE name='joined'")
+        await store.announce("me" if joined == "before the snapshot" else "me again", b"", joins=True)
+        assert store.generation > 1
+        assert min(await epochs_of(store)) > lost.epoch
+
+
+@slow
+async def test_nodes_notice_a_backup_that_sqlite_has_written_into_their_file(tmp_path):
+    file, backup = tmp_path / "journal.db", tmp_path / "backup.db"
+
+    def restore_in_place():
+        with closing(sqlite3.connect(backup)) as source, closing(sqlite3.connect(file, timeout=60)) as target:
+            source.backup(target)
+
+    async with AsyncExitStack() as stack:
+        nodes = await start(stack, f"sqlite:///{file}")
+        await put(nodes, "abcd", 1)
+        await asyncio.to_thread(back_up, file, backup, storage.ignored)
+        await put(nodes, "abcdef", 10)
+        await all_show(nodes, dict.fromkeys("abcd", 11) | dict.fromkeys("ef", 10))
+        # The backup is older than a heartbeat of each node.
+        for node in nodes:
+            await node.store.announce("nobody", b"")
+        lost = await epochs_of(nodes[0].store)
+        await asyncio.to_thread(restore_in_place)
+        await all_show(nodes, dict.fromkeys("abcd", 1))
+        assert min(await epochs_of(nodes[0].store)) > max(lost)
+        await put(nodes, "ae", 20)
+        await all_show(nodes, dict.fromkeys("bcd", 1) | {"a": 21, "e": 20})
