@@ -145,7 +145,8 @@ class Journal(Appender, Log, Protocol):
     def generation(self) -> int:
         """A number that increases whenever the store may have lost commits, as in a restore or a copy.
 
-        Known once the store is open.
+        If that happens under running nodes, the store also raises all epochs above the lost ones, before it accepts
+        another append. Known once the store is open.
         """
         ...
 

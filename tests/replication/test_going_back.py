@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack, ExitStack, closing, suppress
 import pytest
 
 from actorkit import ActorSystem, CallError, PersistentActor, atomically, command, published, query
+from actorkit._postgres.succession import Succession
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.sqlite.backup import back_up
@@ -240,3 +241,10 @@ async def test_nodes_notice_a_backup_that_sqlite_has_written_into_their_file(tmp
         assert min(await epochs_of(nodes[0].store)) > max(lost)
         await put(nodes, "ae", 20)
         await all_show(nodes, dict.fromkeys("bcd", 1) | {"a": 21, "e": 20})
+
+
+@long
+async def test_without_the_doubt_after_a_crash_a_half_is_stored(server, url, monkeypatch):
+    monkeypatch.setattr(Succession, "doubt", lambda self, generation: None)
+    with pytest.raises(AssertionError, match=r"\[5, 0\]"):
+        await test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, pooled=False)

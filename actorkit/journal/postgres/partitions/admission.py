@@ -2,6 +2,9 @@
 
 A restart, a promotion or a physical restore ends all connections. A dump that is restored under a running process fails
 the ``{guard}`` of its statements, which ends them too.
+
+The counters lag by up to two seconds. A process that has outlived the server covers that time: if an append that it saw
+acknowledged is missing, it sets the counter to -1, so that every process refuses this copy of the partition.
 """
 
 from __future__ import annotations
@@ -16,12 +19,19 @@ from actorkit._postgres.driver import FAILURES, described
 from actorkit._postgres.session import Session
 from actorkit._postgres.succession import Sighting
 from actorkit.errors import ConfigurationError, JournalUnavailable
-from actorkit.journal.postgres.partitions.counters import Counters, check_counter
+from actorkit.journal.postgres.partitions.counters import LEAP, Counters, check_counter
 from actorkit.journal.postgres.partitions.layout import COUNTER, Connector, Layout
 from actorkit.journal.postgres.partitions.store import PartitionStore
 
 _OTHERS_S: Final = 2.0
 """How long a frozen partition may delay the return of home."""
+_MARK_IF_LOST: Final = """
+    WITH marked AS (
+        UPDATE meta SET value = -1 WHERE name = 'counter' AND value < $3 AND EXISTS (
+            SELECT FROM unnest($1::integer[], $2::bigint[]) AS was(shard, head) JOIN shard USING (shard)
+            WHERE shard.head < was.head)
+        RETURNING value)
+    SELECT count(*) FROM marked"""
 
 
 class Admission:
@@ -45,6 +55,8 @@ class Admission:
         self._on_move = on_move
         self._compared: tuple[int, int] | None = None
         """The server and the tables for which the other partitions' records were last read."""
+        self._leaps = 0
+        """How often the counter had leapt at the last admission. After a leap, an operator has accepted this state."""
 
     async def admit(self, session: Session, seen: Sighting) -> None:
         number, url, counters = self._number, self._store.url, self._counters
@@ -60,8 +72,14 @@ class Admission:
         if self._compared != (seen.started_us, seen.table):
             await self._read_records(counters)
             self._compared = seen.started_us, seen.table
-        if seen.meta[COUNTER] < (expected := counters.expected[number]):
-            # The counter may have risen since the connection was made.
+        expected, heads = counters.expected[number], self._store.acknowledged
+        if (leaps := seen.meta[COUNTER] // LEAP) > self._leaps:
+            self._leaps = leaps
+            heads.clear()
+        if heads:
+            await self._value(session, _MARK_IF_LOST, [*heads], [*heads.values()], (self._leaps + 1) * LEAP)
+        if heads or seen.meta[COUNTER] < expected:
+            # The counter may have changed since the connection was made.
             counter = await self._value(session, "SELECT value FROM meta WHERE name = $1", COUNTER)
             check_counter(number, url, {COUNTER: counter}, expected)
 

@@ -25,7 +25,7 @@ from actorkit.journal.postgres.partitions.store import PartitionStore
 
 _log = structlog.get_logger("actorkit.journal")
 
-_LEAP: Final = 1 << 24
+LEAP: Final = 1 << 24
 """How far an operator's command raises a counter, to put it above every other copy of the partition."""
 _READ: Final = "SELECT name, value FROM {schema}.meta WHERE {guard}"
 
@@ -69,14 +69,14 @@ async def read_recorded(connector: Connector, layout: Layout) -> list[int]:
 
 
 async def leap(connector: Connector, layout: Layout, number: int, *, above: int) -> None:
-    """Raise a counter by ``_LEAP``, from at least ``above``, and record it in the partitions that answer."""
+    """Raise a counter by ``LEAP``, from at least ``above``, and record it in the partitions that answer."""
 
     async def run(partition: int, statement: str, *arguments: object) -> int:
         with naming(partition):
             url = layout.urls[partition]
             return int(await connector.transaction(url, lambda connection: connection.fetchval(statement, *arguments)))
 
-    value = await run(number, _RAISE, COUNTER, above, _LEAP)
+    value = await run(number, _RAISE, COUNTER, above, LEAP)
     for witness in [0] if number else range(1, len(layout.urls)):
         sight = await connector.glance(layout.urls[witness])
         if sight is not None and layout.holds(witness, sight.meta):

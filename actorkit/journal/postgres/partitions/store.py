@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from actorkit._postgres.driver import Connection
@@ -11,6 +12,7 @@ from actorkit.journal.postgres.partitions.layout import Connector
 from actorkit.journal.postgres.partitions.tables import CROSSING_TABLES, FUNCTIONS
 from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.single import SingleStore
+from actorkit.journal.records import Append, Appended, AppendResult
 
 
 class PartitionStore(SingleStore):
@@ -27,6 +29,15 @@ class PartitionStore(SingleStore):
         self.pool.may_empty = True
         self.checks = Connections(self.pool, connector.settings, most=2, urgent=True)
         """The connections for counters and addresses."""
+        self.acknowledged: dict[int, int] = {}
+        """The position of this process's last acknowledged append in each shard."""
+
+    async def append(self, batch: Sequence[Append]) -> list[AppendResult]:
+        results = await super().append(batch)
+        for append, result in zip(batch, results, strict=True):
+            if isinstance(result, Appended):
+                self.acknowledged[append.shard] = result.position
+        return results
 
     def take_written(self) -> bool:
         """Return whether anything but heartbeats and counters has been written since the last call."""

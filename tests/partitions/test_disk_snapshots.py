@@ -1,0 +1,89 @@
+"""Servers come back from disk snapshots under running processes, on one database and on partitions."""
+
+import asyncio
+from contextlib import AsyncExitStack, suppress
+
+import aiohttp
+import pytest
+
+from actorkit.errors import JournalError, JournalUnavailable
+from actorkit.journal.postgres.partitions.counters import Counters
+from examples.wallet.http import to_cents
+from tests.partitions.customers import Customers
+from tests.partitions.life_cycle import created, eventually, fails, opened, succeeds, write
+from tests.replication.disks import start_from_snapshot, take_snapshot
+from tests.replication.kit import cli
+from tests.support.postgres import running_server
+from tests.support.waiting import until
+from tests.wallet.nodes import node
+
+
+@pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.long), pytest.param(1, marks=pytest.mark.slow)])
+async def test_a_loss_that_no_counter_shows_is_refused_by_all_once_its_writer_returns(postgres, monkeypatch, number):
+    # The server fails before the counter is raised.
+    monkeypatch.setattr(Counters, "start", lambda self: None)
+    with running_server() as server:
+        urls = created(*[server if each == number else postgres for each in range(2)])
+        async with opened(urls[0]) as running:
+            assert await write(running, number) == 1
+
+            # A crash that loses nothing is accepted.
+            server.stop()
+            await asyncio.to_thread(server.start)
+            assert await eventually(lambda: write(running, number)) == 2
+
+            await take_snapshot(server)
+            assert await write(running, number) == 3
+            await start_from_snapshot(server)
+
+            async def is_refused():
+                with suppress(JournalError):
+                    await running.read_log(number, after=0, limit=9)
+                return (await cli("journal", "check", urls[0])).exit_code
+
+            await until(is_refused)
+            with pytest.raises(JournalUnavailable, match=f"partition {number}, which has lost commits"):
+                await running.read_log(number, after=0, limit=9)
+            assert "lost commits" in await fails("check", urls[0])
+            await succeeds("accept-loss", urls[0], number, "--yes")
+            assert await eventually(lambda: write(running, number)) == 3
+
+
+class Payers(Customers):
+    """Customers who only make transactions. They expect no balance, because a snapshot loses acknowledged transfers."""
+
+    async def start(self, group):
+        for wallet in self._paying:
+            await self._deposit(wallet, 1_000_00)
+        work = [(self.snapshots, (0,)), *((self.transactions, (one, (one + 1) % 3)) for one in range(3))]
+        self.done.update({(way.__name__, needs): 0 for way, needs in work})
+        self._tasks = [group.create_task(self._repeat(*each)) for each in work]
+
+    async def finish(self):
+        self._is_ending = True
+        await until(lambda: all(task.done() for task in self._tasks), "every transfer ends")
+        answer = await self._ask(f"/balances?wallets={','.join(self._paying)}")
+        assert to_cents(answer.body["total"]) == len(self._paying) * 1_000_00
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.verifies("P24", "a disk snapshot")
+async def test_the_wallets_total_is_exact_through_disk_snapshots():
+    async with AsyncExitStack() as stack:
+        server = stack.enter_context(running_server())
+        async with AsyncExitStack() as running:
+            nodes = {name: await running.enter_async_context(node(server.url, name)) for name in ("n0", "n1")}
+            payers = Payers(nodes, await stack.enter_async_context(aiohttp.ClientSession()))
+            async with asyncio.TaskGroup() as group:
+                await payers.start(group)
+                for _ in range(3):
+                    await payers.go_on()
+                    await take_snapshot(server)
+                    await payers.go_on()
+                    await start_from_snapshot(server)
+                await payers.go_on()
+                await payers.finish()
+            assert all(each.process.is_alive() for each in nodes.values())
+        verified = await cli("journal", "verify", server.url)
+        assert verified.exit_code == 0, verified.output
