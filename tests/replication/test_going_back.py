@@ -205,14 +205,14 @@ async def test_a_snapshot_from_before_an_earlier_crash_is_refused_with_the_remed
 @pytest.mark.parametrize("joined", ["before the snapshot", "after it"])
 async def test_a_heartbeat_notices_a_server_that_has_gone_back_without_a_restart(server, url, joined):
     """The rows go back as they do when a virtual machine resumes from a snapshot of its memory."""
-    schema = url.rpartition("=")[2]
+    in_schema = f"SET search_path = {url.rpartition('=')[2]}"
     async with storage.opened(url) as store:
         (lost,) = await take_shards(store, [0], owner="me")
         await store.announce("me", b"")
         if joined == "before the snapshot":
-            await sql(server, f"UPDATE {schema}.member SET beats = beats - 1")
+            await sql(server, in_schema, "UPDATE member SET beats = beats - 1")
         else:
-            await sql(server, f"DELETE FROM {schema}.member", f"UPDATE {schema}.meta SET value = 0 WHERE name='joined'")
+            await sql(server, in_schema, "DELETE FROM member", "UPDATE meta SET value = 0 WHERE name = 'joined'")
         await store.announce("me" if joined == "before the snapshot" else "me again", b"", joins=True)
         assert store.generation > 1
         assert min(await epochs_of(store)) > lost.epoch
