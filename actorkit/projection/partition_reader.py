@@ -59,14 +59,14 @@ class PartitionReader:
         self.has_more = False
         for number in [number for number, read in self._reads.items() if read.done()]:
             try:
-                mark = self._marks.pop(number)
+                read_at = self._marks.pop(number)
                 found = self._reads.pop(number).result()
             except JournalUnavailable as error:
                 self.problems[number], self._retry_at_s[number] = str(error), time() + _RETRY_S
             else:
                 pages += found
                 if not found:
-                    self._marks[number] = mark
+                    self._marks[number] = read_at
                 self.problems.pop(number, None)
                 self.has_more |= self._readers[number].has_more
         self.is_complete = not (had_late or self._reads or self.problems)
