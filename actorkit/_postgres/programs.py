@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 import shutil
-import subprocess
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote, urlencode
@@ -49,18 +47,6 @@ class Program:
         self._environment = os.environ | {key: value for key, value in secret.items() if value}
         self._environment.pop("PGHOSTADDR", None)
         self._what = f"{name} for {address.place}"
-        self._server_major: int = session.raw.get_server_version().major
-
-    async def check_version(self) -> None:
-        """Raise ``ConfigurationError`` if the program is older than the server."""
-        # The thread waits for the process even if the caller is cancelled.
-        done = await asyncio.to_thread(subprocess.run, [self._command[0], "--version"], capture_output=True, timeout=60)
-        found = re.search(rb"\) (\d+)", done.stdout)
-        if found and int(found[1]) < self._server_major:
-            raise ConfigurationError(
-                f"{self._what} has version {int(found[1])}, and is too old for that server. Put the client programs "
-                f"of PostgreSQL {self._server_major} or newer first on the PATH."
-            )
 
     async def run(self, *arguments: str, limit_s: float) -> None:
         """Run the program to its end. Raise ``JournalUnavailable`` if it fails or takes longer than ``limit_s``."""

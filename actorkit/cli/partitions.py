@@ -155,6 +155,7 @@ def back_up_postgres(url: str, directory: Path, others: Sequence[str]) -> None:
 
 def restore_postgres(url: str, directory: Path, others: Sequence[str]) -> None:
     connector = _connector(url)
+    from actorkit.journal.postgres.partitions.listing import read_standby
     from actorkit.journal.postgres.partitions.restoring import restore
 
     manifest, omissions = asyncio.run(restore(connector, directory, others))
@@ -167,6 +168,8 @@ def restore_postgres(url: str, directory: Path, others: Sequence[str]) -> None:
         )
     if len(manifest.partitions) > 1:
         _warn_of_problems(connector)
+    elif problem := asyncio.run(read_standby(connector, connector.home_url)).problem:
+        click.echo(printable(f"The journal is not ready: {problem}"), err=True)
 
 
 def _contents(partitions: int) -> str:

@@ -73,7 +73,7 @@ async def test_a_restore_takes_all_partitions_of_one_intact_backup(postgres, tmp
     assert "not empty" in await fails("backup", urls[0], directory)
     assert "not a complete backup" in await fails("restore", urls[0], tmp_path)
     await load(postgres, urls[1], "")
-    assert "partition 0" in await fails("restore", urls[0], directory)
+    assert "Partition 0" in await fails("restore", urls[0], directory)
     await load(postgres, urls[0], "CREATE SCHEMA public; CREATE TABLE public.lease(); CREATE TABLE public.mine();")
     assert '"lease" already exists' in await fails("restore", urls[0], directory)
     assert "CREATE TABLE" not in await run(postgres, "pg_dump", urls[1], "--exclude-schema=public")
@@ -83,7 +83,7 @@ async def test_a_restore_takes_all_partitions_of_one_intact_backup(postgres, tmp
     async with opened(urls[0]) as store:
         await write(store, 1)
     await load(postgres, urls[0], "")
-    assert "partition 1" in await fails("restore", urls[0], directory)
+    assert "Partition 1" in await fails("restore", urls[0], directory)
     os.truncate(directory / "partition-1.sql", 1_000)
     assert "partition-1.sql" in await fails("restore", urls[0], directory)
 

@@ -1,17 +1,21 @@
 """A backup that reports success can be restored: on other versions, by other roles, and after failures."""
 
+import asyncio
 import os
 import subprocess
 from contextlib import ExitStack
 from functools import cache
 
+import asyncpg
 import pytest
 
+from actorkit.journal.postgres import standby
 from actorkit.journal.postgres.partitions import dumps, restoring
 from tests.compatibility.history import unpack_data
 from tests.partitions.life_cycle import fails, opened, others, run, schema, succeeds, write
 from tests.support.partitions import create_journal
 from tests.support.postgres import running_server
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -110,7 +114,7 @@ async def test_every_accepted_backup_restores_on_every_server(
     await source.fill()
     monkeypatch.setenv("PATH", str(server_of(client).programs), prepend=os.pathsep)
     if client < version:
-        assert "too old" in await fails("backup", source.urls[0], tmp_path)
+        assert "version mismatch" in await fails("backup", source.urls[0], tmp_path)
         return
     await succeeds("backup", source.urls[0], tmp_path)
     for target in VERSIONS:
@@ -137,7 +141,7 @@ async def test_a_backup_names_what_it_lacks_and_leaves_no_files(postgres, server
     await site.sql(refusal[refusal.index("GRANT") :])
     with monkeypatch.context() as patch:
         patch.setenv("PATH", str(server_of(14).programs), prepend=os.pathsep)
-        assert "PostgreSQL 18 or newer" in await fails("backup", site.url(reader), directory)
+        assert "version mismatch" in await fails("backup", site.url(reader), directory)
         # This pg_dump fails in the middle of its file, as on a full disk.
         limited = tmp_path / "pg_dump"
         limited.write_text(f'#!/bin/sh\ntrap "" XFSZ\nulimit -f 8\nexec {postgres.programs}/pg_dump "$@"\n')
@@ -222,6 +226,105 @@ async def test_the_applications_objects_in_the_schema_are_restored_unchanged(pos
     assert await staging.sql(contents) == await source.sql(contents)
 
 
+@pytest.mark.parametrize("conforming", ["on", "off"])
+async def test_quoted_text_that_looks_like_a_dump_is_restored_unchanged(postgres, tmp_path, conforming):
+    source = await Site.create(postgres, ("a",))
+    await source.fill()
+    text = (
+        "\n--\n-- Name: x; Type: ACL; Schema: a\n\n\\.\nSET xmloption = content;\nALTER TABLE x OWNER TO y;\n$$ \\n $"
+    )
+    await source.sql(f"""ALTER ROLE {source.role} SET standard_conforming_strings = {conforming};
+        SET ROLE {source.role}; SET check_function_bodies = off;
+        CREATE TABLE a."it's\n-- $$"("one\ntwo" text DEFAULT '{text}');
+        INSERT INTO a."it's\n-- $$" VALUES (DEFAULT), ('"'), (repeat('x', 5 << 20));
+        GRANT SELECT ON a."it's\n-- $$" TO PUBLIC;
+        COMMENT ON TABLE a."it's\n-- $$" IS '{text}';
+        CREATE VIEW a.texts AS SELECT md5("one\ntwo"), '{text}' FROM a."it's\n-- $$";
+        CREATE FUNCTION a.mine() RETURNS void LANGUAGE plpgsql AS '{text}';
+        CREATE FUNCTION a.atomic(text) RETURNS text BEGIN ATOMIC SELECT 1; SELECT $1 || '{text}'; END;
+        CREATE TYPE a.color AS ENUM ('red');
+        CREATE TABLE a.hashed(color a.color) PARTITION BY HASH (color);
+        CREATE TABLE a.hashed_0 PARTITION OF a.hashed FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+        INSERT INTO a.hashed VALUES ('red');
+        CREATE MATERIALIZED VIEW a.share AS SELECT 100 / count(*) AS percent FROM a.hashed""")
+    await succeeds("backup", source.urls[0], tmp_path)
+    staging = await Site.create(postgres, ("a",))
+    assert "left out" not in await succeeds("restore", staging.url("postgres"), tmp_path)
+    for query in ("TABLE a.texts", "TABLE a.share", ACCESS):
+        assert await staging.sql(query) == await source.sql(query)
+    definitions = "--schema=a", "--schema-only", "--restrict-key=key"
+    restored = await run(postgres, "pg_dump", staging.admin_url, *definitions)
+    assert restored == await run(postgres, "pg_dump", source.admin_url, *definitions)
+
+
+@pytest.mark.parametrize(("kind", "expect"), [("PERMISSIVE", succeeds), ("RESTRICTIVE", fails)])
+async def test_a_policy_for_a_missing_role_is_left_out_only_if_it_grants(postgres, tmp_path, kind, expect):
+    site = await Site.create(postgres, ("a",))
+    await site.fill()
+    reader = f"{site.role}_reader"
+    await site.sql(f"CREATE ROLE {reader}; CREATE POLICY mine ON a.inbox AS {kind} TO {reader} USING (true)")
+    await succeeds("backup", site.urls[0], tmp_path)
+    await site.sql(f"DROP SCHEMA a CASCADE; DROP ROLE {reader}; CREATE SCHEMA a AUTHORIZATION {site.role}")
+    assert f'"{reader}" does not exist' in await site.restore(tmp_path, expect)
+
+
+async def test_a_restore_raises_the_generation_of_a_journal_that_never_recorded_its_server(postgres, tmp_path):
+    source, staging = await Site.create(postgres, ("a",)), await Site.create(postgres, ("a",))
+    await source.fill()
+    # Release 0.1.1 has no such rows.
+    await source.sql("DELETE FROM a.meta WHERE name LIKE 'home%'")
+    await succeeds("backup", source.urls[0], tmp_path)
+    await staging.restore(tmp_path)
+    async with opened(staging.urls[0]) as store:
+        await write(store, 0, key="new", outcome=b"o")
+        assert store.generation > 1
+
+
+async def test_a_restore_warns_of_a_missing_standby(postgres, tmp_path):
+    source, staging = await Site.create(postgres, ("a",)), await Site.create(postgres, ("a",))
+    await source.fill()
+    await source.sql(f"SET ROLE {source.role}; {standby._FUNCTIONS.format(schema='a')}")
+    await succeeds("backup", source.urls[0], tmp_path)
+    assert "not ready: The journal requires a standby" in await staging.restore(tmp_path)
+    await succeeds("require", staging.urls[0], "--no-standby")
+
+
+async def test_a_restore_does_not_wait_for_a_connection_that_was_lost_silently(postgres, tmp_path, monkeypatch):
+    await site_with_backup(postgres, tmp_path, ("a",))
+    staging = await Site.create(postgres, ("a",))
+
+    async def lose_the_answer(load, rows):
+        monkeypatch.setattr(restoring, "_SILENCE_MAX_S", 0.5)
+        load._extend()
+        load._connection._transport.pause_reading()
+        await load._connection.execute("SELECT")
+
+    monkeypatch.setattr(restoring, "_PROBE_S", 0.05)
+    monkeypatch.setattr(restoring._Load, "_copy", lose_the_answer)
+    assert "no answer in time" in await staging.restore(tmp_path, fails)
+
+
+async def test_a_restore_extends_its_limit_while_the_server_works(postgres, tmp_path, monkeypatch):
+    source, staging = await site_with_backup(postgres, tmp_path, ("a",)), await Site.create(postgres, ("a",))
+    copy = restoring._Load._copy
+
+    async def copy_after_a_long_statement(load, rows):
+        if rows.table.startswith(b"a.record "):
+            holder = await asyncpg.connect(staging.admin_url)
+            await holder.execute("SELECT pg_advisory_lock(1)")
+            limit = load._silence.when()
+            waiting = asyncio.create_task(load._connection.execute("SELECT pg_advisory_xact_lock(1)"))
+            await until(lambda: load._silence.when() > limit)
+            await holder.close()
+            await waiting
+        await copy(load, rows)
+
+    monkeypatch.setattr(restoring, "_PROBE_S", 0.05)
+    monkeypatch.setattr(restoring._Load, "_copy", copy_after_a_long_statement)
+    await staging.restore(tmp_path)
+    assert await staging.records() == await source.records()
+
+
 async def test_a_missing_tablespace_does_not_stop_a_restore(postgres, tmp_path):
     source = await Site.create(postgres, ("a",))
     await source.fill()
@@ -237,6 +340,10 @@ async def test_a_missing_tablespace_does_not_stop_a_restore(postgres, tmp_path):
 async def test_another_schema_name_and_a_plain_dump_are_refused(postgres, tmp_path):
     source = await site_with_backup(postgres, tmp_path, ("a",))
     assert "no journal" in await fails("backup", source.url("postgres", "c"), tmp_path / "other")
-    assert "schema=a" in await fails("restore", source.url("postgres", "c"), tmp_path)
-    assert "holds a journal" in await source.restore(tmp_path, fails)
+    renamed = await fails("restore", source.url("postgres", "c"), tmp_path)
+    assert "schema=a" in renamed
+    taken = await source.restore(tmp_path, fails)
+    assert "holds a journal" in taken
+    unreachable = await fails("restore", source.url("no_such_role"), tmp_path)
+    assert "partition 0" not in (renamed + taken + unreachable).lower()
     assert "psql" in await source.restore(tmp_path / "partition-0.sql", fails)

@@ -109,7 +109,6 @@ class _Source:
         self._snapshot = ""
 
     async def begin(self) -> None:
-        await self._program.check_version()
         if grants := await self.pausing.fetch(_UNREADABLE, self._schema):
             raise ConfigurationError(
                 f"This role may not read all of {self.url}. Back up as the owner of the tables, or let the owner run: "
@@ -145,7 +144,7 @@ async def _take_snapshots(connector: Connector, urls: Sequence[str], sessions: E
 async def _try_snapshots(connector: Connector, urls: Sequence[str], sessions: ExitStack) -> list[_Source]:
     sources: list[_Source] = []
     for number, url in enumerate(urls):
-        with naming(number):
+        with naming(number, among=urls):
             pausing, holding = [await connector.session(url, sessions) for _ in range(2)]
             if pausing.started_us != holding.started_us:
                 raise JournalUnavailable(f"{url} has failed over. Retry.")
@@ -167,7 +166,7 @@ async def _on_all(sources: list[_Source], step: Callable[[_Source], Awaitable[_T
     """Run a step on all partitions at once. The first failure ends it everywhere."""
 
     async def run(source: _Source) -> _T:
-        with naming(source.number):
+        with naming(source.number, among=sources):
             try:
                 async with asyncio.timeout(limit_s):
                     return await step(source)

@@ -75,7 +75,7 @@ async def look_at_targets(connector: Connector, urls: Sequence[str]) -> list[Sig
     sights: list[Sight] = []
     numbers: dict[object, int] = {}
     for number, url in enumerate(urls):
-        with naming(number):
+        with naming(number, among=urls):
             try:
                 sights.append(await connector.look(url))
             except ConfigurationError as error:

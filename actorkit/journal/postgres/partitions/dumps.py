@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 _BATCH_BYTES: Final = 4 << 20
 _NAME: Final = r'"(?:[^"]|"")+"|[^\s".,()]+'
+_QUOTED: Final = re.compile(rb"""('|"|\$(?:_X*)?\$).*?(\1|\Z)""", re.DOTALL)
+"""A string, a name or a function's body as ``pg_dump`` quotes them. The second group is empty if it is still open."""
 _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: .*; Type: ([A-Z ]+); Schema: ")
-_ENDING: Final = re.compile(
-    rb"(--)?$|-- PostgreSQL database dump|\\unrestrict |SET default_table\w+ = .*;$|ALTER .* OWNER TO .*;$"
+_SETTING: Final = re.compile(
+    rb"SET (default_table\w+|standard_conforming_strings|escape_string_warning|check_function_bodies|xmloption) = "
 )
-"""The lines that follow an object's definition. The same text inside a definition belongs to a function's body."""
+_OWNER: Final = re.compile(rf"ALTER .* OWNER TO ({_NAME});$".encode(), re.DOTALL)
+
+_Kind: TypeAlias = Literal["definition", "optional", "refresh", "owner", "privilege"]
 
 
 class Statement(NamedTuple):
     sql: bytes
     encoding: str
-    kind: Literal["definition", "optional", "owner", "privilege"]
+    kind: _Kind
 
 
 class Rows(NamedTuple):
@@ -36,36 +40,50 @@ def names_in(sql: str) -> list[str]:
 
 
 def steps_of(dump: Iterator[bytes]) -> Iterator[Statement | Rows]:
-    """Yield the steps for the lines of a dump. The caller creates the schema, and applies the session's settings."""
-    encoding, kind = "UTF8", b""
-    entry: list[bytes] = []
-    for line in dump:
+    """Yield the steps for the lines of a dump. The caller creates the schema, and empties ``search_path``."""
+    encoding, entry = "UTF8", b""
+    definition = b""
+    for line in _unbroken(dump):
+        if definition and (line.startswith(b"--") or _SETTING.match(line)):
+            yield Statement(definition, encoding, _kind_of(entry, definition))
+            definition = b""
         if heading := _HEADING.match(line):
-            yield from _statements(kind, entry, encoding)
-            kind, entry = heading[1], []
-        elif not kind:
-            if line.startswith(b"SET client_encoding = "):
-                encoding = line.split(b"'")[1].decode()
-        elif kind == b"TABLE DATA" and line.startswith(b"COPY "):
-            yield from _batches(line.removeprefix(b"COPY ").rpartition(b" FROM stdin;")[0], dump, encoding)
-        else:
-            entry.append(line)
-    yield from _statements(kind, entry, encoding)
-
-
-def _statements(kind: bytes, entry: list[bytes], encoding: str) -> Iterator[Statement]:
-    is_privilege = kind.endswith(b"ACL")
-    ending: list[bytes] = []
-    while entry and (is_privilege or _ENDING.match(entry[-1])):
-        ending.insert(0, entry.pop())
-    if entry and kind != b"SCHEMA":
-        # Only an object's owner may comment on it, and the schema may be another role's.
-        yield Statement(b"".join(entry), encoding, "optional" if kind == b"COMMENT" else "definition")
-    for line in ending:
-        if line.startswith(b"SET default_table"):
+            entry = heading[1]
+        elif line.isspace() or line.startswith((b"--", b"\\")):
+            continue
+        elif line.startswith(b"SET client_encoding = "):
+            encoding = line.split(b"'")[1].decode()
+        elif _SETTING.match(line):
             yield Statement(b"SET LOCAL" + line.removeprefix(b"SET"), encoding, "optional")
-        elif line.rstrip().endswith(b";"):
-            yield Statement(line, encoding, "privilege" if is_privilege else "owner")
+        elif _OWNER.match(line):
+            yield Statement(line, encoding, "owner")
+        elif entry.endswith(b"ACL"):
+            yield Statement(line, encoding, "privilege")
+        elif entry == b"TABLE DATA" and line.startswith(b"COPY "):
+            yield from _batches(line.removeprefix(b"COPY ").rpartition(b" FROM stdin;")[0], dump, encoding)
+        elif entry not in (b"", b"SCHEMA"):
+            definition += line
+
+
+def _unbroken(dump: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield the lines, but join those that a quoted text spans. It never reads ahead, so ``COPY`` can take its rows."""
+    lines: list[bytes] = []
+    quote = b""
+    for line in dump:
+        lines.append(line)
+        if quote or not line.startswith(b"--"):
+            for quoted in _QUOTED.finditer(quote + line):
+                quote = b"" if quoted[2] else quoted[1]
+        if not quote:
+            yield b"".join(lines)
+            lines.clear()
+
+
+def _kind_of(entry: bytes, definition: bytes) -> _Kind:
+    # Only an object's owner may comment on it. A permissive policy is a grant, and its role may be missing.
+    if entry == b"COMMENT" or (entry == b"POLICY" and b" AS RESTRICTIVE" not in definition):
+        return "optional"
+    return "refresh" if entry == b"MATERIALIZED VIEW DATA" else "definition"
 
 
 def _batches(table: bytes, dump: Iterator[bytes], encoding: str) -> Iterator[Rows]:

@@ -124,13 +124,13 @@ class Connector:
             raise ConfigurationError(
                 f"The journal has {len(like)} partitions, not {len(urls)}. Give --partition once for each but home."
             )
-        for number, (url, other) in enumerate(zip(urls, like, strict=True)):
-            self.check_schema(number, url, like=other)
+        for url, other in zip(urls, like, strict=True):
+            self.check_schema(url, like=other)
         return urls
 
-    def check_schema(self, number: int, url: str, *, like: str) -> None:
+    def check_schema(self, url: str, *, like: str) -> None:
         if self.schema(url) != (schema := self.schema(like)):
-            raise ConfigurationError(f"Partition {number} must keep its schema's name. Give its URL schema={schema}.")
+            raise ConfigurationError(f"The schema at {url} must keep its former name. Give the URL schema={schema}.")
 
     def address(self, url: str) -> Address:
         return resolve(url, self.home)
@@ -211,10 +211,12 @@ async def set_meta(connection: Connection, rows: Mapping[str, int]) -> None:
 
 
 @contextmanager
-def naming(number: int) -> Generator[None]:
-    """Name the partition in the errors of a block."""
+def naming(number: int, *, among: Sequence[object] = ()) -> Generator[None]:
+    """Name the partition in the errors of a block, unless it is the only one of ``among``."""
     try:
         yield
     except (ConfigurationError, JournalUnavailable) as error:
+        if len(among) == 1:
+            raise
         kind = ConfigurationError if isinstance(error, ConfigurationError) else JournalUnavailable
         raise kind(f"Partition {number}: {error}") from error

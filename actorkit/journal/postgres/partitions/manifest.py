@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
@@ -40,12 +41,20 @@ def digest_of(file: Path) -> str:
 
 def write_manifest(directory: Path, manifest: Manifest) -> None:
     (directory / _NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest)))
-    for path in (*directory.iterdir(), directory, directory.parent):
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+    for file in directory.iterdir():
+        _sync(file)
+    # Some file systems cannot sync a directory, and the parent may be unreadable.
+    with suppress(OSError):
+        _sync(directory)
+        _sync(directory.parent)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def read_manifest(directory: Path) -> Manifest:

@@ -42,7 +42,7 @@ async def move_partition(
     with naming(number):
         new = await connector.reading().look(url)
     layout.check_identity(number, url, new.meta)
-    connector.check_schema(number, url, like=old_url)
+    connector.check_schema(url, like=old_url)
     old = await connector.glance(old_url)
     if old is not None and not (layout.holds(number, old.meta) and old.meta[COUNTER] >= recorded):
         old = None
