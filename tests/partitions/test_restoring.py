@@ -5,10 +5,12 @@ import os
 import subprocess
 from contextlib import ExitStack
 from functools import cache
+from urllib.parse import quote
 
 import asyncpg
 import pytest
 
+from actorkit._postgres.driver import identifier
 from actorkit.journal.postgres import standby
 from actorkit.journal.postgres.partitions import dumps, restoring
 from tests.compatibility.history import unpack_data
@@ -224,6 +226,23 @@ async def test_the_applications_objects_in_the_schema_are_restored_unchanged(pos
     await staging.restore(tmp_path)
     contents = "TABLE a.sizes; SELECT obj_description('a.sizes'::regclass), pg_get_functiondef('a.mine'::regproc)"
     assert await staging.sql(contents) == await source.sql(contents)
+
+
+async def test_a_schema_and_a_role_may_have_any_name(postgres, tmp_path):
+    source, staging = await Site.create(postgres, ()), await Site.create(postgres, ())
+    name = 'It\'s "a.b*"; $$ ü\\'
+    role = f"{source.role} OWNER TO x"
+    await source.sql(f"""CREATE ROLE {identifier(role)} LOGIN;
+        CREATE SCHEMA {identifier(name)} AUTHORIZATION {identifier(role)}""")
+    await staging.sql(f"CREATE SCHEMA {identifier(name)} AUTHORIZATION {staging.role}")
+    original, clone = source.url(quote(role), quote(name)), staging.url(staging.role, quote(name))
+    await succeeds("init", original, "--shards=1")
+    async with opened(original) as store:
+        await write(store, 0)
+    await succeeds("backup", original, tmp_path)
+    assert "syntax" not in await succeeds("restore", clone, tmp_path)
+    async with opened(clone) as store:
+        assert await write(store, 0, key="new", outcome=b"o") == 2
 
 
 @pytest.mark.parametrize("conforming", ["on", "off"])

@@ -14,7 +14,8 @@ _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: .*; Type: ([A-Z ]+); Sche
 _SETTING: Final = re.compile(
     rb"SET (default_table\w+|standard_conforming_strings|escape_string_warning|check_function_bodies|xmloption) = "
 )
-_OWNER: Final = re.compile(rf"ALTER .* OWNER TO ({_NAME});$".encode(), re.DOTALL)
+_OWNER_TO: Final = rf" OWNER TO ({_NAME});$"
+_OWNER: Final = re.compile(f"ALTER .*{_OWNER_TO}".encode(), re.DOTALL)
 
 _Kind: TypeAlias = Literal["definition", "optional", "refresh", "owner", "privilege"]
 
@@ -37,6 +38,11 @@ class Rows(NamedTuple):
 def names_in(sql: str) -> list[str]:
     """Return the names in SQL such as ``schema.table (column, "other column")``, without their quotes."""
     return [name[1:-1].replace('""', '"') if name[0] == '"' else name for name in re.findall(_NAME, sql)]
+
+
+def with_owner(sql: str, owner: str) -> str:
+    """Return a statement of the kind ``owner`` for another role, whose name is already quoted."""
+    return re.sub(_OWNER_TO, lambda _: f" OWNER TO {owner};", sql)
 
 
 def steps_of(dump: Iterator[bytes]) -> Iterator[Statement | Rows]:

@@ -24,7 +24,7 @@ from actorkit._postgres.driver import FAILURES, Connection, asyncpg, described, 
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres.partitions.creating import look_at_targets
-from actorkit.journal.postgres.partitions.dumps import Rows, Statement, names_in, steps_of
+from actorkit.journal.postgres.partitions.dumps import Rows, Statement, names_in, steps_of, with_owner
 from actorkit.journal.postgres.partitions.layout import COUNTER, ID, NUMBER, Connector, naming
 from actorkit.journal.postgres.partitions.manifest import DUMP_MAX_S, Manifest, dump_file, read_manifest
 from actorkit.journal.postgres.standby import check_possible
@@ -165,7 +165,7 @@ class _Load:
             if self._connection.get_server_version().major < 17:
                 sql = re.sub(r",MAINTAIN\b|\bMAINTAIN,", "", sql)
             if not await self._attempt(sql) and step.kind == "owner" and schema_owner:
-                await self._attempt(f"{sql.rpartition(' OWNER TO ')[0]} OWNER TO {schema_owner}")
+                await self._attempt(with_owner(sql, schema_owner))
 
     async def _copy(self, rows: Rows) -> None:
         schema, table, *columns = names_in(await self._decoded(rows.table, rows.encoding))
@@ -180,8 +180,9 @@ class _Load:
 
     async def _attempt(self, sql: str) -> bool:
         """Run a statement that the journal can do without, and return whether the server has accepted it."""
+        await self._connection.execute("SAVEPOINT attempt")
         try:
-            await self._connection.execute(f"SAVEPOINT attempt; {sql}; RELEASE attempt")
+            await self._connection.execute(f"{sql}; RELEASE attempt")
         except (asyncpg.SyntaxOrAccessError, asyncpg.InvalidParameterValueError) as error:
             await self._connection.execute("ROLLBACK TO attempt; RELEASE attempt")
             self._omissions.add(error.message)
