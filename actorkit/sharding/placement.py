@@ -109,7 +109,7 @@ def _ranking(name: str, partitions: int) -> tuple[int, ...]:
 
 def _offset(name: str) -> float:
     """Return a member's place within each round of turns, from 0 to below 1."""
-    return _points(name)[0] / 256**_POINT_BYTES
+    return _points(name)[0] / (1 << 8 * _POINT_BYTES)
 
 
 @lru_cache(maxsize=_MEMBERS_CACHED)

@@ -12,7 +12,6 @@ from actorkit.cluster.settings import ClusterSettings
 from actorkit.journal.partitioned.writers import writers_by_shard
 from bench.pools import Counter
 from bench.processes import do_as_told, log_errors_only
-from tests.support.waiting import until
 
 SETTINGS = SystemSettings(cluster=ClusterSettings(lease_s=60, patience_s=60))
 """The machine may have fewer cores than nodes, and no node must be excluded for that."""
@@ -25,7 +24,9 @@ class CallingNode:
 
     async def settle(self, size: int) -> None:
         """Wait until all nodes are up, and this one has its shards."""
-        await until(lambda: len(self._system.clustering.cluster.up) == size, f"{size} nodes are up")
+        async with asyncio.timeout(300):
+            while len(self._system.clustering.cluster.up) < size:
+                await asyncio.sleep(0.1)
         await self._system.served()
 
     async def load(self, callers: int, seconds: float) -> dict[str, float]:

@@ -1,17 +1,19 @@
 """Keeps the evidence that shows whether a partition has lost commits, as it does when it is restored alone.
 
 Each partition has a counter. A process raises it within a second of writing there, and when it closes. Once the new
-value is acknowledged, another partition records it: home records the others' counters, and they all record home's. A
+value is acknowledged, another partition records it: home records the others' counters, and they record home's. A
 partition whose counter is below a recorded value has lost an acknowledged commit. A promoted synchronous standby never
 is below one.
 
-Home's counter also rises whenever home records a value, so restoring home together with some partitions shows too.
+Home's counter also rises whenever home records a value, so restoring home together with some partitions shows too. A
+process records home's counter only in the partitions that it wrote to last, and in all when it closes. A partition that
+nobody has written to since a backup is the same whether or not it is restored.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -95,6 +97,8 @@ class Counters:
         self._to_raise: set[int] = set()
         self._to_record: list[set[int]] = [set() for _ in stores]
         """For each partition, the partitions whose new values it has yet to record."""
+        self._witnesses: set[int] = set()
+        """The partitions whose values home has recorded last. They record home's, or all do if none of them can."""
         self._failing: set[int] = set()
         self._tasks = Tasks("actorkit.counter", log_crash)
         self._is_started = False
@@ -137,6 +141,9 @@ class Counters:
         others = range(1, len(self._stores))
         for numbers in (others, [0], others):
             await asyncio.gather(*(update(number) for number in numbers if number not in stalled))
+            if numbers is not others and self._witnesses:
+                for pending in self._to_record[1:]:
+                    pending.add(0)
 
     async def _keep(self, number: int) -> None:
         while True:
@@ -168,9 +175,13 @@ class Counters:
         if raises:
             self._to_raise.remove(number)
             self.expected[number] = max(self.expected[number], rows[0][0])
-            for witness in self._to_record[:1] if number else self._to_record[1:]:
-                witness.add(number)
+            for witness in [0] if number else self._witnesses_of_home(set(values)):
+                self._to_record[witness].add(number)
         if not number:
             # An operator may have replaced a partition to which this process is still connected.
             with suppress(JournalError, ConfigurationError):
                 await self.check_home()
+
+    def _witnesses_of_home(self, recorded: set[int]) -> Iterable[int]:
+        self._witnesses = recorded or self._witnesses
+        return self._witnesses if self._witnesses - self._failing else range(1, len(self._stores))
