@@ -34,6 +34,12 @@ async def adding(run: Run, id: str) -> int:
     return await run.get(Tally, id).add(await homeless_one())
 
 
+@workflow(name="homeless.calling")
+async def calling(run: Run, id: str) -> int:
+    await asyncio.sleep(1)
+    return await run.get(Tally, id).add(1)
+
+
 @workflow(name="homeless.delegating")
 async def delegating(run: Run) -> int:
     return await homeless_pooled()
@@ -134,6 +140,20 @@ async def test_a_former_owner_starts_no_step(start, journal, lose_home):
     await other.take_leases({each.shard: each.epoch for each in await other.read_leases([1, 3])}, owner="other")
     await asyncio.sleep(3)
     assert BEGUN == ["first"]
+
+
+async def test_a_run_that_has_moved_makes_no_call_that_waited_for_a_read(start, journal, lose_home):
+    system = await start()
+    await lose_home(system)
+    shards = system.region.shards[1::2]
+    await runs(system, calling, 1)[0].start(ids_in(1, 1)[0])
+    await asyncio.sleep(0.9)
+    journal[0].partitions.all[1].replicated = lambda *_, **__: asyncio.Event().wait()
+    await asyncio.sleep(0.3)
+    assert [then.__name__ for shard in shards for then in shard._waiters] == ["_call"]
+    sent = system.region._order
+    system.region.leases.excluded()
+    assert system.region._order == sent
 
 
 @faults

@@ -8,15 +8,17 @@ from itertools import count
 
 import pytest
 
-from actorkit import Rejected, atomically
+from actorkit import Rejected, Run, atomically, step, workflow
 from actorkit.cluster.member import MemberChange
-from actorkit.errors import CallError
+from actorkit.errors import CallError, JournalUnavailable
 from actorkit.journal.partitioned.groups import router_of
+from actorkit.journal.partitioned.leases import PartitionedLeases
 from actorkit.sharding.leases import Leases
 from actorkit.sharding.shard import Shard
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters
 from actorkit.testing.simulation import Fault, stream
 from actorkit.testing.simulation.injection import INJECTIONS
+from actorkit.workflow.storage.pause_list import PAUSE_LIST
 from tests.partitions.outages import ids_in
 from tests.simulation.accounts import Account, AccountModel, Balance
 from tests.support.waiting import until
@@ -120,6 +122,49 @@ async def test_one_node_loses_home_under_load(simulated_cluster, intensity: floa
     await cluster.heal()
     await load(cluster, 3)
     cluster.check(AccountModel())
+
+
+STEPS: list[str] = []
+
+
+@step
+async def homeless_tick() -> None:
+    STEPS.append("tick")
+    await asyncio.sleep(0.05)
+
+
+@workflow(name="homeless.ticking")
+async def ticking(run: Run) -> None:
+    for _ in range(400):
+        await homeless_tick()
+
+
+@pytest.mark.slow
+@pytest.mark.verifies("P28")
+async def test_a_pause_waits_until_an_excluded_node_has_lost_its_shards(simulated_cluster, monkeypatch) -> None:
+    cluster = await start(simulated_cluster)
+    nodes = cluster.world.nodes
+    other = next(each for each in nodes if each.system.region.shard_of(str(PAUSE_LIST)).epoch)
+    node = next(each for each in nodes if each is not other and any(s.epoch for s in each.system.region.shards[1::3]))
+    ids = ids_in(1, 50, "homeless.ticking", of=3, shards=SHARDS)
+    id = next(each for each in ids if node.system.region.shard_of(f"homeless.ticking/{each}").epoch)
+    await cluster.get(ticking, id).start()
+    until_s, take = cluster.world.loop.now_s + 10, PartitionedLeases._try_to_take
+
+    async def take_late(self, partition, shards, owner):
+        if partition.number == 1 and cluster.world.loop.now_s < until_s:
+            raise JournalUnavailable("The take-over is delayed.")
+        return await take(self, partition, shards, owner)
+
+    monkeypatch.setattr(PartitionedLeases, "_try_to_take", take_late)
+    cluster.begin("store_unreachable", node.name, intensity=1)
+    await asyncio.sleep(5)
+    await cluster.world.spawn(other.process, other.system.pause(ticking), name="pause")
+    await asyncio.sleep(0.1)
+    steps = len(STEPS)
+    await asyncio.sleep(3)
+    assert len(STEPS) == steps > 0
+    await cluster.heal()
 
 
 async def look_behind_a_take_over(cluster: SimulatedCluster) -> Balance:

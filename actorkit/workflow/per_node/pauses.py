@@ -42,6 +42,7 @@ _UNKNOWN_REASON: Final = "The reason cannot be read at present."
 _OUTAGE_RETRY_S: Final = 1.0
 _PROBE_S: Final = 1.0
 _RETRY_S: Final = 0.1
+_OWNERS_READ_S: Final = 3.0
 _SPREAD_MAX_S: Final = 30.0
 
 
@@ -243,11 +244,12 @@ class Pauses:
             async with asyncio.timeout(_SPREAD_MAX_S):
                 while True:
                     changes = await self._method("announce")()
-                    keeper = await self._keeper_of_copy()
+                    keepers = await self._owners_of_shards()
                     owners = [each.node for each in cluster.members if each.owns and each.status is not Status.LEAVING]
                     copies = [int(fact) for fact in cluster.facts_of_owners(_FACT)]
                     copies += [self._announced] if cluster.myself.node in owners else []
-                    is_kept = keeper is None or keeper in map(str, owners)
+                    members = {str(each.node) for each in cluster.members}
+                    is_kept = not keepers or (keepers[0] in map(str, owners) and members.issuperset(keepers))
                     if len(copies) >= len(owners) and all(each >= changes for each in copies) and is_kept:
                         return
                     cluster.look()
@@ -256,13 +258,19 @@ class Pauses:
             why = f"a node has not read the list of paused workflows within {_SPREAD_MAX_S:g} s"
             raise OutcomeUnknown(f"workflow {workflow}", why) from None
 
-    async def _keeper_of_copy(self) -> str | None:
-        """Return the owner of shard 0, or ``None`` for one database. A pause must not end between two owners."""
-        if not self._outages.are_possible:
-            return None
-        with suppress(JournalError):
-            return (await self._region.services.store.status([0]))[0].owner
-        return ""
+    async def _owners_of_shards(self) -> list[str]:
+        """Return the owners of the shards outside stalled partitions, that of shard 0 first. Empty on one database.
+
+        A pause must not end between two owners. That of shard 0 keeps the copy, and a node that has lost home starts
+        steps until another node has taken its shards.
+        """
+        if (router := router_of(self._region.services.store)) is None:
+            return []
+        shards = [n for n in range(router.shards) if n == 0 or not router.partitions.of_shard(n).is_stalled]
+        with suppress(JournalError, TimeoutError):
+            async with asyncio.timeout(_OWNERS_READ_S):
+                return [each.owner for each in await router.status(shards)]
+        return [""]
 
     def _method(self, name: str) -> Method[..., Any]:
         return Method(self._region, PAUSE_LIST, self._region.handler(PAUSE_LIST.type, name), None, None)

@@ -47,6 +47,10 @@ class EntityStep(OpenStep):
         dispatcher, step = self.dispatcher, self.step
         services, asked = dispatcher.services, step.work
         assert isinstance(asked, Call)
+        if self.is_stopped:
+            dispatcher.remote -= 1
+            services.loop.call_soon(dispatcher.changed)
+            return
         is_command = asked.handler.kind.writes
         key = dispatcher.key_of(step) if is_command and not step.is_idempotent else None
         deadline_s = asked.deadline_s or services.settings.call_deadline_s
