@@ -145,3 +145,18 @@ async def test_the_money_is_exact_after_every_fault_of_every_partition(sim_seed:
         for fault in Random(sim_seed).sample(faults, len(faults)):
             print(fault)
             await fault()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+async def test_a_partition_fails_over_while_home_is_frozen() -> None:
+    async with wallet_service(nodes=2) as service:
+        former = service.servers[1].primary
+        with service.servers[HOME].primary.frozen():
+            await asyncio.sleep(SETTINGS.cluster.lease_s)
+            with former.frozen():
+                await service.servers[1].promote()
+                await service.customers.go_on(without=HOME)
+            await service.customers.go_on(without=HOME)
+        await asyncio.to_thread(former.kill)
+        await service.customers.go_on()

@@ -10,7 +10,7 @@ import pytest
 
 from actorkit import Rejected, Run, atomically, step, workflow
 from actorkit.cluster.member import MemberChange
-from actorkit.errors import CallError, JournalUnavailable
+from actorkit.errors import CallError, JournalUnavailable, Unavailable
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.partitioned.leases import PartitionedLeases
 from actorkit.sharding.leases import Leases
@@ -21,6 +21,7 @@ from actorkit.testing.simulation.injection import INJECTIONS
 from actorkit.workflow.storage.pause_list import PAUSE_LIST
 from tests.partitions.outages import ids_in
 from tests.simulation.accounts import Account, AccountModel, Balance
+from tests.simulation.pool_world import ClientMachine
 from tests.support.waiting import until
 from tests.workflow.model.switches import edited
 
@@ -122,6 +123,38 @@ async def test_one_node_loses_home_under_load(simulated_cluster, intensity: floa
     await cluster.heal()
     await load(cluster, 3)
     cluster.check(AccountModel())
+
+
+@pytest.mark.slow
+async def test_a_client_goes_on_and_a_crashed_node_stops_only_its_shards(simulated_cluster) -> None:
+    """The other nodes stay ready, unlike in https://github.com/bitnami/charts/issues/1286."""
+    cluster = await start(simulated_cluster)
+    world = cluster.world
+    dead = next(each for each in world.nodes if each.system.region.shard_of(f"account/{IDS[0]}").epoch)
+    client = ClientMachine(
+        "operator", dead._settings, world.seed, dead._stores[0], world.network, dead._trace, dead._stores[1:]
+    )
+    client.start()
+    await until(lambda: client.up and client.system.ready is None)
+    await asyncio.sleep(2)
+    lost = {id for id in IDS if dead.system.region.shard_of(f"account/{id}").epoch}
+
+    async def look(id: str) -> Balance:
+        return await client.system.get(Account, id).look("by the client")
+
+    cluster.begin("store_crash")
+    await asyncio.sleep(5)
+    cluster.crash(dead.name)
+    for id in sorted(set(IDS) - lost):
+        assert await world.spawn(client.process, look(id), name="look") == (0, "")
+    with pytest.raises(Unavailable, match="Partition 0"):
+        await world.spawn(client.process, look(IDS[0]), name="look")
+    assert lost != set(IDS)
+    assert [each.system.ready for each in world.nodes if each is not dead] == [None, None]
+    await cluster.heal()
+    await asyncio.sleep(5)
+    assert await world.spawn(client.process, look(IDS[0]), name="look") == (0, "")
+    client.crash("by the test")
 
 
 STEPS: list[str] = []
