@@ -156,7 +156,9 @@ async def test_a_partition_fails_over_while_home_is_frozen() -> None:
             await asyncio.sleep(SETTINGS.cluster.lease_s)
             with former.frozen():
                 await service.servers[1].promote()
-                await service.customers.go_on(without=HOME)
-            await service.customers.go_on(without=HOME)
-        await asyncio.to_thread(former.kill)
+            # The promoted server is used only after a comparison with home's record of its commits.
+            done = service.customers.done
+            goal = done["deposits", (2,)] + 3
+            await until(lambda: done["deposits", (2,)] >= goal, "the third partition goes on")
         await service.customers.go_on()
+        await asyncio.to_thread(former.kill)
