@@ -462,12 +462,13 @@ class Region:
 
 
 def _waited_for(partitions: Partitions, call: Call[Any]) -> str:
-    """Name the stalled partition that an expired call may have waited for, or else the partitions of its entities."""
+    """Name the partitions of an expired call's entities, and a stalled partition that it may have waited for."""
     calls = call.args if call.handler.kind.is_transaction else (call,)
     needed = dict.fromkeys(partitions.of_stream(str(each.pid)) for each in calls)
     # Home is needed to move a shard, and to turn a feature on.
     stalled = [each for each in (*needed, partitions.home) if each.is_stalled]
-    return stalled[0].why_stalled.removesuffix(".") if stalled else f"It needs {' and '.join(map(str, needed))}"
+    where = f"It needs {' and '.join(map(str, needed))}"
+    return f"{where}. {stalled[0].why_stalled.removesuffix('.')}" if stalled else where
 
 
 def declared_types(registered: Iterable[type[Any]]) -> dict[str, EntityType | None]:

@@ -106,7 +106,8 @@ async def test_calls_go_on_after_a_second_fault(simulated_cluster, kind: str, no
     await asyncio.sleep(4)
     end()
     await loading
-    await asyncio.sleep(15)
+    # An append whose answer was lost times out after 30 s.
+    await asyncio.sleep(45 if kind == "lost_store_answers" else 15)
     assert await load(cluster, 2) == []
     await cluster.heal()
     cluster.check(AccountModel())
