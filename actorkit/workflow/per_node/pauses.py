@@ -55,8 +55,8 @@ class StoppedRuns:
     """The numbers of the partitions that cannot commit."""
     partitions: Partitions | None
 
-    def __contains__(self, run: str) -> bool:
-        return run.partition("/")[0] in self.workflows or self.is_cut_off(run)
+    def __contains__(self, run: object) -> bool:
+        return isinstance(run, str) and (run.partition("/")[0] in self.workflows or self.is_cut_off(run))
 
     def is_cut_off(self, run: str) -> bool:
         if not self.stalled or self.partitions is None:
