@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import structlog
 from msgspec.structs import replace
@@ -513,4 +513,4 @@ class Entity:
 
 def entity_of(actor: PersistentActor[Any, Any]) -> Entity:
     """Return the ``Entity`` that runs a ``PersistentActor``. Built-in entities reach the node's services through it."""
-    return cast("Entity", actor.__entity__())
+    return actor.__entity__()  # type: ignore[return-value]

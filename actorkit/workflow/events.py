@@ -261,6 +261,8 @@ class RunHeld(_SparseEvent, name="Held"):
     step: str = ""
     attempt: int = 0
     error: str = ""
+    knows_attempts: bool = False
+    """True if every step that has begun has a record of its attempts. After a crash, a replay cannot tell."""
 
 
 class PauseRequested(Event):

@@ -52,8 +52,7 @@ async def guarded(
     """Call a closure, and raise ``HoldRun`` if it has changed one of the workflow function's ``variables``."""
     guards = execution.guards = execution.guards or Guards()
     key = object()
-    guards.running[key] = variables
-    unwatched = guards.copy_unwatched(execution.memory, key)
+    guards.add(execution.memory, key, variables)
     try:
         result = await _resuming(_awaited(function), partial(guards.copy, execution.memory, key))
     except Exception:
@@ -63,14 +62,10 @@ async def guarded(
         guards.check(key, None)
         return result
     finally:
-        if not (guards.has_warned or execution.is_closed) and (change := next(unwatched.changes(), None)):
-            # The workflow function may have made the change itself, which is allowed.
-            _log.warning("workflow.variable_changed", run=execution.name, variable=str(change[0]))
+        guards.remove(key)
+        if guards.doubt and not (guards.has_warned or execution.is_closed):
+            _log.warning("workflow.variable_changed", run=execution.name, variable=guards.doubt)
             guards.has_warned = True
-        del guards.running[key]
-        guards.snapshots.pop(key, None)
-        if not guards.running:
-            guards.snapshots.clear()
 
 
 async def _awaited(function: Callable[[], Awaitable[Any]]) -> Any:

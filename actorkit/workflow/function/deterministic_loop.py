@@ -45,7 +45,7 @@ class Scheduled(asyncio.TimerHandle):
     """The handle that ``call_soon`` and ``call_at`` return."""
 
     # The base class is only for isinstance checks. None of its implementation is used.
-    __slots__ = ("ahead_us", "args", "callback", "context", "in_finally", "in_handler", "is_sleep", "when_us")
+    __slots__ = ("ahead_us", "args", "callback", "context", "in_finally", "in_handler", "when_us")
 
     def __init__(
         self, callback: Callable[..., object], args: tuple[Any, ...], context: Context, when_us: int = 0
@@ -55,7 +55,7 @@ class Scheduled(asyncio.TimerHandle):
         self.context = context
         self.when_us = when_us
         self.ahead_us = 0
-        self.in_finally = self.in_handler = self.is_sleep = False
+        self.in_finally = self.in_handler = False
 
     def cancel(self) -> None:
         self.callback = None
@@ -110,8 +110,8 @@ class DeterministicLoop(BareLoop):
         """Called when the workflow function reads the loop's time."""
         self.on_error: Callable[[BaseException], None] = _nothing
         """Called with each error that is seen propagating through the workflow function."""
-        self.on_handler_sleep: Callable[[Scheduled, BaseException], None] = _nothing
-        """Called when an ``except`` or ``finally`` block begins to sleep, with the error that it handles."""
+        self.on_handler_timer: Callable[[Scheduled, BaseException], None] = _nothing
+        """Called when an ``except`` or ``finally`` block starts a timer, with the error that it handles."""
         self.tasks: dict[asyncio.Task[Any], BaseException | None] = {}
         """The unfinished tasks, oldest first, each with the exception that was being handled when it was created."""
         self.cleanups: dict[asyncio.Task[Any], None] = {}
@@ -237,7 +237,7 @@ class DeterministicLoop(BareLoop):
 
     def drop(self) -> None:
         """Cancel and discard all tasks. The caller must make sure that their ``finally`` blocks have no effect."""
-        self.on_clock = self.on_error = self.on_handler_sleep = _nothing
+        self.on_clock = self.on_error = self.on_handler_timer = _nothing
         self.generators.close = None
         # Cancelling ends each task from inside, in its own context. Libraries such as anyio insist on that.
         for _ in range(_DROP_ROUNDS):
@@ -295,11 +295,7 @@ class DeterministicLoop(BareLoop):
             call.ahead_us = self.ahead_us
             heappush(self.timers, (when_us, self._number, call))
             if (error := self.handled_error()) is not None:
-                call.in_handler = True
-                caller = sys._getframe(2)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
-                if caller.f_code is asyncio.sleep.__code__:
-                    call.is_sleep = True
-                    self.on_handler_sleep(call, error)
+                self.on_handler_timer(call, error)
         return call
 
     def create_future(self) -> asyncio.Future[Any]:

@@ -141,7 +141,7 @@ class FunctionExecution(Follower):
         self.loop.now_us = now_us
         self.loop.on_clock = self.look_at_clock
         self.loop.on_error = self._note_error
-        self.loop.on_handler_sleep = self._asked_in_handler
+        self.loop.on_handler_timer = self._asked_in_handler
         self.outcome_count = 0
         """The number of outcomes that were delivered to the workflow function."""
         self.depends_on = 0
@@ -319,8 +319,9 @@ class FunctionExecution(Follower):
         except HoldRun as error:
             self.ending = Failed(error)
         else:
+            watched = guards.watch()
             self._run_until_waiting()
-            guards.copy_again(self.memory)
+            guards.copy_again(self.memory, watched)
 
     def suppose(self, step: Step[Any] | Scheduled, value: object, error: BaseException | None = None) -> None:
         """End a sleep, or a step with a made-up result, and continue the function. Only for trials in ``defects``."""

@@ -60,6 +60,6 @@ class Generators:
 
     def take_all(self) -> list[AnyGenerator]:
         """Return the generators that still exist, and forget them."""
-        alive = list(self)
+        alive = list(self) if self._started else []
         self._started = {}
         return alive

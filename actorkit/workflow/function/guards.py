@@ -6,8 +6,9 @@ copied again afterwards.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import chain, islice
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import islice
 from types import CellType
 from typing import Final
 
@@ -15,11 +16,22 @@ from actorkit.errors import HoldRun
 from actorkit.workflow.function.step_inputs import VALUES_MAX
 from actorkit.workflow.function.variables import Memory, Snapshot
 
-_COPIED_MAX: Final = 32
-"""The variables of so many closures, oldest first, are copied after each outcome. This bounds its cost.
+_OLDEST_MAX: Final = 100
+_SHARED_MAX: Final = 32
+"""So many of the oldest variables, and of those that several closures share, are *watched*: copied after each outcome.
 
-Those of any other closure are copied when it resumes, which may be after its tasks and threads have run.
+This bounds the cost of an outcome. Any other variable is copied when its closure resumes, which may be after the
+closure's tasks and threads have run.
 """
+
+
+@dataclass(slots=True)
+class _Variable:
+    name: str
+    cell: CellType
+    users: int = 0
+    unwatched: Snapshot | None = None
+    """The copy from when its first closure began, until the variable is watched. It then stays watched."""
 
 
 class Guards:
@@ -28,10 +40,36 @@ class Guards:
     def __init__(self) -> None:
         self.running: dict[object, Sequence[tuple[str, CellType]]] = {}
         self.snapshots: dict[object, Snapshot] = {}
-        """The copies since the newest outcome, by closure. That of the oldest closures has the key ``None``."""
+        """The copies since the newest outcome, by closure. That of the watched variables has the key ``None``."""
         self.agent_steps = 0
         """The number of an agent's open steps that may change its ``deps``. Those changes are stored, and allowed."""
+        self.doubt = ""
+        """The first variable that has changed while it was not watched, perhaps by the workflow function itself."""
         self.has_warned = False
+        self._variables: dict[int, _Variable] = {}
+        self._shared: dict[int, _Variable] = {}
+
+    def add(self, memory: Memory, key: object, variables: Sequence[tuple[str, CellType]]) -> None:
+        self.running[key] = [*{id(cell): (name, cell) for name, cell in variables}.values()]
+        for name, cell in self.running[key]:
+            variable = self._variables.setdefault(id(cell), _Variable(name, cell))
+            variable.users += 1
+            if variable.users > 1:
+                self._shared[id(cell)] = variable
+            elif len(self._variables) > _OLDEST_MAX:
+                variable.unwatched = Snapshot(memory, [(name, cell)], places_max=VALUES_MAX)
+
+    def remove(self, key: object) -> None:
+        for _, cell in self.running.pop(key):
+            variable = self._variables[id(cell)]
+            variable.users -= 1
+            if not variable.users:
+                self._compare_unwatched(variable)
+                del self._variables[id(cell)]
+                self._shared.pop(id(cell), None)
+        self.snapshots.pop(key, None)
+        if not self.running:
+            self.snapshots.clear()
 
     def check(self, *keys: object) -> None:
         """Raise ``HoldRun`` if a variable of these closures has changed."""
@@ -49,14 +87,17 @@ class Guards:
             variables = [(name, cell) for name, cell in self.running[key] if id(cell) not in copied]
             self.snapshots[key] = Snapshot(memory, variables, places_max=VALUES_MAX)
 
-    def copy_again(self, memory: Memory) -> None:
-        self.snapshots = {None: Snapshot(memory, self._of_oldest(), places_max=VALUES_MAX)}
+    def watch(self) -> list[tuple[str, CellType]]:
+        """Return the variables to pass to ``copy_again`` once the workflow function has run."""
+        watched = [*islice(self._shared.values(), _SHARED_MAX), *islice(self._variables.values(), _OLDEST_MAX)]
+        for variable in watched:
+            self._compare_unwatched(variable)
+        return [(variable.name, variable.cell) for variable in watched]
 
-    def copy_unwatched(self, memory: Memory, key: object) -> Snapshot:
-        """Copy those variables of a closure that are not copied after each outcome."""
-        watched = {id(cell) for _, cell in self._of_oldest()}
-        variables = [(name, cell) for name, cell in self.running[key] if id(cell) not in watched]
-        return Snapshot(memory, variables, places_max=VALUES_MAX)
+    def copy_again(self, memory: Memory, watched: Sequence[tuple[str, CellType]]) -> None:
+        self.snapshots = {None: Snapshot(memory, watched, places_max=VALUES_MAX)}
 
-    def _of_oldest(self) -> Iterator[tuple[str, CellType]]:
-        return chain(*islice(self.running.values(), _COPIED_MAX))
+    def _compare_unwatched(self, variable: _Variable) -> None:
+        if variable.unwatched is not None:
+            self.doubt = self.doubt or next((str(place) for place, _, _ in variable.unwatched.changes()), "")
+            variable.unwatched = None

@@ -31,10 +31,11 @@ class Beginning(msgspec.Struct, frozen=True):
 
 def exact_digest(signature: Signature, beginning: Beginning) -> bytes:
     """Return the hash to store for a start. It includes defaults such as ``date.today``, unlike the caller's."""
-    with suppress(TypeError):
-        bound = signature.decode(beginning.arguments) if signature.has_records else ()
-        if bound and signature.digest(bound) == beginning.digest:
-            return signature.digest(bound, EXACT)
+    if signature.has_records:
+        with suppress(TypeError):
+            bound = signature.decode(beginning.arguments)
+            if bound and signature.digest(bound) == beginning.digest:
+                return signature.digest(bound, EXACT)
     return beginning.digest
 
 

@@ -90,6 +90,7 @@ class RunProgress(msgspec.Struct, frozen=True):
     """The number of resumes that a run has acted on when it is passivated."""
     keeps_places: bool = False
     """True if a run of a paused workflow stays in the queues of its pools and limits."""
+    knows_attempts: bool = False
 
 
 class ForkPlan(msgspec.Struct, frozen=True):

@@ -4,7 +4,7 @@ A *defect* is an error that is no rejection. It holds the run without compensati
 the history. A cleanup step that ran while the defect propagated would reverse some effect, and the fixed code would not
 request that step at that point. But Python cannot say whether an error will be caught further up. So the run is
 replayed in a throw-away execution, in which the cleanup's steps and sleeps end at once. If the same error then ends the
-function, the steps do not run.
+function, whichever signal or timer wins each race, the steps do not run.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from actorkit.workflow.function.finally_blocks import passes_finally
 from actorkit.workflow.replaying.replay import HistoryReader, replay
 
 _CLEANUPS_MAX: Final = 100
+_ORDERS_MAX: Final = 8
 _SKIP: Final = object()
 """In place of a result: leave the ``finally`` block at its first step, with the error that passes through it."""
 
@@ -48,6 +49,32 @@ class _Trial(NamedTuple):
     """The suspected error, if it has ended the function."""
     may_recover: bool = True
     """False if the function has ended with any bug, or has never left its cleanup."""
+
+
+class _Races:
+    """Chooses the winners of a cleanup's races, so that successive replays go through every combination."""
+
+    def __init__(self) -> None:
+        self._winners: list[int] = []
+        self._sizes: list[int] = []
+
+    def winner(self, size: int) -> int:
+        self._sizes.append(size)
+        if len(self._winners) < len(self._sizes):
+            self._winners.append(0)
+        return min(self._winners[len(self._sizes) - 1], size - 1)
+
+    def advance(self) -> bool:
+        """Prepare the next replay, in which the earliest races end as before. Return False if there is none."""
+        sizes = self._sizes
+        self._sizes = []
+        del self._winners[len(sizes) :]
+        while self._winners:
+            winner = self._winners.pop() + 1
+            if winner < sizes[len(self._winners)]:
+                self._winners.append(winner)
+                return True
+        return False
 
 
 class Suspects:
@@ -90,20 +117,37 @@ async def _escaping_defect(
     The error must end the workflow function whatever the steps in its ``except`` and ``finally`` blocks return. Each
     trial calls ``read`` to get a reader of the history, and ``start`` to get a new execution.
     """
-    first = await _trial(read(), start, _Unknown())
+    first = await _trials(read, start, _Unknown())
     # No object can notice ``is None``, so that result gets a trial of its own.
-    if first.defect is not None and (await _trial(read(), start, None)).defect is not None:
+    if first.defect is not None and (await _trials(read, start, None)).defect is not None:
         return first.defect
     # The cleanup uses a result. That does not matter in a ``finally`` block, unless the block may return.
-    if first.may_recover or (defect := (await _trial(read(), start, _SKIP)).defect) is None:
+    if first.may_recover or (defect := (await _trial(read(), start, _SKIP, _Races())).defect) is None:
         return None
     for result in (None, _Anything()):
-        if (await _trial(read(), start, result)).may_recover:
+        if (await _trials(read, start, result)).may_recover:
             return None
     return defect
 
 
-async def _trial(reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution], result: object) -> _Trial:
+async def _trials(
+    read: Callable[[], HistoryReader], start: Callable[[Began, bool], FunctionExecution], result: object
+) -> _Trial:
+    """Return what holds for every way in which the cleanup's races can end. Too many ways count as an endless loop."""
+    races, always_escapes = _Races(), True
+    for _ in range(_ORDERS_MAX):
+        trial = await _trial(read(), start, result, races)
+        always_escapes &= trial.defect is not None
+        if trial.may_recover or (not always_escapes and isinstance(result, _Unknown)):
+            return trial
+        if not races.advance():
+            return _Trial(trial.defect if always_escapes else None, may_recover=False)
+    return _Trial(may_recover=False)
+
+
+async def _trial(
+    reader: HistoryReader, start: Callable[[Began, bool], FunctionExecution], result: object, races: _Races
+) -> _Trial:
     made: list[FunctionExecution] = []
 
     def started(began: Began, cancelled: bool) -> FunctionExecution:
@@ -112,7 +156,7 @@ async def _trial(reader: HistoryReader, start: Callable[[Began, bool], FunctionE
 
     try:
         await replay(reader, started)
-        return _finish(made[0], result)
+        return _finish(made[0], result, races)
     except NonDeterminismError:
         return _Trial()
     finally:
@@ -120,11 +164,11 @@ async def _trial(reader: HistoryReader, start: Callable[[Began, bool], FunctionE
             execution.close()
 
 
-def _finish(execution: FunctionExecution, result: object) -> _Trial:
+def _finish(execution: FunctionExecution, result: object, races: _Races) -> _Trial:
     defect = execution.defect
     must_skip = result is _SKIP
     for _ in range(_CLEANUPS_MAX):
-        cleanups = _next_cleanups(execution)
+        cleanups = _next_cleanups(execution, races)
         if not cleanups:
             break
         for step in cleanups:
@@ -139,13 +183,13 @@ def _finish(execution: FunctionExecution, result: object) -> _Trial:
                 execution.suppose(step, _Unknown())
     ending = execution.ending
     if not isinstance(ending, Failed):
-        return _Trial(may_recover=ending is not None or not _next_cleanups(execution))
+        return _Trial(may_recover=ending is not None or not _next_cleanups(execution, _Races()))
     escapes = not must_skip and any(each is defect for each in leaves(ending.error))
     return _Trial(defect if escapes else None, may_recover=False)
 
 
-def _next_cleanups(execution: FunctionExecution) -> Sequence[Step[Any] | Scheduled]:
-    """Return the steps or the sleep that end next in a handler. Return none if later events may change its course."""
+def _next_cleanups(execution: FunctionExecution, races: _Races) -> Sequence[Step[Any] | Scheduled]:
+    """Return the steps or the timer that end next in a handler. Return none if later events may change its course."""
     steps = [step for step in execution.open.values() if not step.is_abandoned]
     if calls := [step for step in steps if step.in_handler and not isinstance(step.work, Wait)]:
         return calls
@@ -154,6 +198,6 @@ def _next_cleanups(execution: FunctionExecution) -> Sequence[Step[Any] | Schedul
     # An ``except`` block may wait to see what other tasks achieve, and only then decide whether to raise.
     if not own or (len(own) < len(pending) and not own[0].in_finally):
         return []
-    # A timeout, or a signal beside anything else, is a race.
-    is_certain = own[0].is_sleep if isinstance(own[0], Scheduled) else len(own) == 1
-    return own[:1] if is_certain else []
+    # Any awaited signal may arrive before the first timer fires.
+    waits = sum(isinstance(each, Step) for each in own)
+    return [own[races.winner(min(waits + 1, len(own)))]]

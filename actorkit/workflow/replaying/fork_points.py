@@ -6,10 +6,11 @@ which is the one to run again, already has the fork's id in its arguments.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
-from itertools import pairwise
-from types import FrameType
+from itertools import islice, pairwise
+from types import FrameType, ModuleType
 from typing import Any, Final, cast
 
 import structlog
@@ -22,24 +23,28 @@ from actorkit.workflow.events import FOREIGN, Began, Restarts, Segment
 from actorkit.workflow.function.deterministic_loop import function_loop
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.finally_blocks import user_frames
-from actorkit.workflow.function.variables import ATOMS
+from actorkit.workflow.function.variables import ATOMS, Contents, all_contents, class_of
 from actorkit.workflow.model.attributes import FORK_OF
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.run_context import Run
 
 _log = structlog.get_logger("actorkit.workflow")
 
-_VALUES_MAX: Final = 1_000
+_AT_ONCE_MAX: Final = 1_000
+"""So many values are searched for the id at each child's start. The others wait for the next step that is no child."""
+_VALUES_MAX: Final = 500_000
+"""A fork searches so many further values in all. After that, the id counts as kept."""
 
 
 class _ForkRun(Run):
     """The ``Run`` of a fork. It holds a step that has the fork's ``run.id`` if an earlier step had another one."""
 
-    __slots__ = ("_current_id", "_is_read", "_new_reads", "_own_id", "_user")
+    __slots__ = ("_current_id", "_is_read", "_new_reads", "_own_id", "_unsearched", "_user", "_values_left")
 
     def __init__(self, execution: FunctionExecution, first: Segment, version: int, own_id: str) -> None:
         super().__init__(execution, first.id, version, first.seed)
         self._own_id = own_id
+        self._values_left = _VALUES_MAX
         self._user = ""
         """The first step that had an earlier id."""
 
@@ -54,24 +59,41 @@ class _ForkRun(Run):
         self._current_id = id
         self._is_read = False
         self._new_reads: list[list[FrameType]] = []
+        self._unsearched: set[FrameType] = set()
 
     def __note_id__(self) -> None:
         self._is_read = True
         self._new_reads.append(user_frames())
 
-    def _is_kept(self) -> bool:
-        """Return True if the code that last read the id has it in its data, or has too much data to search."""
-        values = [value for frame in self._new_reads[-1] for value in frame.f_locals.values()]
-        seen: set[int] = set()
-        for value in values:
-            if len(values) > _VALUES_MAX:
+    def _is_kept(self, child: str) -> bool:
+        """Return True if the code that last read the id, to name ``child``, has it among its nearest data."""
+        frames, id = self._new_reads[-1], self._current_id
+        values = [*islice(_reachable(frames, self._own_contents), _AT_ONCE_MAX)]
+        if len(values) == _AT_ONCE_MAX:
+            self._unsearched.update(frames)
+        if any(_is_text_with(each, id) for each in values):
+            return True
+        # Loggers and tracers often have the run's id, so in a library's object only the child's id counts.
+        values = [] if child == id else [*islice(_reachable(frames, self._any_contents), _AT_ONCE_MAX)]
+        return any(_is_text_with(each, child) for each in values)
+
+    def _is_kept_further_away(self) -> bool:
+        frames = self._unsearched
+        self._unsearched = set()
+        for value in _reachable(frames, self._own_contents):
+            self._values_left -= 1
+            if self._values_left < 0 or _is_text_with(value, self._current_id):
                 return True
-            if issubclass(type(value), ATOMS) and _has_id(value, self._current_id):
-                return True
-            if id(value) not in seen and (parts := self._execution.memory.contents(value, objects=True)):
-                seen.add(id(value))
-                values += [*parts, *parts.values()] if isinstance(parts, dict) else parts
         return False
+
+    def _own_contents(self, value: object) -> Contents | None:
+        return self._execution.memory.contents(value, objects=True)
+
+    def _any_contents(self, value: object) -> Contents | None:
+        cls = class_of(value)
+        is_ours = str(cls.__module__).startswith(("actorkit.", "asyncio.", "_asyncio"))
+        is_outside = is_ours or issubclass(cls, (type, ModuleType)) or self._execution.memory.is_shared(value)
+        return None if is_outside else all_contents(value)
 
     def __check_id__(self, only_warns: bool, step: Step[Any]) -> None:
         id, started = self._current_id, self._execution.started
@@ -80,10 +102,10 @@ class _ForkRun(Run):
             return
         # The first step after a read may have the id in any form, such as a hash, unless the id only names a child.
         only_names = pid is not None and id in pid.id
-        has_id = bool(self._new_reads) and not only_names
-        if not only_names:
+        has_id = not only_names and (self._is_kept_further_away() or bool(self._new_reads))
+        if pid is None or not only_names:
             self._new_reads.clear()
-        elif self._new_reads and not self._is_kept():
+        elif self._new_reads and not self._is_kept(pid.id):
             self._new_reads.pop()
         has_id = has_id or _has_id(inputs, id)
         if id != self._own_id:
@@ -101,6 +123,22 @@ class _ForkRun(Run):
                 f"{step.key} may depend on the fork's run.id {id!r}, and {user} on the original's. If they belong "
                 "together, deploy code that uses run.original_id. Otherwise terminate the fork, and fork it with force."
             )
+
+
+def _reachable(frames: Iterable[FrameType], contents: Callable[[object], Contents | None]) -> Iterator[object]:
+    """Yield the values of the frames' variables, and then their parts, nearest first."""
+    left: deque[Iterable[object]] = deque(list(frame.f_locals.values()) for frame in frames)
+    seen: set[int] = set()
+    while left:
+        for value in left.popleft():
+            yield value
+            if not issubclass(type(value), ATOMS) and id(value) not in seen and (parts := contents(value)):
+                seen.add(id(value))
+                left += (parts, parts.values()) if isinstance(parts, dict) else (parts,)
+
+
+def _is_text_with(value: object, id: str) -> bool:
+    return issubclass(type(value), ATOMS) and _has_id(value, id)
 
 
 def _has_id(value: object, id: str) -> bool:

@@ -49,7 +49,7 @@ class HistoryReader:
         """
         self.committed_after: int | None = None
         self.was_held = False
-        """True if the run was held after its last outcome. A step that has no record has then not begun."""
+        """True if a hold since the last outcome shows that a step without a record has not begun."""
 
     async def outcomes(self) -> AsyncGenerator[StepOutcome]:
         """Yield the history's outcomes in order, without those that a rewind has dropped."""
@@ -96,7 +96,7 @@ class HistoryReader:
         elif isinstance(event, Committed):
             self.committed_after = event.after
         elif isinstance(event, RunHeld):
-            self.was_held = True
+            self.was_held |= event.knows_attempts
         elif isinstance(event, Rewound):
             self.attempts.clear()
         elif isinstance(event, Resumed):

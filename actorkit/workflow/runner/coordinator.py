@@ -531,7 +531,7 @@ class RunCoordinator:
             self._services.set_idle(self._stream, steps.only_follows)
         if steps.is_lost:
             self.start_over()
-        elif self._delivery.must_pause:
+        elif steps.is_paused and self._delivery.must_pause:
             self._pause(execution)
         elif steps.is_busy or (steps.is_paused and steps.has_attempts):
             self._stay_in_memory(execution, is_awaited=bool(steps.blocked))
@@ -686,5 +686,9 @@ class RunCoordinator:
         now = self.activity()
         self._steps.halt()
         self.track_attempts()
-        step = now.step or ("" if self._execution is None else self._execution.last_label)
-        self._save(Phase.HELD, Activity(step, now.attempt, now.error, why, (), now.failures), tickets=self.tickets())
+        execution = self._execution
+        step = now.step or ("" if execution is None else execution.last_label)
+        # Before the first new outcome, the earlier code may have begun a step that this code has not requested.
+        knows_attempts = self.is_live and execution is not None and execution.outcome_count > self._steps.replayed_count
+        activity = Activity(step, now.attempt, now.error, why, (), now.failures)
+        self._save(Phase.HELD, activity, tickets=self.tickets(), knows_attempts=knows_attempts)

@@ -37,7 +37,7 @@ Saved: TypeAlias = Callable[[str, BaseException | None, bool], None]
 
 
 class ProgressFields(TypedDict, total=False):
-    """The optional fields of ``RunProgress``. The first ten are set only when a run begins to wait, or ends."""
+    """The optional fields of ``RunProgress``. The first eleven are set only when a run begins to wait, or ends."""
 
     wake_us: int
     children: tuple[str, ...]
@@ -49,6 +49,7 @@ class ProgressFields(TypedDict, total=False):
     leaves_limits: bool
     keeps_places: bool
     resumes: int
+    knows_attempts: bool
     waits: tuple[tuple[str, bytes], ...]
     answers: tuple[Answered, ...]
     attributes: tuple[tuple[str, str | None], ...]

@@ -80,6 +80,7 @@ class StepDispatcher:
         "proceed_after",
         "queued",
         "remote",
+        "replayed_count",
         "running",
         "saver",
         "services",
@@ -139,6 +140,8 @@ class StepDispatcher:
         """True once no further attempt may start."""
         self.is_leaving = False
         """True from the coordinator's last save on. Steps then send nothing more to pools and workers."""
+        self.replayed_count = -1
+        """The number of outcomes that an earlier coordinator may have acted on, or -1 if the run has just begun."""
         self._resumed_at = -1
         """The number of stored outcomes when the run was replayed after a possible crash, or else -1.
 
@@ -250,6 +253,7 @@ class StepDispatcher:
         tenure, is_new = self.services.seen_alive.pop(self.stream, (None, False))
         after_crash = tenure != self.fence[1]
         self._resumed_at = outcome_count if after_crash else -1
+        self.replayed_count = -1 if is_new and not after_crash else outcome_count
         for step in steps:
             if type(step.work) is not Wait:
                 pending = self._enqueue(step)

@@ -550,7 +550,7 @@ class RunEntity(
             # Attempts on workers go on, and a later ``terminate`` or ``rewind`` must wait for them.
             self.emit(Waits(progress.waits, True, (), step, 0, progress.tickets))
         if progress.phase == Phase.HELD and (state.phase, state.why) != (Phase.HELD, now.why):
-            self.emit(RunHeld(now.why, step, now.attempt, now.error))
+            self.emit(RunHeld(now.why, step, now.attempt, now.error, progress.knows_attempts))
         phase = progress.phase
         takes_signals = is_waiting or (phase == Phase.HELD and now.why.startswith(EXHAUSTED))
         if progress.result or progress.rejection or progress.again is not None:

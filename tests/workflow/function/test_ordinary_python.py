@@ -431,14 +431,14 @@ async def test_the_youngest_closure_of_a_fan_out_is_checked_too(started):
             item = {}
 
             async def fill():
-                await asyncio.sleep(2 if number == 49 else 10)
-                if number == 49:
+                await asyncio.sleep(2 if number == 149 else 10)
+                if number == 149:
                     item["price"] = 1
                 return len(item)
 
             await run.step("fill", fill, about=number)
 
-        await asyncio.gather(slow("other", 1), *map(one, range(50)))
+        await asyncio.gather(slow("other", 1), *map(one, range(150)))
 
     assert_names((await reaches(await started(body), "held")).why, "HoldRun", "`item`")
 
@@ -450,8 +450,8 @@ async def test_a_change_of_unknown_origin_in_a_large_fan_out_is_logged_once(star
             item = {}
 
             async def fill(who):
-                await asyncio.sleep(2 if number > 45 else 10)
-                if number > 45 and who == changer:
+                await asyncio.sleep(2 if number > 145 else 10)
+                if number > 145 and who == changer:
                     item["price"] = 1
 
             async def in_a_task():
@@ -460,8 +460,144 @@ async def test_a_change_of_unknown_origin_in_a_large_fan_out_is_logged_once(star
 
             await asyncio.gather(run.step("fill", in_a_task, about=number), fill("the function"))
 
-        await asyncio.gather(slow("other", 1), *map(one, range(50)))
+        await asyncio.gather(slow("other", 1), *map(one, range(150)))
 
     with capture_logs() as logs:
         await reaches(await started(body), "done")
     assert changed_variables(logs) == ([] if changer == "nobody" else ["item"])
+
+
+async def test_batches_that_collect_the_results_of_their_closures_log_nothing(started):
+    async def body(run, _):
+        async def batch(first):
+            results = []
+
+            async def one(number):
+                results.append(await run.step("read", lambda: asyncio.sleep(5 - first, len(results) + number), about=0))
+
+            await asyncio.gather(*map(one, range(70)))
+            return len(results)
+
+        return await asyncio.gather(*map(batch, range(3)))
+
+    with capture_logs() as logs:
+        run = await started(body)
+        await reaches(run, "done")
+    assert await run.result() == "[70, 70, 70]"
+    assert changed_variables(logs) == []
+
+
+async def test_a_variable_stays_watched_when_its_oldest_closure_has_ended(started):
+    async def body(run, _):
+        items = []
+
+        async def add():
+            await asyncio.sleep(3)
+            items.append(1)
+
+        async def add_in_a_task():
+            await asyncio.create_task(add())
+
+        async def other(number):
+            await run.step("other", lambda: asyncio.sleep(10, number))
+
+        async def step(name, function):
+            await run.step(name, function)
+
+        await asyncio.gather(
+            step("read", lambda: asyncio.sleep(1, len(items))), *map(other, range(150)), step("add", add_in_a_task)
+        )
+
+    assert_names((await reaches(await started(body), "held")).why, "HoldRun", "`items`")
+
+
+async def times_out(run):
+    with suppress(TimeoutError):
+        await asyncio.wait_for(run.wait(Approval), 5)
+
+
+async def races(run):
+    racers = [asyncio.create_task(each) for each in (run.wait(Approval), run.wait(str), asyncio.sleep(5))]
+    await asyncio.wait(racers, return_when="FIRST_COMPLETED")
+    for each in racers:
+        each.cancel()
+
+
+async def reminds(run):
+    for _ in range(20):
+        with suppress(TimeoutError):
+            return await asyncio.wait_for(run.wait(Approval), 1)
+    return None
+
+
+async def awaits_an_event(run):
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.Event().wait(), 5)
+
+
+@pytest.mark.parametrize(
+    ("block", "race"),
+    [*(("finally", each) for each in (times_out, races, reminds, awaits_an_event)), ("except", times_out)],
+)
+async def test_a_cleanup_with_a_race_does_not_run_while_a_bug_passes_through(started, block, race):
+    async def body(run, _):
+        async def unlock():
+            await race(run)
+            await act("unlock")
+
+        await act("lock")
+        try:
+            bug()
+            await act("migrate")
+        except KeyError:
+            if block == "except":
+                await unlock()
+            raise
+        finally:
+            if block == "finally":
+                await unlock()
+
+    run = await started(body)
+    await asyncio.sleep(60)
+    assert "KeyError: 'typo'" in (await reaches(run, "held")).why
+    assert effects == ["lock"]
+    deployed["is_broken"] = False
+    await run.resume()
+    await asyncio.sleep(60)
+    await reaches(run, "done")
+    assert effects[:2] == ["lock", "migrate"]
+
+
+@pytest.mark.parametrize("recovers_at", [0, 1, 15])
+async def test_a_handler_that_recovers_only_after_timeouts_gets_them(started, recovers_at):
+    async def body(run, _):
+        try:
+            bug()
+        except KeyError:
+            for _ in range(recovers_at + 1):
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(run.wait(Approval), 1)
+                    raise
+
+    await reaches(await started(body), "done")
+
+
+async def test_a_task_may_outlive_the_handler_that_has_started_it(started):
+    async def body(run, _):
+        async def later():
+            await asyncio.sleep(1)
+            await act("report")
+
+        async def translate():
+            try:
+                bug()
+            except KeyError as error:
+                deployed["task"] = asyncio.create_task(later())
+                raise Rejected("no") from error
+
+        with suppress(Rejected):
+            await translate()
+        await deployed["task"]
+
+    await reaches(await started(body), "done")
+    assert effects == ["report"]

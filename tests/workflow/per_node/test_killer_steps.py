@@ -209,6 +209,27 @@ async def test_a_hold_for_a_bug_is_no_interruption(actor_system, how, prepares, 
     assert effects == ["once"] * 2
 
 
+@pytest.mark.parametrize("prepares", [False, True])
+@pytest.mark.parametrize("resumes", [0, 1])
+async def test_a_hold_in_a_replay_hides_no_interruption(actor_system, prepares, resumes):
+    system = await actor_system()
+    await system.get(limited, "a").start(prepares=prepares)
+    await asyncio.sleep(5)
+    effects.append("early bug")
+    system = await restarted(actor_system, system)
+    await reaches(system.get(limited, "a"), "held")
+    for _ in range(resumes):
+        await system.get(limited, "a").resume()
+        await reaches(system.get(limited, "a"), "held")
+    effects.remove("early bug")
+    await system.get(limited, "a").resume()
+    await asyncio.sleep(5)
+    system = await restarted(actor_system, system)
+    await asyncio.sleep(200)
+    assert effects.count("once") == 2
+    assert (await system.get(limited, "a").status()).phase == "held"
+
+
 async def test_any_number_of_hand_offs_holds_no_run(simulated_cluster):
     quick = SystemSettings(workflows=WorkflowSettings(stop_timeout_s=0.1))
     cluster = await simulated_cluster(job.runs, nodes=2, settings=quick)

@@ -3,6 +3,7 @@
 import asyncio
 from hashlib import sha256
 from pathlib import PurePath
+from string import Template
 
 import pytest
 
@@ -249,11 +250,12 @@ KEEPERS = {
     "list": (lambda name: [name], lambda kept: kept[0]),
     "nested": (lambda name: {"children": [{"id": name}]}, lambda kept: kept["children"][0]["id"]),
     "long list": (lambda name: [*range(200), name], lambda kept: kept[-1]),
-    "too long to search": (lambda name: [*range(5_000), name], lambda kept: kept[-1]),
+    "very long list": (lambda name: [*range(5_000), name], lambda kept: kept[-1]),
     "key": (lambda name: {name: 1}, min),
     "bytes": (str.encode, bytes.decode),
     "path": (PurePath, str),
     "object": (Names, lambda kept: kept._name),
+    "library's object": (Template, lambda kept: kept.template),
 }
 """Ways to keep a text, and to get it back."""
 
@@ -265,7 +267,8 @@ async def named_child(run: Run, how: str) -> None:
             text = sha256(run.id.encode()).hexdigest()
             await run.get(act, f"{run.id}-{function.name}")("child")
             await function(text)
-        elif how == "only children":
+        elif how.startswith("only children"):
+            _rows = [{"n": n} for n in range(2_000 if "rows" in how else 0)]
             await asyncio.gather(*(run.get(act, f"{run.id}-{function.name}-{n}")("child") for n in range(2)))
             await function("seats")
         elif how in KEEPERS:
@@ -286,7 +289,7 @@ async def named_child(run: Run, how: str) -> None:
     await use(take_back)
 
 
-@pytest.mark.parametrize("how", ["hash", "closure", "second read", "only children", *KEEPERS])
+@pytest.mark.parametrize("how", ["hash", "closure", "second read", "only children", "only children and rows", *KEEPERS])
 async def test_an_id_that_names_a_child_still_counts_if_the_function_keeps_it(actor_system, how):
     run = (await actor_system(act.job.runs)).get(named_child, "order-1")
     await run.start(how)
@@ -296,7 +299,7 @@ async def test_an_id_that_names_a_child_still_counts_if_the_function_keeps_it(ac
     await fork.signal(Approval())
     await asyncio.sleep(20)
     status = await fork.status()
-    if how == "only children":
+    if how.startswith("only children"):
         assert status.phase == "done"
     else:
         assert "take_back#1 may depend" in status.why
