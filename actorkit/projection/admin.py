@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import sqlalchemy as sa
 
@@ -12,16 +12,27 @@ from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
 from actorkit.projection.names import folded, quoted, versioned_name
 from actorkit.projection.views import drop_views, owners, show
 
+_CASCADES: Final = sa.text("""
+    SELECT conname, CAST(CAST(conrelid AS regclass) AS text) FROM pg_constraint
+    WHERE confrelid = to_regclass(:table) AND confdeltype IN ('c', 'd', 'n')""")
+
 
 def rebuild(db: sa.Connection, name: str, version: int) -> None:
     """Empties a version's tables and resets its cursors, which also clears a stop. Needs ``kept.exclusive``."""
     state = locked(db, name, version)
-    for table, other in _tables(db, state).items():
+    tables = _tables(db, state)
+    for table, other in tables.items():
         if other:
             raise ConfigurationError(
                 f"Table {table} also holds the rows of projection {other}, so {name} was not rebuilt. Drop one of the "
                 "two with `actorkit projection drop --force`, and give its table another name."
             )
+        for key, referrer in db.execute(_CASCADES, {"table": quoted(table)}) if db.dialect.name == "postgresql" else ():
+            if referrer.strip('"') not in tables:
+                raise ConfigurationError(
+                    f"Emptying {table} would delete or change rows of {referrer}, so {name} was not rebuilt. Drop the "
+                    f"foreign key {key} first."
+                )
         db.exec_driver_sql(f"DELETE FROM {quoted(table)}")  # noqa: S608 - quoted
     db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
     db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))

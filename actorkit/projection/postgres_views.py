@@ -62,6 +62,11 @@ _HAS_DEPENDENTS: Final = sa.text("""
             ON classid = CAST('pg_rewrite' AS regclass) AND rule.oid = objid
         WHERE refclassid = CAST('pg_class' AS regclass) AND refobjid = to_regclass(:view) AND deptype = 'n'
             AND rule.ev_class IS DISTINCT FROM refobjid)""")
+_FILTERS_ROWS: Final = sa.text("""
+    SELECT source.relrowsecurity AND (source.relforcerowsecurity OR source.relowner <> shown.relowner OR EXISTS (
+        SELECT FROM pg_options_to_table(shown.reloptions)
+        WHERE CASE option_name WHEN 'security_invoker' THEN CAST(option_value AS boolean) END))
+    FROM pg_class source, pg_class shown WHERE source.oid = to_regclass(:table) AND shown.oid = to_regclass(:view)""")
 
 
 class _View(NamedTuple):
@@ -102,6 +107,11 @@ def replace(db: sa.Connection, view: str, table: str, columns: Mapping[str, str]
         db.exec_driver_sql(f"DROP VIEW {each.name}")
     for each in (saved._replace(query=query([*columns])), *dependents):
         _create(db, each)
+
+
+def filters_rows(db: sa.Connection, view: str, table: str) -> bool:
+    """Returns whether a table has row-level security that applies to queries through ``view``."""
+    return bool(db.scalar(_FILTERS_ROWS, {"view": quoted(view), "table": quoted(table)}))
 
 
 def _read(db: sa.Connection, name: str) -> _View:

@@ -36,15 +36,17 @@ def show(db: sa.Connection, name: str, version: int) -> None:
     new = next((row for row in versions if row.version == version), None)
     if new is None:
         raise SwitchFailed(f"version {version} of {name} was dropped")
-    old = {table for row in versions if row.shown for table in row.tables}
+    old = {table: row.version for row in versions if row.shown for table in row.tables}
     try:
         readable = _readable_views(db)
         for table in new.tables:
             if table not in old and sa.inspect(db).has_table(folded(db.dialect.name, table)):
                 raise SwitchFailed(f"version {version} cannot be shown, because the name {table} is taken. Free it")
+            if table in old and db.dialect.name == "postgresql":
+                _check_row_security(db, table, old[table], version)
             _point(db, table, versioned_name(db.dialect.name, table, version), new.json_columns or {})
-        drop_views(db, name, old.difference(new.tables))
-        for view in readable - old:
+        drop_views(db, name, old.keys() - set(new.tables))
+        for view in readable.difference(old):
             db.exec_driver_sql(f"SELECT * FROM {quoted(view)} LIMIT 0")  # noqa: S608 - quoted
     except DBAPIError as error:
         if is_passing(error):
@@ -64,6 +66,15 @@ def drop_views(db: sa.Connection, name: str, views: Collection[str]) -> None:
     for view in views:
         if folded(db.dialect.name, view) not in shared:
             db.exec_driver_sql(f"DROP VIEW IF EXISTS {quoted(view)}")
+
+
+def _check_row_security(db: sa.Connection, view: str, shown: int, version: int) -> None:
+    old, new = (versioned_name("postgresql", view, each) for each in (shown, version))
+    if postgres_views.filters_rows(db, view, old) and not postgres_views.filters_rows(db, view, new):
+        raise SwitchFailed(
+            f"version {version} cannot be shown, because row-level security protects {old} and not {new}. Give {new} "
+            "the same settings and policies; the switch is then retried"
+        )
 
 
 def _point(db: sa.Connection, view: str, table: str, json_columns: Mapping[str, str]) -> None:

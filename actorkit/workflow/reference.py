@@ -424,7 +424,8 @@ class RunReference(Generic[P, R]):
         target = self._target
         if not isinstance(target, Follower):
             raise TypeError(f"An entity cannot wait for the result of {self!r}. Use self.send(run.start(...)) instead.")
-        return cast("R", await target.result(self._pid, cast("Call[bool] | None", start), self._reply))
+        result: R = await target.result(self._pid, start, self._reply)  # type: ignore[arg-type]
+        return result
 
     def _call(self, method: HandlerDeclaration[RunEntity, Q, T], *args: Q.args, **kwargs: Q.kwargs) -> Call[T]:
         call = run_call(self._target, self._pid, method, *args, **kwargs)

@@ -11,6 +11,7 @@ from actorkit import ActorSystem
 from actorkit.projection import Projection, Projections, on
 from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import cli, run
+from tests.support.waiting import until
 
 on_postgres = pytest.mark.parametrize("url", [pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True)
 
@@ -188,3 +189,34 @@ async def test_a_domain_can_change(system, url):
         table = declared(sa.Column("what", postgresql.DOMAIN("drink", sa.Text, check=check)))
         assert await run(system, url, release(version, table, inserts), "SELECT count(*) FROM tally") == [(version,)]
         await system.get(Box, "a").put(1, "coffee")
+
+
+@on_postgres
+async def test_a_switch_waits_for_row_level_security_on_the_new_table(system, url, postgres):
+    role = postgres.new_schema()
+    read = f"SET LOCAL ROLE {role}", "SELECT n FROM tally"
+    old, new = (release(version, declared(), adds_to()) for version in (1, 2))
+    setup = (
+        f"CREATE ROLE {role}",
+        f"GRANT SELECT ON tally, tally_1 TO {role}",
+        f"ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO {role}",
+        "ALTER TABLE tally_1 ENABLE ROW LEVEL SECURITY",
+        f"ALTER VIEW tally OWNER TO {role}",
+    )
+    assert await run(system, url, old, *setup, *read) == []
+    async with Projections(system, url, [new]) as tables:
+        refused = "SELECT version FROM actorkit_projection WHERE problem LIKE '%row-level security protects tally_1%'"
+        await until(lambda: ask(tables, refused))
+    assert await run(system, url, old, "ALTER TABLE tally_2 ENABLE ROW LEVEL SECURITY", *read) == []
+    assert await run(system, url, new, "SELECT version FROM actorkit_projection WHERE shown") == [(2,)]
+    assert await run(system, url, new, *read) == []
+
+
+@on_postgres
+async def test_a_rebuild_deletes_no_row_of_the_application(system, url):
+    notes = "CREATE TABLE notes (what text REFERENCES tally_1 ON DELETE CASCADE)", "INSERT INTO notes VALUES ('tea')"
+    await run(system, url, release(1, declared(), adds_to()), *notes)
+    result = await cli(url, "rebuild", "tally")
+    assert result.exit_code == 1
+    assert "notes_what_fkey" in result.output
+    assert await run(system, url, release(1, declared(), adds_to()), "SELECT what FROM notes") == [("tea",)]

@@ -292,7 +292,7 @@ class FunctionExecution(Follower):
                     loop.call_soon(renew, context=self._context)
         elif self._abandoned_waits.pop((outcome.name, outcome.number), None) != outcome.digest:
             step = self.open.pop((outcome.name, outcome.number), None)
-            if step is None or not step.has_digest(outcome.digest):
+            if step is None or (step.digest != outcome.digest and not step.has_digest(outcome.digest)):
                 raise self.mismatch(self._difference(outcome, step))
             if step.request is not None:
                 self._matcher = self._matcher or Matcher()
