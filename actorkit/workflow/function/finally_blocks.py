@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dis
-import sys
+import inspect
 from bisect import bisect
 from collections import Counter
 from functools import lru_cache
@@ -37,7 +37,7 @@ def in_finally(error: BaseException | None = None) -> bool:
 def user_frames() -> list[FrameType]:
     """Return the frames of the user's code on the stack of the workflow function's current task."""
     frames: list[FrameType] = []
-    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+    frame = inspect.currentframe()
     while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
         if not frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
             frames.append(frame)
