@@ -7,7 +7,8 @@ is below one.
 
 Home's counter also rises whenever home records a value, so restoring home together with some partitions shows too. A
 process records home's counter only in the partitions that it wrote to last, and in all when it closes. A partition that
-nobody has written to since a backup is the same whether or not it is restored.
+nobody has written to since a backup is the same whether or not it is restored. But one of the recording partitions is
+on another server than home, if there is one, so that no single server can go back unnoticed.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ class Counters:
         self._to_record: list[set[int]] = [set() for _ in stores]
         """For each partition, the partitions whose new values it has yet to record."""
         self._witnesses: set[int] = set()
-        """The partitions whose values home has recorded last. They record home's, or all do if none of them can."""
+        """The partitions whose values home has recorded last. They record home's."""
         self._failing: set[int] = set()
         self._tasks = Tasks("actorkit.counter", log_crash)
         self._is_started = False
@@ -184,4 +185,6 @@ class Counters:
 
     def _witnesses_of_home(self, recorded: set[int]) -> Iterable[int]:
         self._witnesses = recorded or self._witnesses
-        return self._witnesses if self._witnesses - self._failing else range(1, len(self._stores))
+        hosts = [set(store.pool.servers.address.hosts) for store in self._stores]
+        apart = {number for number, own in enumerate(hosts) if own.isdisjoint(hosts[0])} or {*range(1, len(hosts))}
+        return self._witnesses if (self._witnesses & apart) - self._failing else self._witnesses | apart
