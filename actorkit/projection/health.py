@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any, Final, NamedTuple
 
@@ -12,7 +12,7 @@ import structlog
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.journal.partitioned.groups import Outages, activity_in, partition_count
+from actorkit.journal.partitioned.groups import Outages, partition_count
 from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
@@ -97,9 +97,17 @@ class Health:
     """The result of the latest check of one version of a projection."""
 
     def __init__(
-        self, store: Store, progress: Progress, letters: DeadLetters, output: Output, letters_max: int
+        self,
+        store: Store,
+        progress: Progress,
+        letters: DeadLetters,
+        output: Output,
+        letters_max: int,
+        shards: Callable[[], Sequence[int]],
     ) -> None:
+        """``shards()`` are those that this process projects. On partitions, it routinely checks only their digests."""
         self._store = store
+        self._shards = shards
         self._progress = progress
         self._letters = letters
         self._output = output
@@ -126,8 +134,7 @@ class Health:
         self._heads: Mapping[int, int] | None = None
         """The heads at the previous check. Under steady load, the cursors never reach the current ones."""
         self._reached: Mapping[int, int] | None = None
-        self._heads_mark: object = None
-        """While this stays the same, a routine check of a partitioned journal uses ``_heads`` again."""
+        self._wants_heads = True
         self._logged: Problem | None = None
         self._reported = ""
         self._log_again_s = self._switch_again_s = self._clear_again_s = 0.0
@@ -144,8 +151,7 @@ class Health:
 
     async def check(self, *, reached: Mapping[int, int] | None = None, is_routine: bool = False) -> None:
         """Concurrent callers share one check. ``reached`` are heads that the projection has caught up with."""
-        if not is_routine:
-            self._heads_mark = None
+        self._wants_heads |= not is_routine
         if reached is not None:
             self._reached, self._switch_again_s = reached, 0.0
         needed = self._begun + 1
@@ -178,7 +184,8 @@ class Health:
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
             try:
                 with partial_reads() as missing:
-                    heads = await self._read_heads(state, is_thorough)
+                    reads_heads = self._needs_heads(state) or is_thorough
+                    heads = await heads_of(self._store) if reads_heads else positions
                     is_thorough |= missing.keys() != self._missing.keys()
                     self._set_missing(missing)
                     self.stopped = await self._why_stopped(state, heads, is_thorough)
@@ -199,7 +206,7 @@ class Health:
         if problem := self.stopped or self.blocked:
             self.gauges.set_stopped(problem.reason)
         self.has_checked.set()
-        previous, self._heads = self._heads, None if missing else heads
+        previous, self._heads = self._heads, heads if reads_heads and not missing else None
         not_shown = ""
         if state is not None and self.is_active:
             await self._register(state)
@@ -212,14 +219,12 @@ class Health:
             state, self.stopped or self.blocked or (Problem("not_shown", not_shown) if not_shown else None)
         )
 
-    async def _read_heads(self, state: sa.Row[Any] | None, is_thorough: bool) -> Mapping[int, int]:
-        """Spares the partitions a read while no cursor moves, and nothing waits for the heads."""
-        store, before = self._store, self._heads_mark
-        self._heads_mark = dict(self.cursors), Outages(store).silent(), activity_in(store, partition_count(store) - 1)
-        is_filling = state is not None and state.state == "filling"
-        if self._heads is None or self._heads_mark != before or is_thorough or is_filling:
-            return await heads_of(store)
-        return self._heads
+    def _needs_heads(self, state: sa.Row[Any] | None) -> bool:
+        """A routine check spares healthy partitions that read. The digests still show a journal that is behind."""
+        is_wanted = self._wants_heads or (state is not None and state.state == "filling")
+        self._wants_heads = False
+        outages = Outages(self._store)
+        return is_wanted or not outages.are_possible or bool(self._missing or outages.silent())
 
     def _set_missing(self, missing: dict[int, str]) -> None:
         for number in sorted(missing.keys() - self._missing.keys()):
@@ -245,7 +250,8 @@ class Health:
             return None
         if problem is None:
             turns = -(-self._store.shards // _CHECKED_AT_ONCE)
-            due = {s: at for s, at in cursors.items() if is_thorough or s % turns == self._begun % turns}
+            turn = {s for s in (self._shards() if count > 1 else cursors) if s % turns == self._begun % turns}
+            due = {s: at for s, at in cursors.items() if is_thorough or s in turn}
             if digests := await check_cursors(self._store, due):
                 await self._progress.set_digests(digests)
             return None

@@ -79,7 +79,7 @@ class Projector:
         self._settings = settings
         self._letters = DeadLetters(progress, output, settings)
         self._reader: ShardReader | PartitionReader = ShardReader(source.store, settings.events_max)
-        self.health = Health(source.store, progress, self._letters, output, settings.letters_max)
+        self.health = Health(source.store, progress, self._letters, output, settings.letters_max, self._shards)
         self._cursors: dict[int, Cursor] = {}
         self._is_stale = True
         """True if the stored cursors may differ from ``_cursors``."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from contextvars import ContextVar
 from itertools import accumulate
 
 import pytest
@@ -11,6 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 from actorkit import ActorSystem, atomically
 from actorkit.projection import Projection, Projections, Table, key, on
 from actorkit.projection.cursors import Cursor
+from actorkit.projection.health import Health
 from actorkit.projection.partition_reader import PartitionReader
 from actorkit.transactions.shares import transaction_id
 from tests.partitions.operated import SHARDS, Database, journal_of
@@ -49,6 +51,36 @@ class InOrder(Projection, ordered=True):
 async def total(projections, table):
     async with projections.engine.connect() as db:
         return await db.scalar(sa.select(sa.func.sum(sa.column("total"))).select_from(sa.table(table)))
+
+
+async def test_a_routine_check_reads_only_the_partitions_of_its_own_shards(tmp_path, monkeypatch):
+    store, (_, other) = journal_of()
+    async with (
+        ActorSystem(store, shards=SHARDS, entities=[Tally]) as system,
+        Projections(system, f"sqlite:///{tmp_path}/tables.db", [Totals]) as projections,
+    ):
+        for number in (0, 1):
+            await system.get(Tally, *ids_in(number, 1)).add(1)
+        await projections.caught_up(Totals)
+        projector = projections._projectors["totals"]
+        health = Health(store, projector._progress, projector._letters, projector._output, 1, lambda: [0])
+        await health.check()
+        await system.get(Tally, *ids_in(0, 1)).add(1)
+        await projections.caught_up(Totals)
+        forward, called = Database._forward, set()
+
+        def note(self, method, /, *args, **options):
+            if is_checking.get():
+                called.add(self)
+            return forward(self, method, *args, **options)
+
+        is_checking = ContextVar("is_checking", default=False)
+        is_checking.set(True)
+        monkeypatch.setattr(Database, "_forward", note)
+        await health.check(is_routine=True)
+        assert other not in called
+        await health.check()
+        assert other in called
 
 
 @pytest.mark.parametrize("fault", ["down", slow("frozen")])
