@@ -102,8 +102,8 @@ class Routing:
         )
 
     def overdue_shards(self, since_s: float) -> set[int]:
-        """Return the shards for whose owners calls wait, and those with a call in flight that began by ``since_s``."""
-        shards = {shard.number for shard in self._shards if shard.waiting}
+        """Return the shards with a call that began by ``since_s``, and waits for an owner or for its reply."""
+        shards = {shard.number for shard in self._shards if shard.waiting and shard.waiting[0].begun_s <= since_s}
         for out in self._in_flight.values():
             old = takewhile(lambda sent: sent.call.begun_s <= since_s, out.values())
             shards.update(sent.shard.number for sent in old)

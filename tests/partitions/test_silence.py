@@ -9,6 +9,7 @@ from actorkit import SystemSettings
 from actorkit.errors import CallError, JournalUnavailable
 from actorkit.journal.partitioned.groups import Outages, router_of
 from actorkit.journal.partitioned.partition import crossings_of
+from actorkit.journal.partitioned.upkeep import keep_probing
 from actorkit.journal.settings import PostgresSettings
 from tests.partitions import life_cycle
 from tests.partitions.operated import SHARDS, Database, journal_of
@@ -75,6 +76,46 @@ async def test_a_node_without_shards_there_notices_through_its_calls_to_the_owne
     await until(lambda: 1 in caller.partition_problems, within_s=2.7)
     await cluster.heal()
     await calls
+
+
+async def test_slow_calls_to_many_partitions_cause_few_probes_but_stuck_ones_are_noticed(monkeypatch):
+    store, databases = journal_of(16)
+    await store.open(16)
+    others, waited_s, probed = store.partitions.all[1:], 1.5, []
+
+    def overdue(since_s):
+        return range(1, 16) if since_s >= asyncio.get_running_loop().time() - waited_s else ()
+
+    async def note(database, method):
+        if "confirm" in method and database is not databases[0]:
+            probed.append(database)
+
+    probing = asyncio.create_task(keep_probing(store.partitions.all, tuple, overdue))
+    await asyncio.sleep(1)
+    before_each_call(monkeypatch, note)
+    await asyncio.sleep(20)
+    assert not probed
+    waited_s = 2.5
+    with outage(databases[7], "frozen"):
+        await until(lambda: any(each.is_stalled for each in others), within_s=2.5)
+        assert [each.number for each in others if each.is_stalled] == [7]
+    probing.cancel()
+    await store.close()
+
+
+async def test_an_answer_that_is_only_late_costs_no_second_call(actor_system, journal, monkeypatch):
+    store, databases = journal
+    await started(actor_system, store)
+    methods = []
+
+    async def delay(database, method):
+        if database is databases[1]:
+            methods.append(method)
+            await asyncio.sleep(0.5)
+
+    before_each_call(monkeypatch, delay)
+    await store.partitions.all[1].probe()
+    assert len(methods) == 1
 
 
 async def test_an_idle_node_without_shards_there_notices_too(simulated_cluster):

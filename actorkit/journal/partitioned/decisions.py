@@ -25,7 +25,7 @@ from actorkit.journal.parts import StoreParts
 from actorkit.journal.records import Append, Promise
 
 _RESOLVE_S: Final = 1.5
-"""How long newly acquired shards wait for a deciding partition that is not known to be stalled."""
+"""How long newly acquired shards wait for a deciding partition. A fence may be slow although probes are answered."""
 _RETRY_S: Final = 1.0
 
 
@@ -139,7 +139,7 @@ async def _final_decisions(deciding: Partition, intents: list[Note], epochs: Map
         await asyncio.wait([task], timeout=_RESOLVE_S)
         if task.done():
             return task.result()
-    raise JournalUnavailable(deciding.why_stalled)
+    raise JournalUnavailable(deciding.why_stalled if deciding.is_stalled else deciding.why_late)
 
 
 def _promise(decision: Note) -> Promise:

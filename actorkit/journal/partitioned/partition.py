@@ -278,11 +278,16 @@ class Partition:
     async def _probe(self) -> None:
         patience_s = self._patience_s
         confirming = await self._attempt(_confirm)
+        # The read below needs a second connection, which is too dear for an answer that is only late.
+        await _wait([confirming], _SILENT_S / 2 - patience_s)
         if self.is_stalled or self._failure_of(confirming):
-            # A write is not retried, although it may only have met a connection that was lost while it was idle.
-            confirming = self.begin(self.call(_confirm)) if confirming.done() else confirming
+            left_s = _SILENT_S / 2
+            if confirming.done():
+                # A write is not retried, although it may only have met a connection that was lost while it was idle.
+                confirming = self.begin(self.call(_confirm))
+                left_s = _SILENT_S
             reading = self.begin(self.call(read_standby))
-            await _wait([confirming, reading], _SILENT_S - patience_s)
+            await _wait([confirming, reading], left_s)
             self._judge(confirming, reading)
             confirming.cancel()
             reading.cancel()

@@ -18,6 +18,7 @@ _log = structlog.get_logger("actorkit.journal")
 _OWN_S: Final = 4.0
 """The time between the probes of a quiet partition with shards of this node. Its connection then stays open."""
 _OTHER_S: Final = 30.0
+_AWAITED_MAX_S: Final = 2.0
 _SWEEP_S: Final = 2.0
 _YOUNG_US: Final = 1_000_000
 """Younger notes stay. Their mark would overtake messages on their way, which must then be looked up at the sender."""
@@ -32,15 +33,23 @@ async def keep_probing(
     Home is probed as often as a doubtful partition, because the calls of the membership go past ``Partition``.
     """
     loop = asyncio.get_running_loop()
+
+    def awaited_for(waited_s: float) -> set[int]:
+        return {shard % len(partitions) for shard in overdue(loop.time() - waited_s)}
+
     while True:
         await asyncio.sleep(OVERDUE_S)
         own = {shard % len(partitions) for shard in owned()}
-        awaited = {shard % len(partitions) for shard in overdue(loop.time() - OVERDUE_S)}
+        # Calls to many partitions are usually slow because the nodes are overloaded, and probes would add to that.
+        patience_s = min(OVERDUE_S * len(awaited_for(OVERDUE_S)), _AWAITED_MAX_S)
+        awaited = awaited_for(max(patience_s, OVERDUE_S))
         for each in partitions:
             if each.failed is not None:
                 raise each.failed
-            if each.number == 0 or each.number in awaited or each.is_doubtful:
+            if each.number == 0 or each.is_doubtful:
                 each.check(OVERDUE_S)
+            elif each.number in awaited:
+                each.check(patience_s)
             else:
                 each.check(_OWN_S if each.number in own else _OTHER_S)
 
