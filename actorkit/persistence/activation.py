@@ -199,6 +199,7 @@ class Activator:
         started_s, page_events, attempt = services.loop.time(), services.settings.recovery_page_events, 1
         events = None if from_archive else without_archive(services.store)
         while True:
+            recovery = None
             try:
                 recovery = await recover(
                     services.store, entity.entity_type, entity.stream, page_events=page_events, events=events
@@ -212,8 +213,9 @@ class Activator:
             except JournalError as error:
                 if isinstance(error, JournalCorrupt) or attempt == _ATTEMPTS or entity.ended:
                     raise
-                if (router := router_of(services.store)) is not None and router.partitions.home.problem:
-                    # Entities that wait for home would use up the recoveries of their own partition.
+                router = router_of(services.store)
+                if recovery is not None and router is not None and router.partitions.home.problem:
+                    # Preloads that wait for home would use up the recoveries of their own partition.
                     raise
                 _log.warning("entity.recovery_retried", entity=entity.stream, why=str(error))
                 await _back_off(attempt)

@@ -65,6 +65,8 @@ _LOG_INTERVAL_S: Final = 60.0
 """The interval between ``leases.waiting`` log events, while this node waits for other nodes to give up shards."""
 _GROUPS_SINCE: Final = 4
 """The first protocol version that places shards by partition. While an older node may own shards, no node does so."""
+WITHOUT_HOME_SINCE: Final = 4
+"""The first protocol version whose pauses allow for nodes that start steps without a lease."""
 
 
 class Leases:
@@ -263,10 +265,12 @@ class Leases:
         if not shards:
             return
         epochs = {shard.number: shard.begin_read() for shard in shards}
+        has_old_owners = any(each.owns and each.protocol < WITHOUT_HOME_SINCE for each in self._cluster.members)
         # A former primary still shows the old epochs, but cannot commit the write that follows the read.
         leases = await partition.replicated(lambda parts: crossings_of(parts).read_leases([*epochs]), current=True)
         for shard, lease in zip(shards, leases, strict=True):
             if lease.epoch == epochs[shard.number] and lease.owner == self._cluster.owner:
+                shard.steps_need_lease = has_old_owners
                 shard.confirm_read()
             else:
                 # The attempt shows whether another node has the shard, or a fail-over has raised its epoch.

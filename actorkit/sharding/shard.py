@@ -74,6 +74,8 @@ class Shard:
         """
         self.reads = 0
         """The number of reads that have begun to confirm the epoch. One runs at a time."""
+        self.steps_need_lease = False
+        """True if another owner runs a release whose pauses do not wait for an excluded node."""
         self._confirmed_reads = 0
         self._confirmed_s = -inf
         self._now_s = now_s
@@ -100,6 +102,9 @@ class Shard:
 
     def seems_owned(self) -> bool:
         return self.lease_is_valid() or (self.ready and self._now_s() < self._confirmed_s + _RECENT_S)
+
+    def may_start_steps(self) -> bool:
+        return self.lease_is_valid() if self.steps_need_lease else self.seems_owned()
 
     def begin_read(self) -> int:
         """Record that a read of the epoch begins. Return the epoch that it must show."""

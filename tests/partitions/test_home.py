@@ -8,7 +8,9 @@ from msgspec.structs import replace
 
 from actorkit import Rejected, Run, SystemSettings, Worker, Workers, atomically, step, workflow
 from actorkit.errors import JournalUnavailable, OutcomeUnknown, Unavailable
+from actorkit.ids import PersistenceId
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.records import IdPage
 from actorkit.testing.forwarding import ForwardingStore
 from tests.partitions.operated import SHARDS, id_in, journal_of
 from tests.partitions.outages import Tally, begun, faults, ids_in, promptly
@@ -157,22 +159,46 @@ async def test_a_run_that_has_moved_makes_no_call_that_waited_for_a_read(start, 
 
 
 @faults
-async def test_with_retention_only_new_runs_need_home(start, lose_home, fault):
+async def test_once_a_run_is_removed_only_new_runs_need_home(start, lose_home, fault):
     system = await start(persistence={"openings_max": 4, "recoveries_max": 1})
-    begun_before, *new = runs(system, expiring, 20)
+    removed, begun_before, *new = runs(system, expiring, 20)
+    await removed()
+    await asyncio.sleep(60)
+    assert system.region.services.counters.runs_expired == 1
     await begun_before.start(20)
     await lose_home(system, fault)
-    for error in await promptly(begun(run.start() for run in new)):
+    for error in await promptly(begun(run.start() for run in [removed, *new])):
         assert isinstance(error, Unavailable)
         assert "A new run needs home" in str(error)
     async with asyncio.timeout(30):
         assert await begun_before.result() == 1
 
 
-async def test_a_new_owner_knows_that_a_former_one_has_used_retention(start, journal, lose_home):
+@pytest.mark.parametrize("base", [0, 1], ids=["new journal", "retention before the counts"])
+async def test_until_a_run_is_removed_new_runs_get_the_same_count_without_home(start, journal, lose_home, base):
+    journal[1][0].inner._id_pages.write([[IdPage(0, 1, base, b"")]])
+    system = await start()
+    before, during = runs(system, expiring, 2)
+    await before()
+    await lose_home(system)
+    assert await promptly(during()) == 1
+    for run in before, during:
+        assert system.region.memory.here[PersistenceId.parse(run.name)].state.removals == base
+
+
+async def test_a_failed_recovery_is_retried_without_home(start, journal, lose_home):
+    system = await start()
+    await lose_home(system)
+    journal[1][1].fault = "down"
+    asyncio.get_running_loop().call_later(0.01, setattr, journal[1][1], "fault", "")
+    assert await tally(system, 1).add(1) == 1
+
+
+async def test_a_new_owner_knows_that_a_former_one_has_removed_runs(start, journal, lose_home):
     """The journal's features change after this node has started, and before it acquires the run's shard."""
     system = await start()
     await journal[0].use_feature("retention")
+    await journal[0].use_feature("deletion")
     system.region.leases.excluded()
     await system.served()
     await lose_home(system)

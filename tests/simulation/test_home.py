@@ -10,9 +10,8 @@ import pytest
 
 from actorkit import Rejected, Run, atomically, step, workflow
 from actorkit.cluster.member import MemberChange
-from actorkit.errors import CallError, JournalUnavailable, Unavailable
+from actorkit.errors import CallError, OutcomeUnknown, Unavailable
 from actorkit.journal.partitioned.groups import router_of
-from actorkit.journal.partitioned.leases import PartitionedLeases
 from actorkit.sharding.leases import Leases
 from actorkit.sharding.shard import Shard
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters
@@ -169,36 +168,48 @@ async def homeless_tick() -> None:
 
 @workflow(name="homeless.ticking")
 async def ticking(run: Run) -> None:
-    for _ in range(400):
+    for _ in range(2_000):
         await homeless_tick()
+
+
+async def exclude_a_ticking_node(cluster: SimulatedCluster):
+    """Cut a node with a run off from home, and all other nodes from that run's partition. Return one of the others."""
+    nodes = cluster.world.nodes
+    other = next(each for each in nodes if each.system.region.shard_of(str(PAUSE_LIST)).epoch)
+    partition = next(n for n in (1, 2) if n != other.system.region.shard_of(str(PAUSE_LIST)).number % 3)
+    streams = {id: f"homeless.ticking/{id}" for id in ids_in(partition, 50, "homeless.ticking", of=3, shards=SHARDS)}
+    id = next(id for id, stream in streams.items() if not other.system.region.shard_of(stream).epoch)
+    await cluster.get(ticking, id).start()
+    cluster.allow_errors("partition.unavailable")
+    for each in nodes:
+        lost = 0 if each.system.region.shard_of(streams[id]).epoch else partition
+        fault = Fault("store_unreachable", cluster.world.loop.now_s, 60.0, each.name, 1.0, lost)
+        end = INJECTIONS["store_unreachable"](cluster.world, fault)
+        cluster.world.loop.call_later(60 if lost == 0 else 45, end)
+    await asyncio.sleep(8)
+    assert await steps_within(1)
+    return other
+
+
+async def steps_within(seconds: float) -> int:
+    before = len(STEPS)
+    await asyncio.sleep(seconds)
+    return len(STEPS) - before
 
 
 @pytest.mark.slow
 @pytest.mark.verifies("P28")
-async def test_a_pause_waits_until_an_excluded_node_has_lost_its_shards(simulated_cluster, monkeypatch) -> None:
+async def test_a_pause_waits_until_an_excluded_node_has_lost_its_shards(simulated_cluster) -> None:
     cluster = await start(simulated_cluster)
-    nodes = cluster.world.nodes
-    other = next(each for each in nodes if each.system.region.shard_of(str(PAUSE_LIST)).epoch)
-    node = next(each for each in nodes if each is not other and any(s.epoch for s in each.system.region.shards[1::3]))
-    ids = ids_in(1, 50, "homeless.ticking", of=3, shards=SHARDS)
-    id = next(each for each in ids if node.system.region.shard_of(f"homeless.ticking/{each}").epoch)
-    await cluster.get(ticking, id).start()
-    until_s, take = cluster.world.loop.now_s + 10, PartitionedLeases._try_to_take
-
-    async def take_late(self, partition, shards, owner):
-        if partition.number == 1 and cluster.world.loop.now_s < until_s:
-            raise JournalUnavailable("The take-over is delayed.")
-        return await take(self, partition, shards, owner)
-
-    monkeypatch.setattr(PartitionedLeases, "_try_to_take", take_late)
-    cluster.begin("store_unreachable", node.name, intensity=1)
-    await asyncio.sleep(5)
+    other = await exclude_a_ticking_node(cluster)
+    await cluster.world.spawn(other.process, other.system.resume(ticking), name="resume")
+    with pytest.raises(OutcomeUnknown, match=r"the pause is stored.*Check Partition"):
+        await cluster.world.spawn(other.process, other.system.pause(ticking), name="pause")
+    assert await steps_within(1)
     await cluster.world.spawn(other.process, other.system.pause(ticking), name="pause")
     await asyncio.sleep(0.1)
-    steps = len(STEPS)
-    await asyncio.sleep(3)
-    assert len(STEPS) == steps > 0
-    await cluster.heal()
+    assert await steps_within(3) == 0
+    await asyncio.sleep(20)
 
 
 async def look_behind_a_take_over(cluster: SimulatedCluster) -> Balance:

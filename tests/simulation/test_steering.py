@@ -12,7 +12,7 @@ from tests.workflow.model.switches import edited
 
 _SWITCHES = {
     "had an effect": edited(closing_answers, "if was_received", "if False"),
-    "in the pause": edited(Pauses._spread, "if len(copies) >= len(owners) and", "if True or"),
+    "in the pause": edited(Pauses._why_not_spread, "if len(copies) < len(owners) or", "if False and"),
     "has not ended": edited(RunHost._pauses_changed, "if wakes", "if False"),
 }
 

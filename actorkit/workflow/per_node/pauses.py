@@ -3,7 +3,8 @@
 A node that *follows* the list puts the version of its copy into its heartbeats. A node that sees another version there
 reads the list, and follows it from then on. It also reads the list when it acquires a shard, because the list's owner
 may have died before its next heartbeat. A pause does not wait for a node that is excluded from the cluster, so a node
-that has lost all its shards reads the list before it executes a run again.
+that has lost all its shards reads the list before it executes a run again. With partitions, such a node starts steps
+until its shards are taken, so a pause also waits until the members serve all shards.
 
 In a partitioned journal, the heartbeats also carry the names of the paused workflows. While the list's partition is
 silent, a node that starts takes them from the other nodes, or else from the copy at home; see ``pause_copy``.
@@ -26,6 +27,7 @@ from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown
 from actorkit.journal.partitioned.groups import Outages, router_of
 from actorkit.journal.partitioned.partitions import Partitions
 from actorkit.persistence.commands import Method
+from actorkit.sharding.leases import WITHOUT_HOME_SINCE
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.model.texts import storable
@@ -42,7 +44,6 @@ _UNKNOWN_REASON: Final = "The reason cannot be read at present."
 _OUTAGE_RETRY_S: Final = 1.0
 _PROBE_S: Final = 1.0
 _RETRY_S: Final = 0.1
-_OWNERS_READ_S: Final = 3.0
 _SPREAD_MAX_S: Final = 30.0
 
 
@@ -236,41 +237,48 @@ class Pauses:
         # All nodes follow the list before it changes. The change then spreads even if this process dies.
         await self._spread(workflow)
         await change(workflow, None if reason is None else storable(reason))
-        await self._spread(workflow)
+        await self._spread(workflow, stops_runs=reason is not None)
 
-    async def _spread(self, workflow: str) -> None:
-        cluster = self._cluster
+    def announce(self, changes: int, is_any_paused: bool) -> int:
+        """Follow the list. Return the version that a caller of ``change`` must wait for.
+
+        Release 0.3.0 does not look for excluded nodes, so it gets an unreachable version until the list has spread.
+        """
+        self.read()
+        if self._outages.are_possible and any(each.protocol < WITHOUT_HOME_SINCE for each in self._cluster.members):
+            return changes + bool(self._why_not_spread(changes, stops_runs=is_any_paused))
+        return changes
+
+    async def _spread(self, workflow: str, *, stops_runs: bool = False) -> None:
+        why = "the list of paused workflows has not answered"
         try:
             async with asyncio.timeout(_SPREAD_MAX_S):
-                while True:
-                    changes = await self._method("announce")()
-                    keepers = await self._owners_of_shards()
-                    owners = [each.node for each in cluster.members if each.owns and each.status is not Status.LEAVING]
-                    copies = [int(fact) for fact in cluster.facts_of_owners(_FACT)]
-                    copies += [self._announced] if cluster.myself.node in owners else []
-                    members = {str(each.node) for each in cluster.members}
-                    is_kept = not keepers or (keepers[0] in map(str, owners) and members.issuperset(keepers))
-                    if len(copies) >= len(owners) and all(each >= changes for each in copies) and is_kept:
-                        return
-                    cluster.look()
+                while why := self._why_not_spread(await self._method("announce")(), stops_runs=stops_runs):
+                    self._cluster.look()
                     await asyncio.sleep(_RETRY_S)
         except TimeoutError:
-            why = f"a node has not read the list of paused workflows within {_SPREAD_MAX_S:g} s"
-            raise OutcomeUnknown(f"workflow {workflow}", why) from None
+            raise OutcomeUnknown(f"workflow {workflow}", f"after {_SPREAD_MAX_S:g} s, {why}") from None
 
-    async def _owners_of_shards(self) -> list[str]:
-        """Return the owners of the shards outside stalled partitions, that of shard 0 first. Empty on one database.
-
-        A pause must not end between two owners. That of shard 0 keeps the copy, and a node that has lost home starts
-        steps until another node has taken its shards.
-        """
-        if (router := router_of(self._region.services.store)) is None:
-            return []
-        shards = [n for n in range(router.shards) if n == 0 or not router.partitions.of_shard(n).is_stalled]
-        with suppress(JournalError, TimeoutError):
-            async with asyncio.timeout(_OWNERS_READ_S):
-                return [each.owner for each in await router.status(shards)]
-        return [""]
+    def _why_not_spread(self, changes: int, *, stops_runs: bool) -> str:
+        """Return why a node may still act on an earlier version of the list, or "" if none can."""
+        cluster, partitions = self._cluster, self.stopped.partitions
+        owners = [each for each in cluster.members if each.owns and each.status is not Status.LEAVING]
+        copies = [int(fact) for fact in cluster.facts_of_owners(_FACT)]
+        copies += [self._announced] if any(each.node == cluster.myself.node for each in owners) else []
+        if len(copies) < len(owners) or any(each < changes for each in copies):
+            return "a node has not read the list of paused workflows"
+        if partitions is None:
+            return ""
+        served = cluster.owned | {cluster.myself.address: self._region.leases.tenures}
+        if not any(0 in served[each.address] for each in owners):
+            return "no node serves shard 0, whose owner keeps the copy of the paused workflows"
+        unserved = set(range(len(self._region.shards))).difference(*served.values())
+        if stops_runs and unserved:
+            return (
+                f"the pause is stored and all members obey it, but none serves shard {min(unserved)}, where an "
+                f"excluded node may still start steps. Check {partitions.of_shard(min(unserved))}"
+            )
+        return ""
 
     def _method(self, name: str) -> Method[..., Any]:
         return Method(self._region, PAUSE_LIST, self._region.handler(PAUSE_LIST.type, name), None, None)

@@ -152,7 +152,7 @@ class RunHost:
                 versions.has_old_owners,
                 versions.may_mark_runs,
                 workers.problem,
-                self.pauses.read,
+                self.pauses.announce,
                 lambda workflow: self.pauses.paused.get(workflow),
                 self.services.stopping.defer,
                 self.services.stopping.add_tickets,
@@ -176,6 +176,8 @@ class RunHost:
             self._tasks.keep_running(partial(self._execute_active_runs, unread))
         if self.services.outages.are_possible:
             self._tasks.keep_running(self._watch_outages)
+            services = self.region.services
+            self._tasks.begin(services.provided(RunEnvironment).read_base(services.store))
 
     async def _watch_outages(self) -> None:
         while True:

@@ -156,7 +156,8 @@ class LocalStep(TaskStep):
             dispatcher.deferred.append(self)
             return False
         has_lease = dispatcher.shard.lease_is_valid()
-        if not (has_lease or dispatcher.shard.seems_owned()) or (self.is_recorded and services.outages.of_shard(shard)):
+        may_start = has_lease or dispatcher.shard.may_start_steps()
+        if not may_start or (self.is_recorded and services.outages.of_shard(shard)):
             # Another node may have paused or ended the run by now, or the attempt cannot be stored.
             self._release()
             dispatcher.start_later(self, _LEASE_POLL_S)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from actorkit.errors import JournalUnavailable
+from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import router_of
-from actorkit.journal.protocols import Append, RunNote
+from actorkit.journal.protocols import Append, RunNote, Store
 from actorkit.journal.reading.removed_ids import removal_counts
 from actorkit.logs import get_logger
 from actorkit.persistence.attachments import Attachment
@@ -95,8 +96,8 @@ class RunEnvironment:
     may_mark_runs: Callable[[], bool]
     pool_problem: Callable[[tuple[str, ...]], str]
     """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""
-    read_pauses: Callable[[], None]
-    """Makes the node read the list of paused workflows."""
+    announce_pauses: Callable[[int, bool], int]
+    """As ``Pauses.announce``."""
     workflow_pause: Callable[[str], str | None]
     """Takes the name of a workflow, and returns the reason for its pause, if it has one."""
     defer_end: Callable[[str, str, int], bool]
@@ -108,26 +109,32 @@ class RunEnvironment:
     """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""
     journal_id: str
     _has_warned: bool = False
+    _base: int | None = None
+    """The count of an id that was never removed. It is 1 if the journal used retention before it had counts."""
+
+    async def read_base(self, store: Store) -> None:
+        """Read what new runs need during an outage of home."""
+        with suppress(JournalError):
+            (self._base,) = await removal_counts(store, [""]) or [None]
 
     async def removals(self, services: EntityServices, streams: Sequence[str]) -> Sequence[int | None]:
         """Count, for each run id, the earlier runs that retention has removed. An unknown count is ``None``."""
-        counts = await _removal_counts(services, streams)
+        counts = await self._removal_counts(services, streams)
         if counts is None and not self._has_warned:
             self._has_warned = True
             _log.warning("workflow.random_step_keys", why=_NO_COUNTS, hint=_KEEP_COUNTS)
         return [None] * len(streams) if counts is None else counts
 
-
-async def _removal_counts(services: EntityServices, streams: Sequence[str]) -> list[int] | None:
-    """Read the counts, which lie at home. A journal that has never used retention can do without them."""
-    if (router := router_of(services.store)) is None:
-        return await removal_counts(services.store, streams)
-    home = router.partitions.home
-    if not (why := home.problem):
-        try:
-            return await home.watched(lambda _: removal_counts(home.store, streams))
-        except JournalUnavailable as error:
-            why = str(error)
-    if services.features.was_used("retention"):
-        raise JournalUnavailable(f"A new run needs home, which knows the ids of the runs that were removed. {why}")
-    return [0] * len(streams)
+    async def _removal_counts(self, services: EntityServices, streams: Sequence[str]) -> list[int] | None:
+        """Read the counts, which lie at home. A journal that has removed no run can do without them."""
+        if (router := router_of(services.store)) is None:
+            return await removal_counts(services.store, streams)
+        home, was_used = router.partitions.home, services.features.was_used
+        if not (why := home.problem):
+            try:
+                return await home.watched(lambda _: removal_counts(home.store, streams))
+            except JournalUnavailable as error:
+                why = str(error)
+        if was_used("retention") and (was_used("deletion") or self._base is None):
+            raise JournalUnavailable(f"A new run needs home, which knows the ids of the runs that keep= removed. {why}")
+        return [self._base or 0] * len(streams)

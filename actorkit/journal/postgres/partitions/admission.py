@@ -85,7 +85,13 @@ class Admission:
 
     async def _read_records(self, counters: Counters) -> None:
         if self._number:
-            await counters.check_home()
+            try:
+                await counters.check_home()
+            except JournalUnavailable as error:
+                raise JournalUnavailable(
+                    f"{self._store.url} answers, but a new or restarted server is used only after home has shown that "
+                    f"it lacks no commits. Bring home back first: {error}"
+                ) from error
         elif self._compared is not None:
             # At the start, opening the others checks home. Their pools may be waiting for home, so do not use them.
             sights = await asyncio.gather(*(self._connector.glance(each.url, _OTHERS_S) for each in self._stores[1:]))
