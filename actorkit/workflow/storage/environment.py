@@ -115,7 +115,8 @@ class RunEnvironment:
     async def read_base(self, store: Store) -> None:
         """Read what new runs need during an outage of home."""
         with suppress(JournalError):
-            (self._base,) = await removal_counts(store, [""]) or [None]
+            counts = await removal_counts(store, [""])
+            self._base = None if counts is None else counts[0]
 
     async def removals(self, services: EntityServices, streams: Sequence[str]) -> Sequence[int | None]:
         """Count, for each run id, the earlier runs that retention has removed. An unknown count is ``None``."""
