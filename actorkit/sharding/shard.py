@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from time import monotonic
 from typing import Any, Final
 
 from actorkit.persistence.calls import Call
@@ -31,7 +30,7 @@ class Shard:
         number: int,
         is_member: Callable[[], bool],
         ask_store: Callable[[], None],
-        now_s: Callable[[], float] = monotonic,
+        now_s: Callable[[], float],
     ) -> None:
         """Create a shard that this node does not own yet.
 

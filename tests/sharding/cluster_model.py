@@ -267,7 +267,7 @@ class Node:
         self._backlog: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
         self.leaving = False
         self.gone = False
-        self.shards = [Shard(number, lambda: True, self._acquire_soon) for number in range(SHARDS)]
+        self.shards = [Shard(number, lambda: True, self._acquire_soon, lambda: 0.0) for number in range(SHARDS)]
         self.routing = model.routing_type(self.shards, settings=model.settings, randomness=model)
         self.handoffs = Handoffs(self.shards, settings=model.settings, quiet=lambda shard: self._quiet(shard.number))
         self.releasing = False

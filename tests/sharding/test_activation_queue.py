@@ -37,7 +37,7 @@ def queue(*, calls_max: int = 10_000, entity_calls_max: int = 100) -> Activation
 
 
 def owned(number: int) -> Shard:
-    shard = Shard(number, lambda: True, lambda: None)
+    shard = Shard(number, lambda: True, lambda: None, lambda: 0.0)
     shard.acquired(1)
     return shard
 

@@ -21,7 +21,7 @@ class Bench:
     def __init__(self, **changes: Any) -> None:
         self.now = 0.0
         self.quiet: set[int] = set()
-        self.shards = [Shard(number, lambda: True, lambda: None) for number in range(4)]
+        self.shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(4)]
         settings = msgspec.structs.replace(SETTINGS, **changes)
         self.handoffs = Handoffs(self.shards, settings=settings, quiet=lambda shard: shard.number in self.quiet)
         self.place("me", "me", "me", "me")

@@ -16,7 +16,7 @@ class Lease(Shard):
     """A shard of a node that is a member for as long as the test wants it."""
 
     def __init__(self) -> None:
-        super().__init__(0, lambda: self.is_member, lambda: None)
+        super().__init__(0, lambda: self.is_member, lambda: None, lambda: 0.0)
         self.is_member = True
 
 

@@ -51,7 +51,7 @@ class Bench:
     """A region on node "me", which is connected to "x", "y" and "z"."""
 
     def __init__(self, **changes: Any) -> None:
-        shards = [Shard(number, lambda: True, lambda: None) for number in range(8)]
+        shards = [Shard(number, lambda: True, lambda: None, lambda: 0.0) for number in range(8)]
         self.shard, self.other = shards[SHARD], shards[0]
         self.routing = Routing(shards, settings=msgspec.structs.replace(SETTINGS, **changes), randomness=Chance())
         self.now = 0.0
