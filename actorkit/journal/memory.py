@@ -169,6 +169,7 @@ class MemoryJournal:
             payload_max_bytes=int(min(payload_max_bytes, INT64_MAX)),
         )
         self._open = False
+        self._generation = 1
         self._shards: list[_StoredShard] = []
         self._streams: dict[str, _Stream] = {}
         self._snapshots: dict[str, dict[int, StoredSnapshot]] = {}
@@ -205,7 +206,7 @@ class MemoryJournal:
 
     @property
     def generation(self) -> int:
-        return 1
+        return self._generation
 
     @property
     def local_host(self) -> str:
@@ -243,6 +244,11 @@ class MemoryJournal:
         failure = failure or self._conflicting(append)
         if failure is not None:
             return failure
+        if append.fulfils and not self._is_promised(append):
+            self._generation += 1
+            for shard in self._shards:
+                shard.epoch += 2
+            return Fenced(self._shards[append.shard].epoch)
         if append.settles is not None and not self._settle(append, append.settles):
             return Gone()
         if leaves_record(append):
@@ -528,10 +534,16 @@ class MemoryJournal:
             return promise.epoch >= self._fences.get(promise.shard, 1)
         return promise.epoch == self._shards[promise.shard].epoch != 0
 
+    def _intents_of(self, stream: str) -> list[NoteKey]:
+        return [key for key in self._notes if key[0] == INTENT and key[2] == stream]
+
+    def _is_promised(self, append: Append) -> bool:
+        return append.stream in self._shards[append.shard].promises or bool(self._intents_of(append.stream))
+
     def _change_promises(self, append: Append) -> None:
         if append.fulfils:
             self._shards[append.shard].promises.pop(append.stream, None)
-            for key in [key for key in self._notes if key[0] == INTENT and key[2] == append.stream]:
+            for key in self._intents_of(append.stream):
                 del self._notes[key]
         for promise in append.promises:
             if promise.intent:

@@ -527,7 +527,7 @@ class Crossings(Protocol):
     - A ``Settlement`` with a ``source`` stores a receipt, and deletes no message. It is ``Gone`` if that exists.
     - A ``Promise`` with an ``intent`` stores a decision. It is ``Outdated`` if its epoch was fenced here.
     - Such a promise for the append's own stream stores an intent instead. Its ``shard`` is the deciding one.
-    - ``fulfils`` deletes the intents of the stream.
+    - ``fulfils`` deletes the intents of the stream. An intent stands in for the promise that it needs.
     """
 
     async def find_notes(self, keys: Sequence[NoteKey], *, marks: Sequence[int] = ()) -> FoundNotes:

@@ -239,8 +239,11 @@ class Append(msgspec.Struct, frozen=True, gc=False, array_like=True):
     replaces an earlier one of its stream.
     """
     fulfils: bool = False
-    """True if this append is the one that the stream's promise describes. It deletes that promise, if there is one.
-    The append needs no other content.
+    """True if this append is the one that the stream's promise describes. It deletes that promise, and needs no
+    other content.
+
+    If the append passes all other checks but the promise is missing, the journal has lost the transaction's commit. The
+    store then raises its generation, raises all epochs by more than 1, and answers ``Fenced``.
     """
     run_attributes: dict[str, str] | None = None
     """All attributes of the stream's run, or ``None`` to leave them unchanged. It is only set together with ``run``."""

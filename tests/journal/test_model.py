@@ -300,7 +300,8 @@ def made(model: Model, drawn: Drawn, time_us: int) -> Append:
     shard = shard_of(stream)
     sequence = max(0, model.sequences.get(stream, 0) + drawn.expected_off)
     settles = settlement(model, stream, *drawn.settles) if drawn.settles is not None else None
-    owes = drawn.sends or drawn.reminders or settles or drawn.lanes or drawn.run or drawn.fulfils
+    fulfils = drawn.fulfils and (shard, stream) in model.promises
+    owes = drawn.sends or drawn.reminders or settles or drawn.lanes or drawn.run or fulfils
     return Append(
         shard=shard,
         epoch=max(0, model.epochs[shard] + drawn.epoch_off),
@@ -321,7 +322,7 @@ def made(model: Model, drawn: Drawn, time_us: int) -> Append:
             for other, off in drawn.promises.items()
             if other != drawn.stream
         ),
-        fulfils=drawn.fulfils,
+        fulfils=fulfils,
     )
 
 

@@ -9,10 +9,12 @@ import pytest
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres.partitions.counters import Counters
 from examples.wallet.http import to_cents
+from tests.partitions.cards import SHARDS
 from tests.partitions.customers import Customers
 from tests.partitions.life_cycle import created, eventually, fails, opened, succeeds, write
 from tests.replication.disks import start_from_snapshot, take_snapshot
 from tests.replication.kit import cli
+from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until
 from tests.wallet.nodes import node
@@ -69,11 +71,14 @@ class Payers(Customers):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.verifies("P24", "a disk snapshot")
-async def test_the_wallets_total_is_exact_through_disk_snapshots():
+@pytest.mark.parametrize("partitions", [1, 3])
+async def test_the_wallets_total_is_exact_through_disk_snapshots(partitions):
+    """The partitions share one server, so that they go back together."""
     async with AsyncExitStack() as stack:
         server = stack.enter_context(running_server())
+        url = server.url if partitions == 1 else create_journal(schema_urls(server, partitions), shards=SHARDS)
         async with AsyncExitStack() as running:
-            nodes = {name: await running.enter_async_context(node(server.url, name)) for name in ("n0", "n1")}
+            nodes = {name: await running.enter_async_context(node(url, name)) for name in ("n0", "n1")}
             payers = Payers(nodes, await stack.enter_async_context(aiohttp.ClientSession()))
             async with asyncio.TaskGroup() as group:
                 await payers.start(group)
@@ -82,8 +87,11 @@ async def test_the_wallets_total_is_exact_through_disk_snapshots():
                     await take_snapshot(server)
                     await payers.go_on()
                     await start_from_snapshot(server)
+                    if partitions > 1:
+                        for number in range(partitions):
+                            await succeeds("accept-loss", url, number, "--yes")
                 await payers.go_on()
                 await payers.finish()
             assert all(each.process.is_alive() for each in nodes.values())
-        verified = await cli("journal", "verify", server.url)
+        verified = await cli("journal", "verify", url)
         assert verified.exit_code == 0, verified.output

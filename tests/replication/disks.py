@@ -33,6 +33,28 @@ async def start_from_snapshot(server: PostgresServer) -> None:
     await asyncio.to_thread(replace)
 
 
+async def take_base_backup(server: PostgresServer) -> None:
+    line = [server.programs / "pg_basebackup", "-d", server.url, "-D", "snapshot", "--checkpoint=fast", "--no-sync"]
+    await asyncio.to_thread(subprocess.run, line, check=True, user=USER, cwd=server.directory)
+
+
+async def recover_to(server: PostgresServer, restore_point: str) -> None:
+    """Replace the server by a point-in-time recovery of its base backup. Its own WAL serves as the archive."""
+    server.stop()
+    shutil.rmtree(archive := server.directory / "archive", ignore_errors=True)
+    (server.data / "pg_wal").rename(archive)
+    subprocess.run(["touch", "snapshot/recovery.signal"], check=True, user=USER, cwd=server.directory)
+    options = server.options
+    server.options = options | {
+        "restore_command": f"cp {archive}/%f %p",
+        "recovery_target_name": restore_point,
+        "recovery_target_action": "promote",
+    }
+    await start_from_snapshot(server)
+    server.options = options
+    await until(lambda: sql(server, "SELECT NOT pg_is_in_recovery()"))
+
+
 async def shut_down(server: PostgresServer) -> None:
     """Stop the server cleanly."""
     line = [server.programs / "pg_ctl", "-D", server.data, "--mode=fast", "--no-wait", "stop"]

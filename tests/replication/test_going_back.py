@@ -17,7 +17,7 @@ from actorkit.testing.contract.kit import some_append, take_shards
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.partitions.life_cycle import eventually
-from tests.replication.disks import copy_files, shut_down, start_from_snapshot, take_snapshot
+from tests.replication.disks import copy_files, recover_to, shut_down, start_from_snapshot, take_base_backup, take_snapshot
 from tests.replication.pair import sql
 from tests.retention.kit import faults_of
 from tests.support.pgbouncer import running_pgbouncer
@@ -123,7 +123,9 @@ async def test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, 
             assert await faults_of(system.store) == []
 
 
-@pytest.mark.parametrize("copy", [pytest.param("running", marks=slow), pytest.param("stopped", marks=long)])
+@pytest.mark.parametrize(
+    "copy", [pytest.param("running", marks=slow), *(pytest.param(each, marks=long) for each in ("stopped", "recovered"))]
+)
 async def test_entities_views_and_projections_notice_a_copy_of_the_files(server, url, copy, tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await start(stack, url)
@@ -131,6 +133,12 @@ async def test_entities_views_and_projections_notice_a_copy_of_the_files(server,
         await put(nodes, "abcd", 1)
         if copy == "running":
             await take_snapshot(server)
+        elif copy == "recovered":
+            await put(nodes, "abcd", 5)
+            await take_base_backup(server)
+            # The recovery must replay these, and nothing later.
+            await put(nodes, "abcd", -5)
+            await sql(server, "SELECT pg_create_restore_point('target')")
         else:
             await shut_down(server)
             copy_files(server)
@@ -139,7 +147,10 @@ async def test_entities_views_and_projections_notice_a_copy_of_the_files(server,
         await all_show(nodes, dict.fromkeys("abcd", 11) | dict.fromkeys("ef", 10))
         await tables.caught_up(Totals)
         lost = await epochs_of(nodes[0].store)
-        await start_from_snapshot(server)
+        if copy == "recovered":
+            await recover_to(server, "target")
+        else:
+            await start_from_snapshot(server)
         await all_show(nodes, dict.fromkeys("abcd", 1))
         assert min(await epochs_of(nodes[0].store)) > max(lost)
         # The logs get their former lengths, with other records.
@@ -244,7 +255,34 @@ async def test_nodes_notice_a_backup_that_sqlite_has_written_into_their_file(tmp
 
 
 @long
-async def test_without_the_doubt_after_a_crash_a_half_is_stored(server, url, monkeypatch):
-    monkeypatch.setattr(Succession, "doubt", lambda self, generation: None)
-    with pytest.raises(AssertionError, match=r"\[5, 0\]"):
-        await test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, pooled=False)
+async def test_the_missing_promise_alone_reveals_a_disk_snapshot(server, url, monkeypatch):
+    doubt = Succession.doubt
+
+    def only_if_proven(self, generation, *, is_proven=False):
+        doubt(self, generation if is_proven else 0, is_proven=is_proven)
+
+    monkeypatch.setattr(Succession, "doubt", only_if_proven)
+    monkeypatch.setattr("actorkit.journal.postgres.members._has_gone_back", lambda own, before: False)
+    await test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, pooled=False)
+
+
+@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=slow)])
+async def test_an_append_notices_that_its_shard_has_gone_back(engine, request, tmp_path):
+    """The copy is newer than the last heartbeat, and the server has not restarted."""
+    file = tmp_path / "journal.db"
+    url = f"sqlite:///{file}" if engine == "sqlite" else request.getfixturevalue("url")
+    going_back = "DELETE FROM record WHERE sequence = 2", "UPDATE shard SET head = 1 WHERE shard = 0"
+    async with storage.opened(url) as store:
+        await take_shards(store, [0], owner="me")
+        assert await store.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
+        if engine == "sqlite":
+            with closing(sqlite3.connect(file, timeout=60)) as db:
+                db.executescript(";".join(going_back))
+        else:
+            in_schema = f"SET search_path = {url.rpartition('=')[2]}"
+            await sql(request.getfixturevalue("server"), in_schema, *going_back)
+        (result,) = await store.append([some_append(0, stream="pool/other")])
+        assert isinstance(result, Fenced)
+        assert min(await epochs_of(store)) > 2
+        await store.announce("me", b"")
+        assert store.generation > 1

@@ -15,6 +15,10 @@ class KnownShard:
         self.head = head
         self.state = state
 
+    def has_gone_back(self, epoch: int, head: int) -> bool:
+        """Return whether these stored values show a loss of commits for which nobody has raised the epoch yet."""
+        return head < self.head and epoch <= self.epoch
+
 
 class KnownStream:
     """A stream's cached row id and sequence. The id is 0 if the stream has no row yet.

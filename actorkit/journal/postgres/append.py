@@ -4,7 +4,8 @@ The node remembers each shard's epoch and head, and the sequence of each stream 
 works out every append's result and positions. The server stores the batch only if the shards are still as remembered.
 That check covers the streams too, because every record raises its shard's head. If a shard has changed, nothing is
 stored, and the node looks the shard up and plans again. So no lock is held while the node works, and a batch costs
-the server little more than inserting its rows.
+the server little more than inserting its rows. If the shard has gone back, or lacks a promise that the batch fulfils,
+the server has lost commits. The node then begins a new generation, which fences the batch.
 
 The read that activates an entity also tells the appender about its stream (``expect_streams``). A new run cannot skip
 that read: if its id existed after all, the index of names would fail the whole batch.
@@ -25,7 +26,7 @@ from actorkit.journal.engine.remembered import KnownShard, KnownStream, forget_o
 from actorkit.journal.engine.run_attributes import warn_not_indexed
 from actorkit.journal.postgres.connections import Connections, Contradiction, Unstorable
 from actorkit.journal.postgres.plan import Plan
-from actorkit.journal.postgres.promises import CHECK_PROMISES, PROMISE_PARAMETERS, STORE_PROMISES
+from actorkit.journal.postgres.promises import CHECK_PROMISES, PROMISE_PARAMETERS, STORE_PROMISES, append_if_promised
 from actorkit.journal.postgres.run_attributes import has_attribute_table
 from actorkit.journal.records import ANY, Append, Appended, AppendResult, Refused
 from actorkit.journal.settings import PostgresSettings
@@ -45,9 +46,7 @@ _LOOK_UP = """
         FROM stream WHERE name = ANY($2::bytea[])"""
 _APPEND = """
     SELECT what, which FROM {schema}.append($1{packed_heads}, $2, $3, $4{packed_records}, $5, $6, $7) WHERE {guard}"""
-_APPEND_WITH_PROMISES = """
-    SELECT what, which FROM {schema}.append_with_promises(
-        $1{packed_heads}, $2, $3, $4{packed_records}, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14) WHERE {guard}"""
+_APPEND_WITH_PROMISES = append_if_promised("append_with_promises")
 _APPEND_ONE = """
     WITH moved AS (
         UPDATE {schema}.shard SET head = $4 WHERE shard = $1 AND epoch = $2 AND head = $3 AND {guard} RETURNING shard),
@@ -223,9 +222,17 @@ class PostgresAppender:
         valid = [append for n, append in enumerate(batch) if n not in rejected] if rejected else batch
         gone: set[int] = set()
         outdated: set[tuple[int, int]] = set()
+        before: dict[int, KnownShard] = {}
+        unpromised: set[int] = set()
         forget_oldest(self._streams, self._settings.streams_cached_max)
         for _ in range(_TRIES_MAX):
+            generation = self._connections.generation
             if not await self._look_up(valid):
+                continue
+            if before and self._has_lost_commits(before, unpromised):
+                before.clear()
+                self._shards.clear()
+                await self._connections.leave_generation(generation)
                 continue
             plan = Plan(self._shards, self._streams, gone, outdated)
             try:
@@ -245,7 +252,8 @@ class PostgresAppender:
                     assert isinstance(result, Appended)
                     results[which] = Appended(result.position)
                 return results
-            plan.abandon()
+            before = plan.abandon()
+            unpromised = {which for what, which in remarks if what == "lost"}
             gone.update(which for what, which in remarks if what == "gone")
             checked = plan.checked_epochs()
             outdated.update(checked[which] for what, which in remarks if what == "outdated")
@@ -254,6 +262,15 @@ class PostgresAppender:
             f"Another process keeps appending to {place} under this node's epochs, so nothing was stored. Check for "
             "duplicate nodes."
         )
+
+    def _has_lost_commits(self, before: dict[int, KnownShard], unpromised: set[int]) -> bool:
+        """Return whether a shard has gone back, or lacks a promise although nobody else has written to it."""
+        for number, was in before.items():
+            now = self._shards[number]
+            is_unchanged = now.epoch == was.epoch and now.head == was.head
+            if was.has_gone_back(now.epoch, now.head) or (is_unchanged and number in unpromised):
+                return True
+        return False
 
     async def warm_up(self) -> None:
         """Run the usual statements on no rows, so that the next batch finds a live connection with them prepared."""

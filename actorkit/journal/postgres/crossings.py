@@ -17,7 +17,7 @@ from actorkit.journal.postgres.connections import Database
 from actorkit.journal.postgres.inbox import TAKE_IN_FUNCTION
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.postgres.plan import Plan
-from actorkit.journal.postgres.promises import PROMISE_PARAMETERS, STORE_PROMISES
+from actorkit.journal.postgres.promises import PROMISE_PARAMETERS, STORE_PROMISES, append_if_promised
 from actorkit.journal.records import Acquired, ShardStatus
 
 TABLES: Final = """
@@ -139,9 +139,10 @@ BEGIN
 END $$;
 """  # noqa: S608 - our own constants
 
-_APPEND: Final = """
-    SELECT what, which FROM {schema}.append_with_notes(
-        $1{packed_heads}, $2, $3, $4{packed_records}, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15) WHERE {guard}"""
+_HAS_INTENT: Final = f"""(
+    SELECT true FROM {{schema}}.note WHERE kind = {INTENT} AND shard = done.shard AND stream = done.stream LIMIT 1
+)"""  # noqa: S608 - our own constants
+_APPEND: Final = append_if_promised("append_with_notes", more_arguments=", $16", or_else=_HAS_INTENT)
 _FIND: Final = f"""
     SELECT given.ordinality, found.* FROM unnest($1::note_key[]) WITH ORDINALITY AS given
         CROSS JOIN LATERAL (SELECT peer, time_us, body {_GIVEN} LIMIT 1) AS found

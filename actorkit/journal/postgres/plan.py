@@ -71,6 +71,8 @@ class Plan:
         self._checked: dict[tuple[int, int], None] = {}
         self._promised: dict[tuple[int, bytes], bytes] = {}
         self._fulfilled: list[tuple[int, bytes]] = []
+        self._must_exist: list[bool] = []
+        """For each fulfilled promise, whether it must be stored already, because the batch has not made it."""
 
     def add(self, batch: Sequence[Append], rejected: dict[int, str]) -> list[AppendResult]:
         """Plan each append in order, and return the results.
@@ -129,10 +131,12 @@ class Plan:
                     for name, value in attributes.items()
                 ]
 
-    def abandon(self) -> None:
-        """Drop the plan's shards from the cache, so that the next attempt reads them and their streams again."""
-        for number in self._heads:
-            del self._shards[number]
+    def abandon(self) -> dict[int, KnownShard]:
+        """Drop the plan's shards from the cache, so that the next attempt reads them and their streams again.
+
+        Return the shards as they were known before the plan.
+        """
+        return {number: KnownShard(self._shards.pop(number).epoch, head, 0) for number, head in self._heads.items()}
 
     def _check_promises(self, append: Append) -> tuple[int, ...]:
         """Plan to check the epochs of the append's promises. Return the shards that are known to be outdated."""
@@ -152,6 +156,7 @@ class Plan:
         self.has_promises = True
         if append.fulfils:
             row = append.shard, append.stream.encode()
+            self._must_exist.append(row not in self._promised)
             self._promised.pop(row, None)
             self._fulfilled.append(row)
         for promise in append.promises:
@@ -238,11 +243,11 @@ class Plan:
         return list(self._checked)
 
     def promise_arguments(self) -> list[Sequence[Any]]:
-        """Return the arguments that the SQL function ``append_with_promises`` takes after those of ``append``."""
+        """Return the arguments that ``append_if_promised`` takes after those of ``append``."""
         columns: list[Sequence[Any]] = []
         for pairs in (self._checked, self._fulfilled, self._promised):
             columns += zip(*pairs, strict=True) if pairs else ((), ())
-        return [*columns, list(self._promised.values())]
+        return [*columns, list(self._promised.values()), self._must_exist]
 
     def _shard_rows(self) -> PackedHeads:
         known = self._shards

@@ -69,6 +69,24 @@ STORE_PROMISES: Final = """
     END IF;"""
 
 
+def append_if_promised(function: str, *, more_arguments: str = "", or_else: str = "false") -> str:
+    """Return a statement that calls an appending ``function``, unless a promise that the batch fulfils is missing.
+
+    The rows then name its shard as 'lost'. The condition ``or_else`` may stand in for the promise ``done``. The
+    check is not in the function, because only a revision replaces the functions that an older release has created. It
+    needs no lock: another process deletes a promise only under another epoch, which the caller reads afterwards.
+    """
+    return f"""
+    WITH missing AS (
+        SELECT shard FROM unnest($10::integer[], $11::bytea[], $15::boolean[]) AS done(shard, stream, must_exist)
+        WHERE must_exist AND NOT coalesce(
+            (SELECT true FROM {{schema}}.promise WHERE shard = done.shard AND stream = done.stream), {or_else}, false))
+    SELECT what, which FROM {{schema}}.{function}(
+        $1{{packed_heads}}, $2, $3, $4{{packed_records}}, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14{more_arguments})
+        WHERE {{guard}} AND NOT EXISTS (SELECT FROM missing)
+    UNION ALL SELECT 'lost', shard FROM missing"""  # noqa: S608 - our own constants
+
+
 async def has_promises(connections: Connections) -> bool:
     """Return whether the journal has the table of promises."""
     return bool(await connections.read(_TABLE_BYTES))

@@ -36,8 +36,9 @@ from actorkit.journal.records import (
 )
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.links import index_newest
+from actorkit.journal.sqlite.generations import begin_generation
 from actorkit.journal.sqlite.outbox_changes import OutboxChanges
-from actorkit.journal.sqlite.promises import store_promises
+from actorkit.journal.sqlite.promises import PromiseChanges
 from actorkit.journal.sqlite.removal import store_stream_starts
 from actorkit.journal.sqlite.run_attributes import store_attributes
 from actorkit.journal.sqlite.runs import store_runs
@@ -134,6 +135,7 @@ class SqliteAppender:
             rejected = {**rejected, **self._outdated(batch, rejected)}
         self._load_streams(db, rest)
         outbox = OutboxChanges(db, beyond_log) if beyond_log else None
+        promises = PromiseChanges(db, beyond_log) if has_promises else None
         results: list[AppendResult] = []
         rows: list[Any] = []
         created: list[KnownStream] = []
@@ -157,9 +159,14 @@ class SqliteAppender:
                 continue
             first_in_lanes = False
             if outbox is not None:
+                if promises is not None and append.fulfils and not promises.is_promised(append):
+                    self._leave_generation(db)
+                    return self._append(db, batch, strict=strict, or_roll_back=or_roll_back)
                 if not outbox.acknowledge(append):
                     results.append(Gone())
                     continue
+                if promises is not None:
+                    promises.add(append)
                 records = len(append.events) or int(leaves_record(append))
                 first_in_lanes = outbox.add(append, shard.head + records)
                 note_run(runs, append)
@@ -197,13 +204,17 @@ class SqliteAppender:
             self.pages += 4 * len(runs)
         if attributes:
             self.pages += store_attributes(db, attributes)
-        if has_promises:
-            stored = (append for append, result in zip(batch, results, strict=True) if isinstance(result, Appended))
-            self.pages += store_promises(db, stored, or_roll_back=or_roll_back)
+        if promises is not None:
+            self.pages += promises.store(or_roll_back=or_roll_back)
         self._seen = (self._seen[0], db.total_changes)
         self.pages += len(changed) + _pages(rows)
         forget_oldest(self._streams, self._settings.streams_cached_max)
         return results
+
+    def _leave_generation(self, db: sqlite3.Connection) -> None:
+        """Fence all appends, because the journal has lost commits."""
+        begin_generation(db)
+        self.forget()
 
     def _outdated(self, batch: Sequence[Append], refused: Container[int]) -> dict[int, Outdated]:
         """Find the appends that have outdated promises, and are neither refused nor fenced. The keys are indexes."""
@@ -226,6 +237,10 @@ class SqliteAppender:
         (found,) = db.execute(_LOAD_SHARDS, (min(shards), max(shards))).fetchone()
         for number, epoch, head in json.loads(found):
             shard = self._shards.get(number)
+            if shard is not None and shard.has_gone_back(epoch, head):
+                self._leave_generation(db)
+                self._load_shards(db, shards)
+                return
             if shard is None or shard.epoch != epoch or shard.head != head:
                 self._states += 1
                 self._shards[number] = KnownShard(epoch, head, self._states)

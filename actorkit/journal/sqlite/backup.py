@@ -18,12 +18,11 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.engine.member_files import has_members
 from actorkit.journal.sqlite.errors import is_busy
 from actorkit.journal.sqlite.files import replacing, sync
+from actorkit.journal.sqlite.generations import EPOCH_STEP, begin_generation, generation_of
 from actorkit.journal.sqlite.setup import check_schema, connect_read_only, stored_schema
 from actorkit.journal.sqlite.upgrade import is_open_elsewhere, outdated_schema
 
 _POLL_S = 0.1
-_EPOCH_STEP = 1 << 16
-"""The least amount by which a restore raises the epochs, in case the clock has been set back."""
 _DAMAGE_MAX = 10
 _BESIDE = ("", "-wal", "-shm")
 """The suffixes of a journal's files: the database, its write-ahead log, and SQLite's shared memory."""
@@ -94,14 +93,6 @@ def restore(journal: Path, backup: Path) -> Path | None:
     return former
 
 
-def begin_generation(db: sqlite3.Connection, *, generation: int, epoch: int = 0) -> None:
-    """Raise the generation and all epochs to the clock, and at least to these values."""
-    generation, epoch = max(generation, int(time.time())), max(epoch, time.time_ns() // 1000)
-    db.execute("UPDATE meta SET value = max(value + 1, ?) WHERE name = 'generation'", (generation,))
-    # The epoch is all that tells the two histories apart once retention has removed their records.
-    db.execute("UPDATE shard SET epoch = max(epoch + ?, ?)", (_EPOCH_STEP, epoch))
-
-
 def _successors(journal: Path) -> tuple[int, int]:
     """Return the generation and the epoch for a restored journal, both higher than any in the replaced journal."""
     generation = epoch = 0
@@ -109,18 +100,13 @@ def _successors(journal: Path) -> tuple[int, int]:
     with suppress(sqlite3.Error, TypeError), closing(_connect_untouched(journal)) as db:
         generation = generation_of(db) + 1
         # The step covers the epochs that are only in the WAL.
-        epoch = db.execute("SELECT max(epoch) FROM shard").fetchone()[0] + _EPOCH_STEP
+        epoch = db.execute("SELECT max(epoch) FROM shard").fetchone()[0] + EPOCH_STEP
     return generation, epoch
 
 
 def _connect_untouched(file: Path) -> sqlite3.Connection:
     """Connect to a file that has no writers. The connection ignores the WAL, and creates no other file."""
     return sqlite3.connect(f"{file.resolve().as_uri()}?immutable=1&mode=ro", uri=True)
-
-
-def generation_of(db: sqlite3.Connection) -> int:
-    generation: int = db.execute("SELECT value FROM meta WHERE name = 'generation'").fetchone()[0]
-    return generation
 
 
 def archive_location(file: Path) -> str | None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 
 from actorkit.journal.engine.member_files import MemberFiles
 from actorkit.journal.records import Presence
-from actorkit.journal.sqlite.backup import begin_generation, generation_of
+from actorkit.journal.sqlite.generations import begin_generation, generation_of
 from actorkit.journal.sqlite.database import SqliteDatabase
 
 _MEMBERS = "SELECT member, number, beats, record FROM member ORDER BY number"

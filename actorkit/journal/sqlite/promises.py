@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 _READ: Final = """SELECT shard, 0, stream, body FROM promise
     WHERE shard IN (SELECT value FROM json_each(?)) AND (shard, stream) > (?, ?) ORDER BY shard, stream LIMIT ?"""
 
+_FIND: Final = """WITH wanted(n, shard, stream) AS (VALUES {wanted})
+    SELECT json_group_array(n) FROM wanted CROSS JOIN promise USING (shard, stream)"""
 _DELETE: Final = """WITH wanted(n, shard, stream) AS (VALUES {wanted})
     DELETE FROM promise WHERE row IN (SELECT row FROM wanted CROSS JOIN promise USING (shard, stream))"""
 
@@ -34,16 +36,34 @@ class SqlitePromises:
         return list(starmap(Promise, rows))
 
 
-def store_promises(db: sqlite3.Connection, appends: Iterable[Append], *, or_roll_back: bool) -> int:
-    """Add and delete the promises of these stored appends. Return an estimate of the pages that this writes."""
-    bodies: dict[tuple[int, str], bytes | None] = {}
-    for append in appends:
+class PromiseChanges:
+    """Collects a batch's changes to the promises in memory, until ``store`` writes them."""
+
+    def __init__(self, db: sqlite3.Connection, batch: Sequence[Append]) -> None:
+        self._db = db
+        self._bodies: dict[tuple[int, str], bytes | None] = {}
+        self._stored: set[tuple[int, str]] = set()
+        keys = [(append.shard, append.stream) for append in batch if append.fulfils]
+        for start, statement, parameters in look_up(_FIND, keys):
+            (found,) = db.execute(statement, parameters).fetchone()
+            self._stored.update(keys[start + n] for n in json.loads(found))
+
+    def is_promised(self, append: Append) -> bool:
+        """Return whether the stream of a fulfilling append has a promise at this point of the batch."""
+        key = append.shard, append.stream
+        return self._bodies[key] is not None if key in self._bodies else key in self._stored
+
+    def add(self, append: Append) -> None:
+        """Add and delete the promises of an append that is stored."""
         if append.fulfils:
-            bodies[append.shard, append.stream] = None
+            self._bodies[append.shard, append.stream] = None
         for promise in append.promises:
-            bodies[promise.shard, promise.stream] = promise.body
-    for _, statement, parameters in look_up(_DELETE, list(bodies)):
-        db.execute(statement, parameters)
-    values = [value for key, body in bodies.items() if body is not None for value in (*key, body)]
-    insert_many(db, "promise(shard, stream, body)", 3, values, or_roll_back=or_roll_back)
-    return 4 + sum(200 + len(body or b"") for body in bodies.values()) // 2000
+            self._bodies[promise.shard, promise.stream] = promise.body
+
+    def store(self, *, or_roll_back: bool) -> int:
+        """Write the changes. Return an estimate of the pages that this writes."""
+        for _, statement, parameters in look_up(_DELETE, list(self._bodies)):
+            self._db.execute(statement, parameters)
+        values = [value for key, body in self._bodies.items() if body is not None for value in (*key, body)]
+        insert_many(self._db, "promise(shard, stream, body)", 3, values, or_roll_back=or_roll_back)
+        return 4 + sum(200 + len(body or b"") for body in self._bodies.values()) // 2000

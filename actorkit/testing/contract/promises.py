@@ -137,12 +137,21 @@ class PromiseSpec(StoreSpec):
             fulfilling(some_append(0, stream="pool/b", shard=1, epoch=2)),
             fulfilling(some_append(3, stream="pool/b", shard=1)),
             some_append(0, stream="pool/b", shard=1),
-            fulfilling(some_append(0, stream="pool/unpromised", shard=1)),
         ]
-        assert await store.append(batch) == [Fenced(1), Conflict(0), Appended(1), Appended(2)]
+        assert await store.append(batch) == [Fenced(1), Conflict(0), Appended(1)]
         assert await pending(store) == [("pool/b", b"for b"), ("pool/c", b"for c")]
-        assert await store.append([fulfilling(some_append(1, stream="pool/b", shard=1))]) == [Appended(3)]
+        assert await store.append([fulfilling(some_append(1, stream="pool/b", shard=1))]) == [Appended(2)]
         assert await pending(store) == [("pool/c", b"for c")]
+
+    async def test_a_part_without_its_promise_is_fenced_with_all_that_follows(self, store: Store, promises: Promises) -> None:
+        """A journal that has gone back lacks the promise, although the entity has learned of the commit."""
+        await store.append([promising(some_append(0), B)])
+        batch = [fulfilling(some_append(0, stream="pool/c", shard=1)), some_append(0, stream="pool/d", shard=1)]
+        assert [type(result) for result in await store.append(batch)] == [Fenced, Fenced]
+        assert [each.head for each in await store.status()] == [1, 0, 0, 0]
+        assert await pending(store) == [("pool/b", b"for b")]
+        # An owner whose epoch has risen by only 1 would keep its entities.
+        assert (await store.status([1]))[0].epoch > 2
 
     async def test_a_batch_changes_promises_in_its_order(self, store: Store, promises: Promises) -> None:
         await store.append([promising(some_append(0), B, Promise(3, 1, "pool/d", b"first"))])

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from actorkit.journal.parts import parts_of
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.migrations import REVISIONS
-from actorkit.journal.records import Append, Appended, Fenced, Outdated, Promise
+from actorkit.journal.records import Append, Appended, Fenced, Outdated, Promise, Reminder
 from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.journal.postgres.test_store import asking
@@ -141,7 +141,7 @@ async def test_whoever_raises_an_epoch_finds_every_promise_that_is_ever_stored_u
         for n in count():
             if (under := epoch) == last:
                 return
-            own = Append(HELD, under, f"pool/own-{shard}", 0, (), 1, b"", fulfils=True)
+            own = Append(HELD, under, f"pool/own-{shard}", 0, (), 1, b"", reminders=(Reminder("r", 0),))
             batch = [committing(sequence, shard=shard, epoch=under, held=f"{shard}/{n}")]
             result, *_ = await store.append(batch if shard == 2 else [*batch, own])
             if result != Outdated((HELD,)):
