@@ -34,7 +34,10 @@ not answered, because it may be promoted to primary at any time.
 """
 _SYSTEM: Final = "SELECT system_identifier FROM pg_control_system()"
 _TIMELINE: Final = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint"
-_RECOVERED: Final = "SELECT (extract(epoch FROM stats_reset) * 1000000)::bigint FROM pg_stat_archiver"
+_RECOVERED: Final = """
+    SELECT (extract(epoch FROM stats_reset) * 1000000)::bigint FROM pg_stat_archiver
+    WHERE current_setting('track_counts')::boolean"""
+"""PostgreSQL 14 turns that setting off if its statistics collector cannot start. The view would wait 10 s for it."""
 _RECORD: Final = """
     INSERT INTO meta SELECT * FROM unnest($1::text[], $2::bigint[])
     ON CONFLICT (name) DO UPDATE SET value = excluded.value"""

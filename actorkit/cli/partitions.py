@@ -140,7 +140,10 @@ def accept_loss(url: str, number: int) -> None:
     from actorkit.journal.postgres.partitions import accepting
 
     asyncio.run(accepting.accept_loss(connector, number))
-    click.echo(f"Accepted the present state of partition {number}.")
+    click.echo(
+        f"Accepted the present state of partition {number}. Run `actorkit journal verify` to list the transactions "
+        "that are half stored."
+    )
     _warn_of_problems(connector)
 
 

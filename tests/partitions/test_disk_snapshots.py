@@ -5,18 +5,21 @@ from contextlib import AsyncExitStack, suppress
 
 import aiohttp
 import pytest
+from aiohttp import web
 
+from actorkit import atomically
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres.partitions.counters import Counters
 from examples.wallet.http import to_cents
-from tests.partitions.cards import SHARDS
+from tests.partitions.cards import SHARDS, Card, ids_in, top_up
 from tests.partitions.customers import Customers
-from tests.partitions.life_cycle import created, eventually, fails, opened, succeeds, write
+from tests.partitions.life_cycle import created, dump, eventually, fails, load, on, opened, succeeds, write
 from tests.replication.disks import start_from_snapshot, take_snapshot
 from tests.replication.kit import cli
 from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until
+from tests.transactions import test_storage as storage
 from tests.wallet.nodes import node
 
 
@@ -95,3 +98,59 @@ async def test_the_wallets_total_is_exact_through_disk_snapshots(partitions):
             assert all(each.process.is_alive() for each in nodes.values())
         verified = await cli("journal", "verify", url)
         assert verified.exit_code == 0, verified.output
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+async def test_the_wallet_is_exact_while_one_partition_runs_from_a_disk_snapshot(postgres):
+    """The auditors go on while the snapshot is refused. Then the operator brings back the latest state."""
+    async with AsyncExitStack() as stack:
+        server = stack.enter_context(running_server())
+        urls = schema_urls(postgres, 3)
+        urls[1] = on(server, urls[1])
+        url = create_journal(urls, shards=SHARDS)
+        async with AsyncExitStack() as running:
+            options = {"entities": [Card], "routes": [web.post("/top-ups", top_up)]}
+            nodes = {name: await running.enter_async_context(node(url, name, **options)) for name in ("n0", "n1")}
+            customers = Customers(nodes, await stack.enter_async_context(aiohttp.ClientSession()))
+            async with asyncio.TaskGroup() as group:
+                await customers.start(group)
+                await customers.go_on()
+                await take_snapshot(server)
+                await customers.go_on()
+                server.stop()
+                latest = server.data.rename(server.directory / "latest")
+                server.data.mkdir()
+                await start_from_snapshot(server)
+
+                async def is_refused():
+                    return "lost commits" in (await cli("journal", "check", url)).output
+
+                await until(is_refused)
+                await customers.go_on(without=1)
+                latest.rename(server.directory / "snapshot")
+                await start_from_snapshot(server)
+                await customers.go_on()
+                await customers.finish()
+        await succeeds("verify", url)
+
+
+@pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.long), pytest.param(1, marks=pytest.mark.slow)])
+async def test_verify_names_the_transactions_that_an_accepted_loss_has_split(postgres, number):
+    """One case loses the deciding record, and the other loses the part."""
+    urls = schema_urls(postgres, 2)
+    create_journal(urls, shards=4)
+    ids = [next(ids_in(partition, 2, "storage.purse", "p")) for partition in range(2)]
+
+    async def move(*amounts):
+        async with storage.node(urls[0]) as system:
+            await atomically(*[system.get(storage.Purse, id).move(n) for id, n in zip(ids, amounts, strict=True)])
+
+    await move(10, 10)
+    text = await dump(postgres, urls[number])
+    await move(-5, 5)
+    await load(postgres, urls[number], text)
+    assert "journal verify" in await succeeds("accept-loss", urls[0], number, "--yes")
+    # A new event takes the place of the lost one.
+    await move(1, 1)
+    assert f"is half stored: storage.purse/{ids[number]} lacks event 2" in await fails("verify", urls[0])

@@ -17,7 +17,14 @@ from actorkit.testing.contract.kit import some_append, take_shards
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.partitions.life_cycle import eventually
-from tests.replication.disks import copy_files, recover_to, shut_down, start_from_snapshot, take_base_backup, take_snapshot
+from tests.replication.disks import (
+    copy_files,
+    recover_to,
+    shut_down,
+    start_from_snapshot,
+    take_base_backup,
+    take_snapshot,
+)
 from tests.replication.pair import sql
 from tests.retention.kit import faults_of
 from tests.support.pgbouncer import running_pgbouncer
@@ -123,9 +130,7 @@ async def test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, 
             assert await faults_of(system.store) == []
 
 
-@pytest.mark.parametrize(
-    "copy", [pytest.param("running", marks=slow), *(pytest.param(each, marks=long) for each in ("stopped", "recovered"))]
-)
+@pytest.mark.parametrize("copy", [pytest.param("running", marks=slow), pytest.param("stopped", marks=long)])
 async def test_entities_views_and_projections_notice_a_copy_of_the_files(server, url, copy, tmp_path):
     async with AsyncExitStack() as stack:
         nodes = await start(stack, url)
@@ -158,6 +163,13 @@ async def test_entities_views_and_projections_notice_a_copy_of_the_files(server,
         await all_show(nodes, dict.fromkeys("abcd", 21) | dict.fromkeys("ef", 20))
         with pytest.raises(ProjectionStopped):
             await tables.caught_up(Totals)
+
+
+@long
+async def test_nodes_notice_a_point_in_time_recovery(tmp_path):
+    # The recovery changes the timeline, so no other test can use the server.
+    with running_server() as own:
+        await test_entities_views_and_projections_notice_a_copy_of_the_files(own, own.url, "recovered", tmp_path)
 
 
 @slow

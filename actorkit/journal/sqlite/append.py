@@ -35,8 +35,8 @@ from actorkit.journal.records import (
     Row,
 )
 from actorkit.journal.settings import SqliteSettings
-from actorkit.journal.sqlite.links import index_newest
 from actorkit.journal.sqlite.generations import begin_generation
+from actorkit.journal.sqlite.links import index_newest
 from actorkit.journal.sqlite.outbox_changes import OutboxChanges
 from actorkit.journal.sqlite.promises import PromiseChanges
 from actorkit.journal.sqlite.removal import store_stream_starts

@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection
 
 from actorkit.journal.engine.member_files import MemberFiles
 from actorkit.journal.records import Presence
-from actorkit.journal.sqlite.generations import begin_generation, generation_of
 from actorkit.journal.sqlite.database import SqliteDatabase
+from actorkit.journal.sqlite.generations import begin_generation, generation_of
 
 _MEMBERS = "SELECT member, number, beats, record FROM member ORDER BY number"
 _TOUCH = "UPDATE meta SET value = value + 1 WHERE name = 'touched' RETURNING value"

@@ -143,7 +143,9 @@ class PromiseSpec(StoreSpec):
         assert await store.append([fulfilling(some_append(1, stream="pool/b", shard=1))]) == [Appended(2)]
         assert await pending(store) == [("pool/c", b"for c")]
 
-    async def test_a_part_without_its_promise_is_fenced_with_all_that_follows(self, store: Store, promises: Promises) -> None:
+    async def test_a_part_without_its_promise_is_fenced_with_all_that_follows(
+        self, store: Store, promises: Promises
+    ) -> None:
         """A journal that has gone back lacks the promise, although the entity has learned of the commit."""
         await store.append([promising(some_append(0), B)])
         batch = [fulfilling(some_append(0, stream="pool/c", shard=1)), some_append(0, stream="pool/d", shard=1)]
