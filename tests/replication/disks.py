@@ -43,7 +43,8 @@ async def recover_to(server: PostgresServer, restore_point: str) -> None:
     server.stop()
     shutil.rmtree(archive := server.directory / "archive", ignore_errors=True)
     (server.data / "pg_wal").rename(archive)
-    subprocess.run(["touch", "snapshot/recovery.signal"], check=True, user=USER, cwd=server.directory)
+    line = ["touch", "snapshot/recovery.signal"]
+    await asyncio.to_thread(subprocess.run, line, check=True, user=USER, cwd=server.directory)
     options = server.options
     server.options = options | {
         "restore_command": f"cp {archive}/%f %p",

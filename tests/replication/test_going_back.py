@@ -279,7 +279,8 @@ async def test_the_missing_promise_alone_reveals_a_disk_snapshot(server, url, mo
 
 
 @pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=slow)])
-async def test_an_append_notices_that_its_shard_has_gone_back(engine, request, tmp_path):
+@pytest.mark.parametrize("stream", ["known", "new"])
+async def test_an_append_notices_that_its_shard_has_gone_back(engine, stream, request, tmp_path):
     """The copy is newer than the last heartbeat, and the server has not restarted."""
     file = tmp_path / "journal.db"
     url = f"sqlite:///{file}" if engine == "sqlite" else request.getfixturevalue("url")
@@ -293,7 +294,7 @@ async def test_an_append_notices_that_its_shard_has_gone_back(engine, request, t
         else:
             in_schema = f"SET search_path = {url.rpartition('=')[2]}"
             await sql(request.getfixturevalue("server"), in_schema, *going_back)
-        (result,) = await store.append([some_append(0, stream="pool/other")])
+        (result,) = await store.append([some_append(2) if stream == "known" else some_append(0, stream="pool/other")])
         assert isinstance(result, Fenced)
         assert min(await epochs_of(store)) > 2
         await store.announce("me", b"")

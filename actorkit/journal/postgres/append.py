@@ -150,6 +150,8 @@ class PostgresAppender:
         an entry is valid if the state of its shard is no greater.
         """
         self._states = 0
+        self._generation = 0
+        """The journal's generation when the last batch was planned."""
         self._lock = asyncio.Lock()
         self._waiting = 0
         self._has_attribute_table: bool | None = None
@@ -226,14 +228,14 @@ class PostgresAppender:
         unpromised: set[int] = set()
         forget_oldest(self._streams, self._settings.streams_cached_max)
         for _ in range(_TRIES_MAX):
-            generation = self._connections.generation
-            if not await self._look_up(valid):
+            if not await self._look_up(valid, before):
                 continue
             if before and self._has_lost_commits(before, unpromised):
                 before.clear()
                 self._shards.clear()
-                await self._connections.leave_generation(generation)
+                await self._connections.leave_generation(self._generation)
                 continue
+            self._generation = self._connections.generation
             plan = Plan(self._shards, self._streams, gone, outdated)
             try:
                 try:
@@ -298,9 +300,9 @@ class PostgresAppender:
             return self._connections.write(_APPEND_ONE, *record)
         return self._connections.write(_APPEND, *plan.arguments())
 
-    async def _look_up(self, batch: Sequence[Append]) -> bool:
+    async def _look_up(self, batch: Sequence[Append], before: dict[int, KnownShard]) -> bool:
         """Read the shards and streams that the batch needs into the cache. One statement reads all missing entries, so
-        that they are consistent.
+        that they are consistent. Cached shards that it replaces go into ``before``.
 
         Return False if the caller must look up again. That happens when a shard turns out to have changed, so that
         cached streams of the batch are outdated too.
@@ -335,6 +337,8 @@ class PostgresAppender:
                 continue
             shard = shards.get(number)
             if shard is None or shard.epoch != epoch or shard.head != head:
+                if shard is not None:
+                    before[number] = shard
                 self._states += 1
                 shards[number] = KnownShard(epoch, head, self._states)
         for text, number in names.items():
