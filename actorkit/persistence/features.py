@@ -68,6 +68,11 @@ class JournalFeatures:
                     f"The journal store {type(self._store).__name__} does not support {feature}. Use one of the "
                     "built-in stores, or implement actorkit.journal.removal.RemovalStore."
                 )
+            if feature == "transactions":
+                used = await self._store.features()
+                if "transactions" not in used or "compact_transactions" in used:
+                    # This mark comes first, so that no node takes the journal for one of 0.3.0. It is optional.
+                    await self.require("compact_transactions")
             if feature in SUPPORTED and feature not in await self._store.features():
                 # These are optional, so no call should wait while the store watches an old member's heartbeats.
                 await check_members(self._store, feature)

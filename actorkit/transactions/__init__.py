@@ -4,7 +4,7 @@
 
 - ``api``: ``atomically``, which combines calls into one call.
 - ``coordinator``: runs a transaction for its caller. It chooses the order of the entities, and retries.
-- ``preparation``: turns on the journal's features for transactions.
+- ``layouts``: chooses between full and compact records.
 - ``admission``: limits the transactions that a node runs at a time.
 - ``participant``: the protocol at one entity. ``work``: runs its handlers. ``rollback``: undoes them.
 - ``hops``: the call that carries a transaction from one entity to the next, and its reply.

@@ -34,7 +34,6 @@ from actorkit.transactions.api import Item, digest_of, size_of
 from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict
 from actorkit.transactions.order import KnownLevels
 from actorkit.transactions.participant import AWAITED_HOLDERS, FIRST, READ
-from actorkit.transactions.preparation import is_prepared, prepare
 from actorkit.transactions.records import ID_PREFIX, TransactionRecord, joined
 from actorkit.transactions.shares import record_at
 
@@ -88,7 +87,7 @@ class Coordinator:
     def start(self, call: Call[Any]) -> None:
         """Run a transaction whose call has begun. Raises ``ConfigurationError`` if the store cannot keep promises."""
         services = self.services
-        is_ready = not call.handler.kind.writes or is_prepared(services)
+        is_ready = not call.handler.kind.writes or services.features.is_on("transactions")
         if not is_ready and parts_of(services.store).promises is None:
             call.withdraw()
             raise ConfigurationError(
@@ -147,9 +146,10 @@ class _Transaction:
 
     async def prepare_journal(self) -> None:
         """Mark the journal as one with transactions, which locks out earlier releases. Then begin the transaction."""
+        features = self._coordinator.services.features
         try:
             async with self._coordinator.preparing:
-                why_not = "" if self._call.has_ended else await prepare(self._coordinator.services)
+                why_not = "" if self._call.has_ended else await features.require("transactions")
         except JournalError as error:
             why_not = f"the journal cannot be prepared for transactions: {error}"
         if why_not:
@@ -224,7 +224,7 @@ class _Transaction:
             if verdict.levels:
                 self._coordinator.levels.learn(verdict.levels)
             if verdict.record is not None and verdict.is_partial:
-                self._coordinator.services.begin_task(self._gather(verdict.record.id), "actorkit.transaction")
+                self._begin_gathering(verdict.record.id)
             elif verdict.record is not None:
                 self._await_appends(verdict.record)
             else:
@@ -259,6 +259,14 @@ class _Transaction:
         call.bucket[call] = None
         coordinator.services.loop.call_later(pause_s, self._apply)
 
+    def _begin_gathering(self, id: str) -> None:
+        # A node that stops cancels its tasks, and ends only the calls that have a deadline.
+        call, coordinator = self._call, self._coordinator
+        call.progress = "running"
+        call.bucket = coordinator.deadlines.within(self._remaining_s())
+        call.bucket[call] = None
+        coordinator.services.begin_task(self._gather(id), "actorkit.transaction")
+
     async def _gather(self, id: str) -> None:
         """Answer a repeated transaction, from the records in which each of its entities has stored its own replies."""
         call, store = self._call, self._coordinator.services.store
@@ -276,6 +284,7 @@ class _Transaction:
             why = f"a stored reply is damaged ({error}). Run `actorkit journal verify`"
         else:
             if (record := joined(stored)) is not None:
+                call.bucket.pop(call, None)
                 self._await_appends(record)
                 return
             missing = ", ".join([stream for stream in self._requests if stream not in stored][:5])

@@ -24,6 +24,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.persistence.entity import Entity
 from actorkit.transactions.hops import HOP_SIGNATURE, Hop, Rank, Verdict
+from actorkit.transactions.layouts import Layouts
 from actorkit.transactions.order import Loads
 
 if TYPE_CHECKING:
@@ -76,6 +77,7 @@ class Holds:
         self.begin = begin
         self.is_reachable = is_reachable
         self.router = router
+        self.layouts = Layouts()
         self._loads = Loads()
         self._new: dict[Entity, Rank] = {}
         """The entities that were taken since the last tick, each with the rank under which it is held."""

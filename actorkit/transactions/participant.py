@@ -45,7 +45,6 @@ from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.records import decode_outcome
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.hops import HOLD_S, HOP_SIGNATURE, Hop, Verdict, stored_verdict
-from actorkit.transactions.preparation import COMPACT, is_prepared, prepare
 from actorkit.transactions.promises import committed, completed
 from actorkit.transactions.records import Layout, Share, TransactionRecord, encode_record, record_for
 from actorkit.transactions.work import Work
@@ -139,7 +138,7 @@ class Participant:
             self._abort(_again(entity.stream, "its shard is moving to another node"))
         elif may_store and self._holds.router is not None and (why := self._holds.why_stalled(hop)):
             self._abort(_again(entity.stream, why))
-        elif may_store and not is_prepared(entity.services):
+        elif may_store and not entity.services.features.is_on("transactions"):
             self._turn_on("transactions")
         elif may_store and not is_last and entity.gate.answers is not None:
             entity.hold(call)
@@ -168,11 +167,11 @@ class Participant:
 
     def _turn_on(self, feature: Feature) -> None:
         """Turn a feature of the journal on, and then have the transaction run again."""
-        entity, services = self._entity, self._entity.services
+        entity, features = self._entity, self._entity.services.features
 
         async def turn_on() -> None:
             try:
-                why_not = await (prepare(services) if feature == "transactions" else services.features.require(feature))
+                why_not = await features.require(feature)
             except JournalError as error:
                 verdict = _again(entity.stream, f"the journal cannot be prepared for {feature}: {error}")
             else:
@@ -251,7 +250,7 @@ class Participant:
             rejection = decode_outcome(hop.rejection).rejection() if hop.rejection else None
             self._abort(Verdict(error=rejection or HandlerFailed(entity.stream, "a call failed"), index=hop.rejected))
             return
-        layout = Layout.LISTING if services.features.is_on(COMPACT) else Layout.FULL
+        layout = Layout.FULL if draft is None else self._holds.layouts.choose(services)
         record = _record_of(self._call.command_id, hop, layout)
         verdict = Verdict(record, encode_record(record), levels=self._levels)
         if draft is None:

@@ -108,7 +108,13 @@ async def test_only_a_setting_ends_the_rollback_of_a_journal_with_old_transactio
         node.stdin.close()
         await node.wait()
         assert await transfer(system, "t4", "a", "b", 1) == [4, 6]
-        assert "compact_transactions" in await system.store.features()
+
+        async def is_compact():
+            await transfer(system, f"nothing-{next(numbers)}", "c", "d", 0)
+            return "compact_transactions" in await system.store.features()
+
+        numbers = count()
+        await until(is_compact)
         for number in range(1, 5):
             assert await transfer(system, f"t{number}", "a", "b", 1) == [number, 10 - number]
         tills = system.get(SharedTill, "b"), system.get(SharedTill, "a")

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
 from actorkit import (
     ActorSystem,
@@ -21,8 +22,11 @@ from actorkit import (
 from actorkit.errors import JournalUnavailable
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.tools.copying import copy_journal
+from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.records import Metadata, encode_metadata
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.transactions.history import TransactionReader
 from actorkit.transactions.shares import transaction_id
@@ -135,6 +139,7 @@ async def test_concurrent_duplicates_get_the_same_replies():
     """https://github.com/idempot-dev/idempot-js/pull/186 and https://github.com/adcontextprotocol/adcp/issues/2346"""
     async with node() as system:
         assert await asyncio.gather(*(stay(system) for _ in range(10))) == [REPLIES] * 10
+        assert system.counters.transaction_doubts == 0
 
 
 async def test_a_commit_that_is_reported_as_failed_still_answers_its_caller():
@@ -252,3 +257,71 @@ async def test_cleanup_spares_a_transaction_whose_hop_may_be_resent():
         clock.wall_us = partial(int, clock.wall_us() + 10_000_000)
         await system.retention.sweep()
         assert len(await outcomes_of(system, "z")) == 1
+
+
+async def test_cleanup_does_not_turn_retention_on(url):
+    """With that mark, each new run would need home, to look its id up."""
+    clock = MovableClock()
+    async with ActorSystem(url, shards=4, entities=[Wallet], operations="", clock=clock) as system:
+        a, b = system.get(Wallet, "a"), system.get(Wallet, "b")
+        for _ in range(3):
+            await atomically(a.balance(), b.deposit(1))
+        clock.skip(days=3)
+        await system.retention.sweep()
+        assert system.counters.records_removed == 3
+        assert "retention" not in await system.store.features()
+        assert (await verify_journal(system.store, lambda *_: None)).survey.faults == []
+
+
+async def test_a_node_says_once_that_it_writes_full_records():
+    journal = MemoryJournal()
+    await journal.open(4)
+    await journal.use_feature("transactions")
+    async with node(journal) as system:
+        with capture_logs() as logs:
+            for key in ("first", "second"):
+                await stay(system, key)
+        (warning,) = [each for each in logs if each["event"] == "transaction.full_records"]
+        assert "compact_transactions" in warning["why"]
+        assert await holders_of(system.store, "secret of a") == [*IDS]
+
+
+async def test_a_copy_answers_retries_and_stays_compact(url):
+    async with node(url) as system:
+        await stay(system)
+        with pytest.raises(Rejected):
+            await atomically(*(system.get(Guest, id).refuse() for id in "cab"), idempotency_key="no")
+    target = MemoryJournal()
+    source = journal_from_url(url)
+    await source.open(None)
+    try:
+        assert await copy_journal(source, target, in_use=False, progress=lambda *_: None)
+    finally:
+        await source.close()
+    async with node(target) as system:
+        assert await stay(system) == REPLIES
+        with pytest.raises(Rejected, match="not for secret of c"):
+            await atomically(*(system.get(Guest, id).refuse() for id in "cab"), idempotency_key="no")
+        await stay(system, "next")
+        assert await holders_of(target, "secret of a") == ["a"]
+
+
+async def test_a_retry_ends_if_its_node_stops_while_it_reads_the_replies():
+    class Silent(MemoryJournal):
+        is_silent = False
+
+        async def find_key(self, stream, key, *, since_us):
+            if self.is_silent and stream == "compact.Guest/d":
+                is_reading.set()
+                await asyncio.Event().wait()
+            return await super().find_key(stream, key, since_us=since_us)
+
+    journal, is_reading = Silent(), asyncio.Event()
+    async with node(journal, settings=SystemSettings(sharding=ShardingSettings(drain_timeout_s=0.01))) as system:
+        await stay(system)
+        journal.is_silent = True
+        retry = asyncio.ensure_future(stay(system))
+        await is_reading.wait()
+    await until(retry.done)
+    with pytest.raises(OutcomeUnknown):
+        await retry

@@ -33,11 +33,25 @@ _READ_ORIGINS: Final = """SELECT time_us, stream, sequence FROM origin
     WHERE pending_type = $1 AND time_us <= $2 AND (time_us, stream, sequence) > ($3, $4, $5)
     ORDER BY time_us, stream, sequence LIMIT $6"""
 
+_SORTED_MAX: Final = 100_000
+"""The most records that one statement of ``read_outcomes`` sorts or passes."""
+_OUTCOME: Final = "log, $1::bytea, 0::bigint, type, version, payload, time_us, epoch, metadata, key, outcome"
+_IS_OUTCOME: Final = "stream = (SELECT id FROM stream WHERE name = $1) AND sequence IS NULL"
 _READ_OUTCOMES: Final = f"""
-    SELECT log, $1::bytea, 0::bigint, type, version, payload, time_us, epoch, metadata, key, outcome FROM (
-        SELECT * FROM record WHERE stream = (SELECT id FROM stream WHERE name = $1) AND sequence IS NULL OFFSET 0
-    ) AS outcomes
-    WHERE log & {POSITION_MASK} > $2 AND log & {POSITION_MASK} < $3 ORDER BY log LIMIT $4"""  # noqa: S608
+    SELECT page.*, head FROM (SELECT (
+        SELECT (SELECT log FROM record WHERE log <= beyond.log | {POSITION_MASK} ORDER BY log DESC LIMIT 1)
+        FROM (SELECT log FROM record WHERE {_IS_OUTCOME} LIMIT 1 OFFSET $5) AS beyond
+    ) AS head OFFSET 0) AS many LEFT JOIN LATERAL (
+        SELECT {_OUTCOME} FROM (SELECT * FROM record WHERE head IS NULL AND {_IS_OUTCOME} OFFSET 0) AS outcomes
+        WHERE log & {POSITION_MASK} > $2 AND log & {POSITION_MASK} < $3 ORDER BY log LIMIT $4
+    ) AS page ON true ORDER BY log"""  # noqa: S608 - our own constants
+"""Sorts a stream's outcomes, because no index has them in order.
+
+If the stream has more than $5, the only row ends with the last ``log`` of its shard, for ``_WALK_OUTCOMES``.
+"""
+_WALK_OUTCOMES: Final = f"""
+    SELECT {_OUTCOME} FROM (SELECT * FROM record WHERE log > $2 AND log <= $3 ORDER BY log OFFSET 0) AS part
+    WHERE {_IS_OUTCOME} ORDER BY log LIMIT $4"""  # noqa: S608 - our own constants
 
 _REMOVE: Final = "SELECT * FROM {schema}.remove_records($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11) WHERE {guard}"
 
@@ -156,8 +170,19 @@ class PostgresRemovals:
         return [PendingOrigin(time_us, stream.decode(), sequence) for time_us, stream, sequence in rows]
 
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
-        rows = await self._connections.read(_READ_OUTCOMES, stored_name(stream), after, before, limit)
-        return await self._archive.outcomes([recorded(row) for row in rows], stream, after, before, limit)
+        name = stored_name(stream)
+        rows = await self._connections.read(_READ_OUTCOMES, name, after, before, limit, _SORTED_MAX)
+        found = [recorded(row[:-1]) for row in rows if row[0] is not None]
+        if (head := rows[0][-1]) is not None:
+            base = head & ~POSITION_MASK
+            last = min(head, base + before - 1)
+            for start in range(base + after, last, _SORTED_MAX):
+                end = min(start + _SORTED_MAX, last)
+                rows = await self._connections.read(_WALK_OUTCOMES, name, start, end, limit - len(found))
+                found += map(recorded, rows)
+                if len(found) >= limit:
+                    break
+        return await self._archive.outcomes(found, stream, after, before, limit)
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         return [row[0] for row in await self._connections.write(_REMOVE, *_arguments_of(removals))]

@@ -342,7 +342,8 @@ class _LeftoverSweeper(_Sweeper):
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         store, after = self._services.store, ""
         features = await store.features()
-        # No user has asked for this sweep, so it must not lock a release out. Any with transactions has retention.
+        # No user has asked for this sweep, so it must not lock a release out. Any with transactions has deletion.
+        # That mark lets readers expect gaps. The mark "retention" would also make each new run depend on home.
         may_remove = not features.isdisjoint({"deletion", "retention"})
         if not may_remove and "transactions" not in features:
             return
@@ -350,7 +351,7 @@ class _LeftoverSweeper(_Sweeper):
         async def plan(is_deleted: Mapping[str, bool], stream: str) -> Removal | None:
             shard = self._region.shard_of(stream)
             removal = await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
-            return removal if removal is not None and (may_remove or await self._turn_on("retention")) else None
+            return removal if removal is not None and (may_remove or await self._turn_on("deletion")) else None
 
         while page := await self._list(partial(scan_streams, type=self.type), after):
             after = page[-1].stream
@@ -367,7 +368,7 @@ class _LeftoverSweeper(_Sweeper):
             async for records in batches:
                 shard = self._region.shard_of(stream)
                 removal = Removal(shard.number, shard.epoch, stream, records[0].position, gaps_of(records), until=0)
-                if not await self._turn_on("retention") or await self._removing.remove_records([removal]) != [True]:
+                if not await self._turn_on("deletion") or await self._removing.remove_records([removal]) != [True]:
                     return False
                 self._services.counters.records_removed += len(records)
         return True

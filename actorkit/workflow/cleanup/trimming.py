@@ -27,7 +27,7 @@ from actorkit.workflow.storage.stored_state import stored_state
 _RECORDS_AT_ONCE: Final = 100
 """The most records that retention removes in one transaction. Commands of other entities may have to wait for it."""
 _PAGE_BYTES: Final = 4 << 20
-"""The memory for one read of an entity's outcomes. PostgreSQL sorts all of them for each read, so pages are long."""
+"""The memory for one read of an entity's outcomes. PostgreSQL may sort all of them for each read, so pages are long."""
 _RECORD_BYTES: Final = 512
 _SMALL_BYTES: Final = 1 << 16
 _STEP_KEY_CHARS: Final = 32
