@@ -286,24 +286,26 @@ async def test_a_node_says_once_that_it_writes_full_records():
         assert await holders_of(system.store, "secret of a") == [*IDS]
 
 
-async def test_a_copy_answers_retries_and_stays_compact(url):
+async def test_a_copy_answers_retries_and_stays_compact(url, tmp_path):
     async with node(url) as system:
         await stay(system)
         with pytest.raises(Rejected):
             await atomically(*(system.get(Guest, id).refuse() for id in "cab"), idempotency_key="no")
-    target = MemoryJournal()
+    copy = f"sqlite:///{tmp_path}/copy.db"
+    target = journal_from_url(copy)
     source = journal_from_url(url)
     await source.open(None)
     try:
         assert await copy_journal(source, target, in_use=False, progress=lambda *_: None)
     finally:
         await source.close()
-    async with node(target) as system:
+        await target.close()
+    async with node(copy) as system:
         assert await stay(system) == REPLIES
         with pytest.raises(Rejected, match="not for secret of c"):
             await atomically(*(system.get(Guest, id).refuse() for id in "cab"), idempotency_key="no")
         await stay(system, "next")
-        assert await holders_of(target, "secret of a") == ["a"]
+        assert await holders_of(system.store, "secret of a") == ["a"]
 
 
 async def test_a_retry_ends_if_its_node_stops_while_it_reads_the_replies():
@@ -325,3 +327,19 @@ async def test_a_retry_ends_if_its_node_stops_while_it_reads_the_replies():
     await until(retry.done)
     with pytest.raises(OutcomeUnknown):
         await retry
+
+
+async def test_cleanup_does_not_load_the_archive(url, tmp_path, monkeypatch):
+    clock = MovableClock()
+    async with node(url, clock=clock) as system:
+        a, b = system.get(Guest, "a"), system.get(Guest, "b")
+        for _ in range(3):
+            await a.deposit(1)
+        later = datetime.now(UTC) + timedelta(days=60)
+        await archive_journal(system.store, to=tmp_path / "archive", older_than=timedelta(days=30), now=later)
+        for _ in range(3):
+            await atomically(a.balance(), b.deposit(1))
+        clock.skip(days=3)
+        monkeypatch.delattr("actorkit.journal.archive.loading.Loader.block")
+        await system.retention.sweep()
+        assert system.counters.records_removed == 2

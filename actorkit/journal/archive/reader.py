@@ -48,7 +48,7 @@ class ArchiveReader:
         records = {record.position: record for record in found}
         if limit > 0 and await self.index.is_used():
             count = 0
-            async with aclosing(self._blocks(stream, -1)) as blocks:
+            async with aclosing(self._blocks(stream, -1, after)) as blocks:
                 async for some in blocks:
                     wanted = {
                         each.position: each for each in some if not each.sequence and after < each.position < before
@@ -82,12 +82,12 @@ class ArchiveReader:
                         break
         return events[:limit]
 
-    async def _blocks(self, stream: str, after_sequence: int) -> AsyncGenerator[list[Recorded]]:
-        """Yield a stream's archived records, one list per segment.
+    async def _blocks(self, stream: str, after_sequence: int, after_segment: int = 0) -> AsyncGenerator[list[Recorded]]:
+        """Yield a stream's archived records, one list per segment that ends after the position ``after_segment``.
 
         Segments are loaded ahead in groups, whose size doubles up to ``_BLOCKS_AT_ONCE_MAX``.
         """
-        after_segment, count = 0, 1
+        count = 1
         while blocks := await self.index.blocks(
             stream, after_sequence=after_sequence, after_segment=after_segment, limit=count
         ):

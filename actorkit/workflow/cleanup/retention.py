@@ -26,6 +26,7 @@ import structlog
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId
+from actorkit.journal.archive.reader import find_archive
 from actorkit.journal.partitioned.groups import PerPartition, in_partition
 from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import Feature, RunEntry, Store
@@ -353,22 +354,32 @@ class _LeftoverSweeper(_Sweeper):
             removal = await trimmer.next_leftovers(shard.number, shard.epoch, stream, is_deleted=is_deleted[stream])
             return removal if removal is not None and (may_remove or await self._turn_on("deletion")) else None
 
+        archived = await in_partition(store, self._partition, _archive_boundaries)
         while page := await self._list(partial(scan_streams, type=self.type), after):
             after = page[-1].stream
             if "transactions" in features:
                 for streams in self._batches(each.stream for each in page if each.has_outcomes):
-                    await self._each(streams, partial(self._remove_shares, trimmer))
+                    await self._each(streams, partial(self._remove_shares, trimmer, archived))
             is_deleted = {each.stream: each.is_deleted for each in page if each.has_leftovers}
             for streams in self._batches(is_deleted):
                 await self._remove(streams, partial(plan, is_deleted))
 
-    async def _remove_shares(self, trimmer: Trimmer, stream: str) -> bool:
-        """Remove the expired records without events that transactions have left. Return False if interrupted."""
-        async with aclosing(trimmer.expired_shares(stream, self._expiring)) as batches:
+    async def _remove_shares(self, trimmer: Trimmer, archived: Mapping[int, int], stream: str) -> bool:
+        """Remove the expired records without events that transactions have left. Return False if interrupted.
+
+        Archived ones stay, or each sweep would load the whole history of each entity from the archive.
+        """
+        shard = self._region.shard_of(stream)
+        async with aclosing(trimmer.expired_shares(stream, archived.get(shard.number, 0), self._expiring)) as batches:
             async for records in batches:
-                shard = self._region.shard_of(stream)
                 removal = Removal(shard.number, shard.epoch, stream, records[0].position, gaps_of(records), until=0)
                 if not await self._turn_on("deletion") or await self._removing.remove_records([removal]) != [True]:
                     return False
                 self._services.counters.records_removed += len(records)
         return True
+
+
+async def _archive_boundaries(store: Store) -> Mapping[int, int]:
+    """Return the last archived position of each shard that has one."""
+    archive = find_archive(store)
+    return await archive.index.boundaries() if archive is not None and await archive.index.is_used() else {}

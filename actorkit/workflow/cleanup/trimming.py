@@ -121,13 +121,13 @@ class Trimmer:
         whole = len(free) == len(outcomes) and not is_deleted
         return Removal(shard, epoch, stream, free[0].position, gaps_of(free), until=0, whole=whole)
 
-    async def expired_shares(self, stream: str, expiring: Container[str]) -> AsyncGenerator[list[Recorded]]:
-        """Yield the expired records without events that transactions have left in a stream, in batches.
+    async def expired_shares(self, stream: str, after: int, expiring: Container[str]) -> AsyncGenerator[list[Recorded]]:
+        """Yield the expired records without events that transactions have left after a position, in batches.
 
         ``expiring`` has the entity types with a retention period. The steps of other workflows never expire. The newest
         outcome stays: it shows an activation that the archive may hold more idempotency keys.
         """
-        after, limit = 0, _RECORDS_AT_ONCE
+        limit = _RECORDS_AT_ONCE
         while True:
             page = await self._removing.read_outcomes(stream, after=after, before=POSITION_MASK, limit=limit + 1)
             free: list[Recorded] = []
