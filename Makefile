@@ -157,7 +157,7 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 	@touch $@
 
 COMPILED_TESTS ?= tests/compiled tests/persistence tests/serialization tests/transactions tests/cpython \
-	tests/journal/postgres/test_contract.py tests/partitions/test_isolation.py \
+	tests/journal/postgres/test_contract.py tests/partitions/test_isolation.py tests/partitions/test_home.py \
 	$(if $(REPEATS),tests/workflow tests/compatibility,tests/compatibility/test_deprecated.py)
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
