@@ -226,7 +226,7 @@ class _Transaction:
             if verdict.record is not None and verdict.is_partial:
                 self._begin_gathering(verdict.record.id)
             elif verdict.record is not None:
-                self._await_appends(verdict.record)
+                self._await_appends(verdict.record, is_new=not verdict.is_recalled)
             else:
                 self._aborted(verdict, had_s)
         left_s = self._call.deadline - self._coordinator.services.loop.time()
@@ -285,7 +285,7 @@ class _Transaction:
         else:
             if (record := joined(stored)) is not None:
                 call.bucket.pop(call, None)
-                self._await_appends(record)
+                self._await_appends(record, is_new=False)
                 return
             missing = ", ".join([stream for stream in self._requests if stream not in stored][:5])
             why = f"the transaction has ended as {id}, but the journal no longer has the replies of {missing}"
@@ -293,26 +293,31 @@ class _Transaction:
             return
         self._fail(OutcomeUnknown(call.pid.id, f"the transaction has ended as {id}, but {why}"))
 
-    def _await_appends(self, record: TransactionRecord) -> None:
+    def _await_appends(self, record: TransactionRecord, *, is_new: bool) -> None:
         """Reply once all events are in their streams, so that the caller finds them in histories and views.
 
         An empty query waits at each entity that has replied before storing its append. The transaction is committed
-        even if such a query fails.
+        even if such a query fails. If it ``is_new``, the query must show its events. Retention may remove older ones.
         """
         shares = record.shares[AWAITED_HOLDERS:-1] if self._call.handler.kind.writes else ()
-        streams = [share.stream for share in shares if share.events]
-        self._unstored = len(streams)
-        if not streams:
+        versions = {share.stream: share.after + share.events for share in shares if share.events}
+        self._unstored = len(versions)
+        if not versions:
             self._reply(record)
-        for stream in streams:
+        for stream, version in versions.items():
             hop = Hop((Stop(0, stream, ()),))
             query: Call[Verdict] = Call(NOWHERE, PersistenceId.parse(stream), READ, (hop,), None, self._remaining_s())
-            self._coordinator.begin(query).add_done_callback(partial(self._appended, record))
+            self._coordinator.begin(query).add_done_callback(partial(self._appended, record, version if is_new else 0))
 
-    def _appended(self, record: TransactionRecord, answer: asyncio.Future[Verdict]) -> None:
-        answer.exception()
+    def _appended(self, record: TransactionRecord, version: int, answer: asyncio.Future[Verdict]) -> None:
+        seen = None if answer.exception() else answer.result().record
         self._unstored -= 1
-        if not self._unstored:
+        if self._call.progress == "ended":
+            return
+        if seen is not None and seen.shares[0].after < version:
+            why = f"the journal has gone back, and {seen.shares[0].stream} lacks its part of the transaction"
+            self._fail(OutcomeUnknown(self._call.pid.id, why))
+        elif not self._unstored:
             self._reply(record)
 
     def _reply(self, record: TransactionRecord) -> None:

@@ -1,11 +1,14 @@
 """The journal goes back between a transaction's commit and its parts, and no epoch or heartbeat shows that."""
 
+import asyncio
 from copy import deepcopy
 
 import pytest
 
 from actorkit import atomically
+from actorkit.errors import OutcomeUnknown
 from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.records import Refused
 from actorkit.testing.contract.promises import pending
 from tests.retention.kit import faults_of
 from tests.transactions.test_storage import Purse, balances, node
@@ -55,6 +58,44 @@ async def lose_commit(amounts, before):
 )
 async def test_a_lost_commit_stores_no_part_and_the_transaction_runs_again(amounts, before):
     await lose_commit(amounts, before)
+
+
+async def test_the_caller_learns_of_a_loss_at_an_entity_that_has_replied_before_its_append():
+    has_gone_back = asyncio.Event()
+
+    class Late(GoingBack):
+        """Goes back when all parts but that of ``c`` are stored. That purse is alone in its shard."""
+
+        async def append(self, batch):
+            if has_gone_back.is_set():
+                return await MemoryJournal.append(self, batch)
+            results = []
+            for each in batch:
+                is_late = each.fulfils and each.stream == "storage.purse/c"
+                results += [Refused("later")] if is_late else await super().append([each])
+                if each.fulfils and each.stream == "storage.purse/a":
+                    self._shards, self._streams = self.copy
+                    has_gone_back.set()
+            return results
+
+        async def acquire(self, shards, *, owner):
+            if self.copy is not None:
+                await has_gone_back.wait()
+            return await super().acquire(shards, owner=owner)
+
+    journal = Late("nobody")
+    async with node(journal) as system:
+        with pytest.raises(OutcomeUnknown, match="purse/c lacks its part"):
+            await atomically(*[system.get(Purse, id).move(1) for id in "abcz"], deadline_s=60)
+    async with node(journal) as system:
+        assert await balances(system, "abcz") == [0, 0, 0, 0]
+
+
+async def test_an_entity_that_the_transaction_deletes_is_not_taken_for_a_loss():
+    async with node(MemoryJournal()) as system:
+        a, b, c, z = (system.get(Purse, id) for id in "abcz")
+        await c.move(3)
+        assert await atomically(a.move(1), b.move(1), c.close(), z.move(1)) == (1, 1, None, 1)
 
 
 async def test_without_the_check_of_the_promise_a_half_is_stored(monkeypatch):
