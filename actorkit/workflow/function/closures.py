@@ -8,16 +8,15 @@ from functools import lru_cache, partial
 from types import CellType, coroutine
 from typing import Any
 
-import structlog
-
 from actorkit.errors import DeclarationError
+from actorkit.logs import get_logger
 from actorkit.serialization.encoding import Encoding
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.work import FunctionCall, check_limits
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.function.guards import Guards
 
-_log = structlog.get_logger("actorkit.workflow")
+_log = get_logger("actorkit.workflow")
 
 
 def closure_call(
