@@ -18,13 +18,13 @@ between, and the entities in memory remain valid.
 
 **Requests in doubt.** A request to the store that times out is abandoned and sent again, but the store may still carry
 it out later. The node could then own a shard without knowing it, and no other node could acquire that shard. So for
-some time after any failure, the node compares the store's owners with its own state, and gives up such shards.
+some time after a failure, the node compares that partition's owners with its own state, and gives up such shards.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
@@ -123,8 +123,8 @@ class Leases:
         self._must_confirm = [asyncio.Event() for _ in range(self.partitions)]
         self._was_displaced = False
         self._releases_in_flight = 0
-        self._doubtful_until_s = float("-inf")
-        """The event loop time until which the store may still carry out a request that failed or timed out."""
+        self._doubtful_until_s = [float("-inf")] * self.partitions
+        """The event loop time until which each partition may still carry out a request that failed or timed out."""
         self._awaited: dict[int, list[str]] = {}
         self._logged_owners: set[str] = set()
         self._log_again_s = 0.0
@@ -134,7 +134,7 @@ class Leases:
         """The number of shards that this node has handed off to other nodes."""
         self.taken = 0
         """How often this node has acquired a shard. Raising the epoch of its own shard does not count."""
-        remoting.register(ShardGivenUp, lambda peer, message: self._wake_acquirers())
+        remoting.register(ShardGivenUp, lambda peer, message: self._given_up(message.shard))
         cluster.subscribe(self._place)
 
     @property
@@ -231,6 +231,12 @@ class Leases:
             wake = self._must_confirm if self.shards[shard].ready else self._may_acquire
             wake[partition].set()
 
+    def _given_up(self, shard: int) -> None:
+        if shard < len(self.shards) and not self.shards[shard].belongs_here:
+            # The sender has seen other members. The shard's calls would wait until this node's next heartbeat.
+            self._cluster.look()
+        self._wake_acquirers()
+
     def _wake_acquirers(self) -> None:
         for event in self._may_acquire:
             event.set()
@@ -295,14 +301,14 @@ class Leases:
                     await may_acquire.wait()
             may_acquire.clear()
             owner = self._cluster.owner
-            if owner and self._loop.time() < self._doubtful_until_s:
+            if owner and self._loop.time() < self._doubtful_until_s[partition]:
                 await self._give_up_unknown(owner, shards)
             # Without home, this node can only raise the epochs of its own shards.
             may_take = partition == 0 or self._cluster.valid()
             numbers = [shard.number for shard in shards if shard.wanted and (may_take or shard.epoch)]
             if not owner or not numbers:
                 continue
-            answers = await self._request(self._acquire(numbers, owner), "leases.not_acquired")
+            answers = await self._request(self._acquire(numbers, owner), numbers, "leases.not_acquired")
             if answers is None:
                 failures += 1
                 await asyncio.sleep(backoff_s(failures, _BACKOFF_FIRST_S, _BACKOFF_MAX_S))
@@ -416,30 +422,30 @@ class Leases:
 
     async def _give_up(self, epochs: dict[int, int]) -> None:
         if epochs and (owner := self._cluster.owner):
-            await self._request(self._store.release(epochs, owner=owner), "leases.not_released")
+            await self._request(self._store.release(epochs, owner=owner), epochs, "leases.not_released")
 
     async def _give_up_unknown(self, owner: str, shards: Sequence[Shard]) -> None:
         """Give up the shards that this node owns without knowing it, as after a request that timed out.
 
         ``owner`` is this node's name in the store. Shards that this node wants are kept.
         """
-        statuses = (
-            await self._request(self._store.status([shard.number for shard in shards]), "leases.not_compared") or ()
-        )
+        numbers = [shard.number for shard in shards]
+        statuses = await self._request(self._store.status(numbers), numbers, "leases.not_compared") or ()
         others = {shard.number for shard in shards if not shard.epoch and not shard.wanted}
         await self._give_up(
             {status.shard: status.epoch for status in statuses if status.owner == owner and status.shard in others}
         )
 
-    async def _request(self, request: Awaitable[T], failed: str) -> T | None:
-        """Await a store request with a timeout. If it fails, log the event named ``failed`` and return ``None``."""
+    async def _request(self, request: Awaitable[T], shards: Iterable[int], failed: str) -> T | None:
+        """Await a request about ``shards`` with a timeout. If it fails, log ``failed`` and return ``None``."""
         within_s = self._settings.acquire_timeout_s
         try:
             async with asyncio.timeout(within_s):
                 return await request
         except (JournalError, TimeoutError) as error:
             _log.warning(failed, why=str(error) or f"the store has not answered within {within_s:g} s")
-            self._doubtful_until_s = self._loop.time() + _DOUBTFUL_S
+            for shard in shards:
+                self._doubtful_until_s[shard % self.partitions] = self._loop.time() + _DOUBTFUL_S
             if isinstance(error, JournalFailed):
                 self._fatal(error)
             return None

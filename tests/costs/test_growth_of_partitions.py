@@ -11,7 +11,7 @@ from actorkit.projection.partition_reader import PartitionReader
 from actorkit.projection.projections import _OfNode
 from actorkit.testing.simulation.store import StoreConnection
 from tests.partitions.operated import Database, journal_of
-from tests.partitions.outages import Tally, begun, ids_in
+from tests.partitions.outages import Tally, begun, ids_in, outage
 
 IDLE_S = 60
 
@@ -38,6 +38,17 @@ async def test_a_further_partition_costs_an_idle_owner_one_call_in_two_seconds(a
     await asyncio.sleep(IDLE_S)
     assert calls[databases[0]] <= 6 * IDLE_S
     assert 0 < max(calls[each] for each in databases[1:]) <= IDLE_S / 2
+
+
+async def test_a_failed_lease_request_makes_a_node_poll_no_other_partition(actor_system, monkeypatch):
+    store, databases = journal_of(4)
+    system = await actor_system(Tally, journal=store, shards=4, settings=SystemSettings())
+    await asyncio.sleep(10)
+    calls, shard = count_calls(monkeypatch, Database), system.region.shards[1]
+    with outage(databases[1], "down"):
+        shard.raise_epoch(shard.epoch)
+        await asyncio.sleep(IDLE_S)
+    assert 0 < max(calls[each] for each in databases[2:]) <= IDLE_S / 2
 
 
 async def test_a_node_hardly_calls_a_partition_in_which_it_has_no_shard(simulated_cluster, monkeypatch):

@@ -491,3 +491,12 @@ async def test_what_could_not_be_given_up_takes_no_later_lease_away(process: Pro
     assert process.lost == [1, 2], "each once, when it was given up"
     assert await process.owners(1) == {process.owner}
     assert await process.owners(2) == {""}
+
+
+async def test_a_shard_that_is_handed_over_unexpectedly_makes_the_node_read_the_members(process: Process) -> None:
+    process.want(1)
+    process.receive(None, ShardGivenUp(1))
+    process.receive(None, ShardGivenUp(SHARDS))
+    assert process.looks == 0
+    process.receive(None, ShardGivenUp(2))
+    assert process.looks == 1
