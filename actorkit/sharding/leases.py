@@ -123,8 +123,8 @@ class Leases:
         self._must_confirm = [asyncio.Event() for _ in range(self.partitions)]
         self._was_displaced = False
         self._releases_in_flight = 0
-        self._doubtful_until_s = [float("-inf")] * self.partitions
-        """The event loop time until which each partition may still carry out a request that failed or timed out."""
+        self._doubtful_until_s: dict[int, float] = {}
+        """The event loop time until which a partition may still carry out a request that failed or timed out."""
         self._awaited: dict[int, list[str]] = {}
         self._logged_owners: set[str] = set()
         self._log_again_s = 0.0
@@ -301,8 +301,8 @@ class Leases:
                     await may_acquire.wait()
             may_acquire.clear()
             owner = self._cluster.owner
-            if owner and self._loop.time() < self._doubtful_until_s[partition]:
-                await self._give_up_unknown(owner, shards)
+            if owner and partition in self._doubtful_until_s:
+                await self._give_up_unknown(owner, partition)
             # Without home, this node can only raise the epochs of its own shards.
             may_take = partition == 0 or self._cluster.valid()
             numbers = [shard.number for shard in shards if shard.wanted and (may_take or shard.epoch)]
@@ -424,20 +424,24 @@ class Leases:
         if epochs and (owner := self._cluster.owner):
             await self._request(self._store.release(epochs, owner=owner), epochs, "leases.not_released")
 
-    async def _give_up_unknown(self, owner: str, shards: Sequence[Shard]) -> None:
+    async def _give_up_unknown(self, owner: str, partition: int) -> None:
         """Give up the shards that this node owns without knowing it, as after a request that timed out.
 
         ``owner`` is this node's name in the store. Shards that this node wants are kept.
         """
-        numbers = [shard.number for shard in shards]
-        statuses = await self._request(self._store.status(numbers), numbers, "leases.not_compared") or ()
+        shards, asked_s = self.shards[partition :: self.partitions], self._loop.time()
+        statuses = await self._request(self._store.status([each.number for each in shards]), (), "leases.not_compared")
+        if statuses is None:
+            return
+        if self._doubtful_until_s[partition] < asked_s:
+            del self._doubtful_until_s[partition]
         others = {shard.number for shard in shards if not shard.epoch and not shard.wanted}
         await self._give_up(
             {status.shard: status.epoch for status in statuses if status.owner == owner and status.shard in others}
         )
 
     async def _request(self, request: Awaitable[T], shards: Iterable[int], failed: str) -> T | None:
-        """Await a request about ``shards`` with a timeout. If it fails, log ``failed`` and return ``None``."""
+        """Await a request that may change ``shards``. If it fails or times out, log ``failed`` and return ``None``."""
         within_s = self._settings.acquire_timeout_s
         try:
             async with asyncio.timeout(within_s):
