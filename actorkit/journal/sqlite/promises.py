@@ -46,7 +46,8 @@ class PromiseChanges:
         keys = [(append.shard, append.stream) for append in batch if append.fulfils]
         for start, statement, parameters in look_up(_FIND, keys):
             (found,) = db.execute(statement, parameters).fetchone()
-            self._stored.update(keys[start + n] for n in json.loads(found))
+            numbers: list[int] = json.loads(found)
+            self._stored.update(keys[start + n] for n in numbers)
 
     def is_promised(self, append: Append) -> bool:
         """Return whether the stream of a fulfilling append has a promise at this point of the batch."""
