@@ -120,7 +120,9 @@ async def test_an_append_that_comes_alone_leaves_no_gap_in_a_log_that_has_gone_b
         assert await journal.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
         # As on a standby that lagged behind when it was promoted.
         await beside.execute("DELETE FROM record WHERE sequence = 2; UPDATE shard SET head = 1 WHERE shard = 0")
-        assert await journal.append([some_append(2)]) == [Conflict(1)]
+        (fenced,) = await journal.append([some_append(2)])
+        assert isinstance(fenced, Fenced)
+        assert await journal.append([some_append(2, epoch=fenced.epoch)]) == [Conflict(1)]
 
 
 async def test_an_append_that_waits_for_a_lock_in_vain_is_surely_not_stored(postgres: PostgresServer) -> None:
