@@ -14,7 +14,8 @@ import pytest
 
 from tests.processes.nodes import NodeProcess
 from tests.processes.story import cluster
-from tests.support.postgres import PostgresServer
+from tests.replication.disks import shut_down
+from tests.support.postgres import PostgresServer, running_server
 from tests.support.waiting import until
 
 TAKE_OVER_MAX_S = 10.0
@@ -148,17 +149,29 @@ async def test_a_foreign_process_that_holds_the_write_lock_delays_and_destroys_n
         assert await story.wrong() == []
 
 
+@pytest.fixture
+def postgres():
+    """The shared server would take long to write its last checkpoint."""
+    with running_server() as server:
+        yield server
+
+
 @pytest.mark.slow
+@pytest.mark.parametrize("end", ["shutdown", "crash"])
 async def test_nobody_is_excluded_while_postgresql_is_away_for_longer_than_a_lease(
-    tmp_path: Path, postgres: PostgresServer
+    tmp_path: Path, postgres: PostgresServer, end: str
 ) -> None:
+    """A crash looks like a start from a disk snapshot, so the same processes rejoin as new incarnations."""
     journal = f"{postgres.url}&schema={postgres.new_schema()}"
     async with cluster(tmp_path, journal=journal) as story:
         nodes = story.nodes
         before = await nodes.get(nodes[0], "/cluster/members")
         async with story.load():
             await story.progress(100)
-            postgres.kill()
+            if end == "crash":
+                postgres.kill()
+            else:
+                await shut_down(postgres)
             began_s = time.monotonic()
 
             async def a_while() -> bool:
@@ -171,5 +184,14 @@ async def test_nobody_is_excluded_while_postgresql_is_away_for_longer_than_a_lea
             assert took_s < TAKE_OVER_MAX_S
             await story.progress(50)
         await nodes.formed(nodes.all)
-        assert await nodes.get(nodes[0], "/cluster/members") == before
+
+        async def have_rejoined():
+            members = (await nodes.get(nodes[0], "/cluster/members"))["members"]
+            kept = {each["incarnation"] for each in members} & {each["incarnation"] for each in before["members"]}
+            return len(members) == len(nodes.all) and not kept
+
+        if end == "crash":
+            await until(have_rejoined, "all nodes have rejoined")
+        else:
+            assert await nodes.get(nodes[0], "/cluster/members") == before
         assert await story.wrong() == []

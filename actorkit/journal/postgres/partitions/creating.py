@@ -34,6 +34,7 @@ from actorkit.journal.postgres.partitions.layout import (
 from actorkit.journal.postgres.partitions.tables import CROSSING_TABLES, FUNCTIONS
 from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.standby import check_possible, set_requirement
+from actorkit.journal.records import Feature
 
 
 async def create_partitioned(
@@ -127,7 +128,7 @@ async def _create(layout: Layout, number: int, schema: str, standby: bool, conne
     if (await setup.open(layout.shards, copy_of=0, read_only=False)).is_new:
         # Home's features are the journal's. The others get theirs now, so that using one later needs only home.
         # Features since 0.3.0 are marked only at home, so that 0.3.0 can open a journal that does not use them.
-        features = [each for each in UNLISTED if number and each not in MARKED_EVERYWHERE]
+        features: list[Feature] = [each for each in UNLISTED if number and each not in MARKED_EVERYWHERE]
         rows = dict.fromkeys([meta_name("partitions"), *map(meta_name, features)], 1)
         rows |= {"schema": FEATURES_OFFSET + len(STEPS), ID: layout.id, COUNT: len(layout.urls), NUMBER: number}
         await set_meta(connection, rows | {COUNTER: 0})
