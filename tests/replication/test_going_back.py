@@ -5,12 +5,16 @@ import sqlite3
 from contextlib import AsyncExitStack, ExitStack, closing, suppress
 
 import pytest
+from msgspec.structs import replace
 
 from actorkit import ActorSystem, CallError, PersistentActor, atomically, command, published, query
 from actorkit._postgres.succession import Succession
 from actorkit.errors import JournalError, JournalUnavailable
+from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.protocols import Appended, Fenced
+from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.backup import back_up
+from actorkit.journal.sqlite.store import SqliteJournal
 from actorkit.journal.urls import journal_from_url
 from actorkit.projection import Projections, ProjectionStopped, Table, key, on
 from actorkit.testing.contract.kit import some_append, take_shards
@@ -278,22 +282,69 @@ async def test_the_missing_promise_alone_reveals_a_disk_snapshot(server, url, mo
     await test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, pooled=False)
 
 
+async def lose_second_record(request, url):
+    statements = "DELETE FROM record WHERE sequence = 2", "UPDATE shard SET head = 1 WHERE shard = 0"
+    if url.startswith("sqlite"):
+        with closing(sqlite3.connect(url.removeprefix("sqlite:///"), timeout=60)) as db:
+            db.executescript(";".join(statements))
+    else:
+        await sql(request.getfixturevalue("server"), f"SET search_path = {url.rpartition('=')[2]}", *statements)
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "sqlite-process", pytest.param("postgres", marks=slow)])
+async def test_a_heartbeat_notices_a_copy_that_is_newer_than_the_last_one(engine, request, tmp_path):
+    url = request.getfixturevalue("url") if engine == "postgres" else f"sqlite:///{tmp_path}/journal.db"
+    store = journal_from_url(url)
+    if engine == "sqlite-process":
+        store = SqliteJournal(store.file, settings=SqliteSettings(process_after_appends=0))
+    async with AsyncExitStack() as stack:
+        await store.open(4)
+        stack.push_async_callback(store.close)
+        await take_shards(store, [0, 1], owner="me")
+        assert await store.append([some_append(0)]) == [Appended(1)]
+        # Neither a hand-off nor an append during the heartbeat is a loss.
+        other = replace(some_append(0, stream="pool/other"), shard=1)
+        await asyncio.gather(store.announce("me", b""), store.append([other]))
+        await take_shards(store, [1], owner="me")
+        await store.announce("me", b"")
+        assert store.generation == 1
+        assert await store.append([some_append(1)]) == [Appended(2)]
+        await lose_second_record(request, url)
+        await store.announce("me", b"")
+        generation = store.generation
+        assert generation > 1
+        assert min(await epochs_of(store)) > 2
+        await store.announce("me", b"")
+        assert store.generation == generation
+
+
+@slow
+async def test_a_failed_batch_erases_no_evidence_of_a_loss(url, request, monkeypatch):
+    async def fail(self, plan):
+        raise JournalUnavailable("no connection")
+
+    async with storage.opened(url) as store:
+        await take_shards(store, [0], owner="me")
+        assert await store.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
+        await lose_second_record(request, url)
+        with monkeypatch.context() as patch:
+            patch.setattr(PostgresAppender, "_store", fail)
+            with pytest.raises(JournalUnavailable):
+                await store.append([some_append(2)])
+        (result,) = await store.append([some_append(0, stream="pool/other")])
+        assert isinstance(result, Fenced)
+
+
 @pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=slow)])
 @pytest.mark.parametrize("stream", ["known", "new"])
 async def test_an_append_notices_that_its_shard_has_gone_back(engine, stream, request, tmp_path):
     """The copy is newer than the last heartbeat, and the server has not restarted."""
     file = tmp_path / "journal.db"
     url = f"sqlite:///{file}" if engine == "sqlite" else request.getfixturevalue("url")
-    going_back = "DELETE FROM record WHERE sequence = 2", "UPDATE shard SET head = 1 WHERE shard = 0"
     async with storage.opened(url) as store:
         await take_shards(store, [0], owner="me")
         assert await store.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
-        if engine == "sqlite":
-            with closing(sqlite3.connect(file, timeout=60)) as db:
-                db.executescript(";".join(going_back))
-        else:
-            in_schema = f"SET search_path = {url.rpartition('=')[2]}"
-            await sql(request.getfixturevalue("server"), in_schema, *going_back)
+        await lose_second_record(request, url)
         (result,) = await store.append([some_append(2) if stream == "known" else some_append(0, stream="pool/other")])
         assert isinstance(result, Fenced)
         assert min(await epochs_of(store)) > 2

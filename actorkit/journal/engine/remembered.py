@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import islice
+
+from actorkit.journal.records import Append, Appended, AppendResult
 
 
 class KnownShard:
@@ -18,6 +21,26 @@ class KnownShard:
     def has_gone_back(self, epoch: int, head: int) -> bool:
         """Return whether these stored values show a loss of commits for which nobody has raised the epoch yet."""
         return head < self.head and epoch <= self.epoch
+
+
+class Acknowledged:
+    """The last position that this process saw committed in each shard, until a heartbeat has found it in the journal.
+
+    From then on, a copy that lacks the position lacks that heartbeat too. A failed batch changes nothing here.
+    """
+
+    def __init__(self) -> None:
+        self.shards: dict[int, KnownShard] = {}
+
+    def add(self, batch: Sequence[Append], results: Sequence[AppendResult]) -> None:
+        for n, append in enumerate(batch):
+            result = results[n]
+            if isinstance(result, Appended):
+                self.shards[append.shard] = KnownShard(append.epoch, result.position, 0)
+
+    def drop(self, checked: dict[int, KnownShard]) -> None:
+        """Forget the entries of an earlier copy of ``shards``, unless an append has replaced them since."""
+        self.shards = {number: each for number, each in self.shards.items() if each is not checked.get(number)}
 
 
 class KnownStream:

@@ -22,7 +22,7 @@ import structlog
 
 from actorkit.errors import AppendUncertain, JournalCorrupt, JournalUnavailable
 from actorkit.journal.engine.checks import leaves_record, refusals
-from actorkit.journal.engine.remembered import KnownShard, KnownStream, forget_oldest
+from actorkit.journal.engine.remembered import Acknowledged, KnownShard, KnownStream, forget_oldest
 from actorkit.journal.engine.run_attributes import warn_not_indexed
 from actorkit.journal.postgres.connections import Connections, Contradiction, Unstorable
 from actorkit.journal.postgres.plan import Plan
@@ -139,6 +139,7 @@ class PostgresAppender:
 
     def __init__(self, connections: Connections, *, shards: int, settings: PostgresSettings) -> None:
         self._connections = connections
+        self.acknowledged = Acknowledged()
         self._shard_count = shards
         self._settings = settings
         self._shards: dict[int, KnownShard] = {}
@@ -234,6 +235,7 @@ class PostgresAppender:
                 before.clear()
                 self._shards.clear()
                 await self._connections.leave_generation(self._generation)
+                self.acknowledged.shards.clear()
                 continue
             self._generation = self._connections.generation
             plan = Plan(self._shards, self._streams, gone, outdated)
@@ -253,6 +255,7 @@ class PostgresAppender:
                     result = results[which]
                     assert isinstance(result, Appended)
                     results[which] = Appended(result.position)
+                self.acknowledged.add(batch, results)
                 return results
             before = plan.abandon()
             unpromised = {which for what, which in remarks if what == "lost"}
@@ -337,8 +340,8 @@ class PostgresAppender:
                 continue
             shard = shards.get(number)
             if shard is None or shard.epoch != epoch or shard.head != head:
-                if shard is not None:
-                    before[number] = shard
+                if was := shard or before.get(number) or self.acknowledged.shards.get(number):
+                    before[number] = was
                 self._states += 1
                 shards[number] = KnownShard(epoch, head, self._states)
         for text, number in names.items():

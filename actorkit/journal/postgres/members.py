@@ -4,7 +4,8 @@ A heartbeat locks no shard, so it never waits for an append. It also removes the
 they have died. A commit that such a member still has in flight is fenced, as it is after an expired lease.
 
 A member's number and beats only rise. If they have not, the server has gone back, even if it has never restarted. A
-virtual machine that resumes from a snapshot of its memory does that.
+virtual machine that resumes from a snapshot of its memory does that. If the snapshot is newer than the last heartbeat,
+the heads of the shards that this process has since appended to show the loss.
 """
 
 from __future__ import annotations
@@ -13,11 +14,13 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from actorkit.journal.engine.member_files import MemberFiles
+from actorkit.journal.engine.remembered import Acknowledged
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import stored_name
 from actorkit.journal.records import Presence
 
 _HEARTBEAT: Final = "SELECT * FROM {schema}.announce($1, $2, $3, $4, $5) WHERE {guard}"
+_HEADS: Final = "SELECT shard, epoch, head FROM shard WHERE shard = ANY($1::integer[])"
 
 FUNCTIONS: Final = """
 -- Members join one at a time, under the lock of the counter, so that their numbers follow the order of joining.
@@ -46,7 +49,8 @@ END $$;
 class PostgresMembers:
     """The ``Members`` of a PostgreSQL journal."""
 
-    def __init__(self, connections: Connections, files: MemberFiles | None) -> None:
+    def __init__(self, connections: Connections, files: MemberFiles | None, acknowledged: Acknowledged) -> None:
+        self._acknowledged = acknowledged
         self._files = files
         self._connections = connections
         self._last: tuple[Presence, int] | None = None
@@ -56,12 +60,16 @@ class PostgresMembers:
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
         stalled = [stored_name(other) for other, _ in gone], [beats for _, beats in gone]
-        last = self._last
+        last, appended, generation = self._last, self._acknowledged.shards.copy(), self._connections.generation
         present = _members_of(await self._connections.write(_HEARTBEAT, stored_name(member), record, joins, *stalled))
         if own := next((each for each in present if each.member == member), None):
             if last is not None and _has_gone_back(own, last[0]):
                 await self._connections.leave_generation(last[1])
             self._last = own, self._connections.generation
+        heads = await self._connections.read(_HEADS, list(appended)) if appended else []
+        if any(appended[shard].has_gone_back(epoch, head) for shard, epoch, head in heads):
+            await self._connections.leave_generation(generation)
+        self._acknowledged.drop(appended)
         names, files = [each.member for each in present], self._files
         if files is None or member not in names:
             return present

@@ -109,7 +109,8 @@ class SingleStore(ComposedStore):
         self._appender: Appender = appender
         self._browser: Browser = PostgresBrowser(database.browsing)
         self._inbox: Inbox = PostgresInbox(general, inbox_channel)
-        self._members = PostgresMembers(database.members, sealed_files(settings.lock_directory, self.secret))
+        files = sealed_files(settings.lock_directory, self.secret)
+        self._members = PostgresMembers(database.members, files, appender.acknowledged)
         rows = PostgresRows(general, schemas, gap_tables)
         self._rows: _Rows = rows
         self._standby: _Requirement = PostgresStandby(general, self._schema)

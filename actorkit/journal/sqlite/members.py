@@ -5,22 +5,28 @@ A heartbeat also notices a file that has gone back in place, as it does when SQL
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections.abc import Callable, Collection
 
 from actorkit.journal.engine.member_files import MemberFiles
+from actorkit.journal.engine.remembered import Acknowledged
 from actorkit.journal.records import Presence
 from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.generations import begin_generation, generation_of
 
 _MEMBERS = "SELECT member, number, beats, record FROM member ORDER BY number"
+_HEADS = "SELECT shard, epoch, head FROM shard WHERE shard IN (SELECT value FROM json_each(?))"
 _TOUCH = "UPDATE meta SET value = value + 1 WHERE name = 'touched' RETURNING value"
 
 
 class SqliteMembers:
     """The ``Members`` of a SQLite store."""
 
-    def __init__(self, database: SqliteDatabase, on_generation: Callable[[int], None]) -> None:
+    def __init__(
+        self, database: SqliteDatabase, on_generation: Callable[[int], None], acknowledged: Acknowledged
+    ) -> None:
+        self._acknowledged = acknowledged
         self._database = database
         self._on_generation = on_generation
         self._generation = 0
@@ -31,10 +37,13 @@ class SqliteMembers:
         self, member: str, record: bytes, *, joins: bool = False, gone: Collection[tuple[str, int]] = ()
     ) -> list[Presence]:
         files = self._database.require_writer().member_files
+        appended = self._acknowledged.shards.copy()
 
         def heartbeat(db: sqlite3.Connection) -> tuple[list[Presence], int, int]:
             ((touched,),) = db.execute(_TOUCH).fetchall()
-            if touched <= self._touched and generation_of(db) <= self._generation:
+            heads = db.execute(_HEADS, (json.dumps(list(appended)),)).fetchall() if appended else []
+            lacks_records = any(appended[shard].has_gone_back(epoch, head) for shard, epoch, head in heads)
+            if lacks_records or (touched <= self._touched and generation_of(db) <= self._generation):
                 begin_generation(db, generation=self._generation + 1)
             for other, beats in gone:
                 if db.execute("DELETE FROM member WHERE member = ? AND beats = ?", (other, beats)).rowcount:
@@ -55,6 +64,7 @@ class SqliteMembers:
             return [Presence(*row) for row in db.execute(_MEMBERS)], generation_of(db), touched
 
         present, self._generation, self._touched = await self._database.write(heartbeat)
+        self._acknowledged.drop(appended)
         self._on_generation(self._generation)
         return present
 

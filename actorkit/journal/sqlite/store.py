@@ -5,8 +5,10 @@ All processes of one machine can share the file, which must be on a local file s
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -15,6 +17,7 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.engine.checks import check_finished
+from actorkit.journal.engine.remembered import Acknowledged
 from actorkit.journal.parts import Maintenance, OwnParts
 from actorkit.journal.records import Append, AppendResult, Capabilities, Row
 from actorkit.journal.settings import SqliteSettings
@@ -95,6 +98,7 @@ class SqliteJournal(ComposedStore):
         gap_tables, recent = SqliteGapTables(database), SqliteLog(database)
         self.archive = ArchiveReader(self, SqliteArchiveIndex(database), self._settings.archive)
         self._appender = SqliteAppender(shards=self.shards, settings=self._settings)
+        self._acknowledged = Acknowledged()
         log = ArchivedLog(recent, self.archive)
         self.own_parts = OwnParts(
             log=log,
@@ -106,7 +110,7 @@ class SqliteJournal(ComposedStore):
             run_attributes=SqliteRunAttributes(database),
             snapshots=SqliteSnapshots(database),
             leases=SqliteLeases(database),
-            members=SqliteMembers(database, self._set_generation),
+            members=SqliteMembers(database, self._set_generation, self._acknowledged),
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),
             removed_ids=SqliteRemovedIds(database),
@@ -199,12 +203,20 @@ class SqliteJournal(ComposedStore):
         if self._database.is_writable:
             process = self._helper.ready_for(len(batch))
             if process is not None:
-                return process.append(batch)
+                outcome = process.append(batch)
+                outcome.add_done_callback(partial(self._note_outcome, batch))
+                return outcome
         return self._append_in_thread(batch)
+
+    def _note_outcome(self, batch: Sequence[Append], outcome: asyncio.Future[list[AppendResult]]) -> None:
+        if not outcome.cancelled() and outcome.exception() is None:
+            self._acknowledged.add(batch, outcome.result())
 
     async def _append_in_thread(self, batch: Sequence[Append]) -> list[AppendResult]:
         appender = self._appender
-        return await self._database.write(lambda db: appender.append(db, batch), pages=lambda: appender.pages)
+        results = await self._database.write(lambda db: appender.append(db, batch), pages=lambda: appender.pages)
+        self._acknowledged.add(batch, results)
+        return results
 
     def browser(self) -> SqliteBrowser:
         """Return the searches and counts for the console and the command line. The store must be open."""
