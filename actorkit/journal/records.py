@@ -170,9 +170,33 @@ class Promise(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The epoch under which the append was decided. The store checks it and does not keep it, so reads return 0."""
     stream: str
     body: bytes
-    """The encoded append; opaque to the store. ``payload_max_bytes`` does not apply to it."""
+    """The encoded append. The store reads only ``version_of``. ``payload_max_bytes`` does not apply to it."""
     intent: int = 0
     """The number of the stream's intent, if the transaction is decided in another partition. See ``Crossings``."""
+
+
+class _DraftStart(msgspec.Struct, gc=False, array_like=True):
+    """The first fields of an ``Append``."""
+
+    shard: int
+    epoch: int
+    stream: str
+    expected: int
+
+
+class _BodyStart(msgspec.Struct, gc=False, array_like=True):
+    draft: _DraftStart
+
+
+_decode_start: Final = msgspec.msgpack.Decoder(_BodyStart).decode
+
+
+def version_of(promise: Promise) -> int:
+    """Return the sequence of the event that the promised append follows, or 0 if the body names none."""
+    try:
+        return _decode_start(promise.body).draft.expected
+    except msgspec.DecodeError:
+        return 0
 
 
 ANY: Final = -1

@@ -19,6 +19,7 @@ from actorkit.errors import JournalCorrupt
 from actorkit.ids import shard_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import ANY, Promise
+from actorkit.journal.removal import gaps_in
 from actorkit.journal.tools.survey import FAULTS_MAX, Survey, retried, survey
 from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
@@ -30,6 +31,7 @@ _SUMS: Final = 1 << 20
 """The size of each table of sums, which take 8 bytes each."""
 _PAGE: Final = 2_000
 _STARTS_MAX: Final = 100_000
+_GAPS_PAGE: Final = 100_000
 
 
 class Verified(NamedTuple):
@@ -80,6 +82,7 @@ class _Check:
         self._append, self._length = ("", ""), 0
         """The transaction and the stream of the last record, and how many consecutive records had them."""
         self._has_retention = False
+        self._with_gaps: set[int] = set()
         self._starts: dict[str, _Start | None] = {}
 
     def _fault(self, text: str) -> None:
@@ -160,7 +163,8 @@ class _Check:
             records = await self._records_of(known, share)
         if not share.events:
             if not records:
-                return "" if await self._may_remove() else f"{stream} lacks its record of it, and has no promise", None
+                problem = f"{stream} lacks its record of it, and has no promise"
+                return "" if await self._has_gaps(stream) else problem, None
             if transaction_id(records[0]) != id:
                 return "", None  # The key has expired, and another command has used it.
         elif len(records) < share.events and len(records) + await self._count_removed(known, share) < share.events:
@@ -183,8 +187,19 @@ class _Check:
             self._has_retention = not (await self._store.features()).isdisjoint({"deletion", "retention"})
         return self._has_retention
 
+    async def _has_gaps(self, stream: str) -> bool:
+        """Return whether retention has removed anything from a stream's shard. Every removal leaves a gap."""
+        shard = shard_of(stream, self._store.shards)
+        if shard not in self._with_gaps and await self._may_remove():
+            (status,) = await self._store.status([shard])
+            for after in range(0, status.head, _GAPS_PAGE):
+                if (await gaps_in(self._store, {shard: (after, after + _GAPS_PAGE)})).all:
+                    self._with_gaps.add(shard)
+                    break
+        return shard in self._with_gaps
+
     async def _count_removed(self, known: _Known, share: Share) -> int:
-        if not await self._may_remove():
+        if not await self._has_gaps(share.stream):
             return 0
         if len(self._starts) >= _STARTS_MAX:
             self._starts.clear()

@@ -12,6 +12,7 @@ from actorkit._postgres.succession import Succession
 from actorkit.errors import JournalError, JournalUnavailable
 from actorkit.journal.postgres.append import PostgresAppender
 from actorkit.journal.protocols import Appended, Fenced
+from actorkit.journal.records import Outdated, Promise
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.backup import back_up
 from actorkit.journal.sqlite.store import SqliteJournal
@@ -20,6 +21,8 @@ from actorkit.projection import Projections, ProjectionStopped, Table, key, on
 from actorkit.testing.contract.kit import some_append, take_shards
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import FaultyJournal
+from actorkit.transactions.promises import committed, encode_draft
+from actorkit.transactions.records import TransactionRecord
 from tests.partitions.life_cycle import eventually
 from tests.replication.disks import (
     copy_files,
@@ -310,6 +313,8 @@ async def test_a_heartbeat_notices_a_copy_that_is_newer_than_the_last_one(engine
         assert store.generation == 1
         assert await store.append([some_append(1)]) == [Appended(2)]
         await lose_second_record(request, url)
+        # A hand-off does not hide the loss.
+        await take_shards(store, [0], owner="me")
         await store.announce("me", b"")
         generation = store.generation
         assert generation > 1
@@ -318,19 +323,43 @@ async def test_a_heartbeat_notices_a_copy_that_is_newer_than_the_last_one(engine
         assert store.generation == generation
 
 
-@slow
-async def test_a_failed_batch_erases_no_evidence_of_a_loss(url, request, monkeypatch):
-    async def fail(self, plan):
+@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=slow)])
+async def test_no_transaction_commits_on_top_of_a_lost_event(engine, request, tmp_path):
+    """The deciding process has never seen the event."""
+    url = request.getfixturevalue("url") if engine == "postgres" else f"sqlite:///{tmp_path}/journal.db"
+    draft = some_append(2)
+    promises = committed([Promise(0, 1, draft.stream, encode_draft(draft))], TransactionRecord("tx:1", (), ()), 1)
+    async with storage.opened(url) as holding, storage.opened(url) as deciding:
+        await take_shards(holding, [0], owner="holding")
+        await take_shards(deciding, [1], owner="deciding")
+        assert await holding.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
+        await lose_second_record(request, url)
+        commit = replace(some_append(0, stream="pool/last"), shard=1, promises=promises)
+        # A promise of another epoch proves no loss.
+        assert await deciding.append([replace(commit, promises=(replace(promises[0], epoch=2),))]) == [Outdated((0,))]
+        (result,) = await deciding.append([commit])
+        assert isinstance(result, Fenced)
+        assert await pending(deciding) == []
+        assert await deciding.read_stream("pool/last", after=0, limit=1) == []
+        await holding.announce("holding", b"")
+        assert holding.generation > 1
+
+
+@pytest.mark.parametrize("engine", ["sqlite", pytest.param("postgres", marks=slow)])
+async def test_a_failed_batch_erases_no_evidence_of_a_loss(engine, request, tmp_path, monkeypatch):
+    def fail(*_):
         raise JournalUnavailable("no connection")
 
+    url = request.getfixturevalue("url") if engine == "postgres" else f"sqlite:///{tmp_path}/journal.db"
     async with storage.opened(url) as store:
         await take_shards(store, [0], owner="me")
         assert await store.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
-        await lose_second_record(request, url)
         with monkeypatch.context() as patch:
             patch.setattr(PostgresAppender, "_store", fail)
+            patch.setattr("actorkit.journal.sqlite.append._add_rows", fail)
             with pytest.raises(JournalUnavailable):
                 await store.append([some_append(2)])
+        await lose_second_record(request, url)
         (result,) = await store.append([some_append(0, stream="pool/other")])
         assert isinstance(result, Fenced)
 

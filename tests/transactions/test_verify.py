@@ -101,6 +101,15 @@ async def test_retention_elsewhere_does_not_excuse_a_lost_promise(scribe, journa
     assert "pocket/a lacks event 3" in "\n".join(await faults_of(scribe.store))
 
 
+async def test_a_wholly_lost_stream_is_not_taken_for_a_removed_one(scribe, journal):
+    await scribe.fulfil()
+    await scribe.commit(new=[-1], z=[1])
+    await scribe.store.use_feature("deletion")
+    assert await faults_of(scribe.store) == []
+    await run_sql(journal, "DELETE FROM promise")
+    assert "pocket/new lacks event 1" in "\n".join(await faults_of(scribe.store))
+
+
 @pytest.mark.parametrize("seeds", [range(3), slow(range(3, 20)), pytest.param(range(20, 300), marks=pytest.mark.long)])
 async def test_writes_and_retention_between_its_reads_raise_no_alarm(seeds, monkeypatch):
     monkeypatch.setattr(verifying, "_SUMS", 64)

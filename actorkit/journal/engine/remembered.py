@@ -19,8 +19,11 @@ class KnownShard:
         self.state = state
 
     def has_gone_back(self, epoch: int, head: int) -> bool:
-        """Return whether these stored values show a loss of commits for which nobody has raised the epoch yet."""
-        return head < self.head and epoch <= self.epoch
+        """Return whether these stored values show a loss of commits for which nobody has begun a generation yet.
+
+        A hand-off raises the epoch by one, and a new generation by tens of thousands at least.
+        """
+        return head < self.head and epoch < self.epoch + (1 << 15)
 
 
 class Acknowledged:

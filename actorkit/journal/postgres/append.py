@@ -269,7 +269,7 @@ class PostgresAppender:
         )
 
     def _has_lost_commits(self, before: dict[int, KnownShard], unpromised: set[int]) -> bool:
-        """Return whether a shard has gone back, or lacks a promise although nobody else has written to it."""
+        """Return whether a shard has gone back, or lacks a promise or its basis although nobody else has written."""
         for number, was in before.items():
             now = self._shards[number]
             is_unchanged = now.epoch == was.epoch and now.head == was.head

@@ -23,6 +23,7 @@ from actorkit.journal.records import (
     Outdated,
     Refused,
     Row,
+    version_of,
 )
 
 
@@ -70,6 +71,8 @@ class Plan:
         """The streams that the batch has deleted so far. Their stored reminders count as deleted too."""
         self._checked: dict[tuple[int, int], None] = {}
         self._promised: dict[tuple[int, bytes], bytes] = {}
+        self._bases: dict[tuple[int, bytes], tuple[int, int]] = {}
+        """For each promise, the shard of the append that commits it, and the version that it follows."""
         self._fulfilled: list[tuple[int, bytes]] = []
         self._must_exist: list[bool] = []
         """For each fulfilled promise, whether it must be stored already, because the batch has not made it."""
@@ -163,7 +166,9 @@ class Plan:
             if promise.intent:
                 self.notes.append((n, note_of_promise(append, promise)))
             else:
-                self._promised[promise.shard, promise.stream.encode()] = promise.body
+                row = promise.shard, promise.stream.encode()
+                self._promised[row] = promise.body
+                self._bases[row] = append.shard, version_of(promise)
 
     def _acknowledge(self, n: int, append: Append) -> bool:
         """Plan to delete the message or reminder that the append acknowledges. Return false if it no longer exists."""
@@ -245,9 +250,10 @@ class Plan:
     def promise_arguments(self) -> list[Sequence[Any]]:
         """Return the arguments that ``append_if_promised`` takes after those of ``append``."""
         columns: list[Sequence[Any]] = []
-        for pairs in (self._checked, self._fulfilled, self._promised):
+        bases = [self._bases[row] for row in self._promised]
+        for pairs in (self._checked, self._fulfilled, self._promised, bases):
             columns += zip(*pairs, strict=True) if pairs else ((), ())
-        return [*columns, list(self._promised.values()), self._must_exist]
+        return [*columns[:6], list(self._promised.values()), self._must_exist, *columns[6:]]
 
     def _shard_rows(self) -> PackedHeads:
         known = self._shards

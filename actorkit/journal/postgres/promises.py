@@ -75,12 +75,19 @@ def append_if_promised(function: str, *, more_arguments: str = "", or_else: str 
     The rows then name its shard as 'lost'. The condition ``or_else`` may stand in for the promise ``done``. The
     check is not in the function, because only a revision replaces the functions that an older release has created. It
     needs no lock: another process deletes a promise only under another epoch, which the caller reads afterwards.
+
+    The deciding shard is 'lost' too if a new promise has a current epoch, but follows an event that its stream lacks.
     """
     return f"""
     WITH missing AS (
         SELECT shard FROM unnest($10::integer[], $11::bytea[], $15::boolean[]) AS done(shard, stream, must_exist)
         WHERE must_exist AND NOT coalesce(
-            (SELECT true FROM {{schema}}.promise WHERE shard = done.shard AND stream = done.stream), {or_else}, false))
+            (SELECT true FROM {{schema}}.promise WHERE shard = done.shard AND stream = done.stream), {or_else}, false)
+        UNION ALL SELECT deciding FROM unnest($13::bytea[], $16::integer[], $17::bigint[]) AS held(key, deciding, after)
+        WHERE after > coalesce((SELECT (SELECT max(sequence) FROM {{schema}}.record WHERE record.stream = stream.id)
+                FROM {{schema}}.stream WHERE name = held.key), 0)
+            AND NOT EXISTS (SELECT FROM unnest($8::integer[], $9::bigint[]) AS was(number, epoch)
+                WHERE was.epoch <> (SELECT epoch FROM {{schema}}.shard WHERE shard = was.number)))
     SELECT what, which FROM {{schema}}.{function}(
         $1{{packed_heads}}, $2, $3, $4{{packed_records}}, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14{more_arguments})
         WHERE {{guard}} AND NOT EXISTS (SELECT FROM missing)

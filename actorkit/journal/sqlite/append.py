@@ -19,7 +19,7 @@ from typing import Any
 from actorkit.errors import JournalCorrupt
 from actorkit.journal.engine.checks import leaves_record, note_run, outdated, refusals
 from actorkit.journal.engine.positions import POSITION_BITS
-from actorkit.journal.engine.remembered import KnownShard, KnownStream, forget_oldest
+from actorkit.journal.engine.remembered import Acknowledged, KnownShard, KnownStream, forget_oldest
 from actorkit.journal.engine.run_attributes import note_attributes
 from actorkit.journal.records import (
     ANY,
@@ -61,6 +61,7 @@ class SqliteAppender:
     """Stores batches of appends. Its methods run inside a transaction of the writer thread or the append process."""
 
     def __init__(self, *, shards: int, settings: SqliteSettings) -> None:
+        self.acknowledged = Acknowledged()
         self._shard_count = shards
         self._settings = settings
         self._shards: dict[int, KnownShard] = {}
@@ -159,7 +160,7 @@ class SqliteAppender:
                 continue
             first_in_lanes = False
             if outbox is not None:
-                if promises is not None and append.fulfils and not promises.is_promised(append):
+                if promises is not None and promises.shows_loss(append):
                     self._leave_generation(db)
                     return self._append(db, batch, strict=strict, or_roll_back=or_roll_back)
                 if not outbox.acknowledge(append):
@@ -237,7 +238,8 @@ class SqliteAppender:
         (found,) = db.execute(_LOAD_SHARDS, (min(shards), max(shards))).fetchone()
         for number, epoch, head in json.loads(found):
             shard = self._shards.get(number)
-            if shard is not None and shard.has_gone_back(epoch, head):
+            was = shard or self.acknowledged.shards.get(number)
+            if was is not None and was.has_gone_back(epoch, head):
                 self._leave_generation(db)
                 self._load_shards(db, shards)
                 return

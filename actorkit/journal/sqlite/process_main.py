@@ -123,6 +123,7 @@ class _AppendServer:
                     f"An append to {self._file} failed with {error!r}. It is unknown whether the batch is stored."
                 )
             )
+        appender.acknowledged.add(appends, results)
         if len(appends) < len(read):
             stored = iter(results)
             results = [next(stored) if isinstance(each, Append) else Refused(each) for each in read]

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import TYPE_CHECKING, Final
 
-from actorkit.journal.records import Append, Promise
+from actorkit.journal.records import Append, Promise, version_of
 from actorkit.journal.sqlite.statements import insert_many, look_up
 
 if TYPE_CHECKING:
@@ -21,6 +21,8 @@ _READ: Final = """SELECT shard, 0, stream, body FROM promise
 
 _FIND: Final = """WITH wanted(n, shard, stream) AS (VALUES {wanted})
     SELECT json_group_array(n) FROM wanted CROSS JOIN promise USING (shard, stream)"""
+_UNFOUNDED: Final = """WITH wanted(n, name, version) AS (VALUES {wanted}) SELECT n FROM wanted WHERE version > coalesce(
+    (SELECT max(sequence) FROM record WHERE stream = (SELECT id FROM stream WHERE name = wanted.name)), 0)"""
 _DELETE: Final = """WITH wanted(n, shard, stream) AS (VALUES {wanted})
     DELETE FROM promise WHERE row IN (SELECT row FROM wanted CROSS JOIN promise USING (shard, stream))"""
 
@@ -48,6 +50,16 @@ class PromiseChanges:
             (found,) = db.execute(statement, parameters).fetchone()
             numbers: list[int] = json.loads(found)
             self._stored.update(keys[start + n] for n in numbers)
+        bases = [(each.stream, version_of(each)) for append in batch for each in append.promises]
+        self._unfounded: set[tuple[str, int]] = set()
+        for start, statement, parameters in look_up(_UNFOUNDED, bases):
+            self._unfounded.update(bases[start + n] for (n,) in db.execute(statement, parameters).fetchall())
+
+    def shows_loss(self, append: Append) -> bool:
+        """Return whether the journal lacks the append's own promise, or an event that one of its promises follows."""
+        if self._unfounded and any((each.stream, version_of(each)) in self._unfounded for each in append.promises):
+            return True
+        return append.fulfils and not self.is_promised(append)
 
     def is_promised(self, append: Append) -> bool:
         """Return whether the stream of a fulfilling append has a promise at this point of the batch."""

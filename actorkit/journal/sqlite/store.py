@@ -17,7 +17,6 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive.log import ArchivedLog
 from actorkit.journal.archive.reader import ArchiveReader
 from actorkit.journal.engine.checks import check_finished
-from actorkit.journal.engine.remembered import Acknowledged
 from actorkit.journal.parts import Maintenance, OwnParts
 from actorkit.journal.records import Append, AppendResult, Capabilities, Row
 from actorkit.journal.settings import SqliteSettings
@@ -98,7 +97,6 @@ class SqliteJournal(ComposedStore):
         gap_tables, recent = SqliteGapTables(database), SqliteLog(database)
         self.archive = ArchiveReader(self, SqliteArchiveIndex(database), self._settings.archive)
         self._appender = SqliteAppender(shards=self.shards, settings=self._settings)
-        self._acknowledged = Acknowledged()
         log = ArchivedLog(recent, self.archive)
         self.own_parts = OwnParts(
             log=log,
@@ -110,7 +108,7 @@ class SqliteJournal(ComposedStore):
             run_attributes=SqliteRunAttributes(database),
             snapshots=SqliteSnapshots(database),
             leases=SqliteLeases(database),
-            members=SqliteMembers(database, self._set_generation, self._acknowledged),
+            members=SqliteMembers(database, self._set_generation, self._appender.acknowledged),
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),
             removed_ids=SqliteRemovedIds(database),
@@ -210,12 +208,12 @@ class SqliteJournal(ComposedStore):
 
     def _note_outcome(self, batch: Sequence[Append], outcome: asyncio.Future[list[AppendResult]]) -> None:
         if not outcome.cancelled() and outcome.exception() is None:
-            self._acknowledged.add(batch, outcome.result())
+            self._appender.acknowledged.add(batch, outcome.result())
 
     async def _append_in_thread(self, batch: Sequence[Append]) -> list[AppendResult]:
         appender = self._appender
         results = await self._database.write(lambda db: appender.append(db, batch), pages=lambda: appender.pages)
-        self._acknowledged.add(batch, results)
+        appender.acknowledged.add(batch, results)
         return results
 
     def browser(self) -> SqliteBrowser:
