@@ -53,7 +53,8 @@ class PromiseChanges:
         bases = [(each.stream, version_of(each)) for append in batch for each in append.promises]
         self._unfounded: set[tuple[str, int]] = set()
         for start, statement, parameters in look_up(_UNFOUNDED, bases):
-            self._unfounded.update(bases[start + n] for (n,) in db.execute(statement, parameters).fetchall())
+            rows: list[tuple[int]] = db.execute(statement, parameters).fetchall()
+            self._unfounded.update(bases[start + n] for (n,) in rows)
 
     def shows_loss(self, append: Append) -> bool:
         """Return whether the journal lacks the append's own promise, or an event that one of its promises follows."""

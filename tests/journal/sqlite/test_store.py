@@ -551,6 +551,9 @@ async def test_a_contradiction_in_the_file_harms_only_the_appends_that_meet_it(j
     assert journal._database._writer is not None
     await journal.append([some_append(0), some_append(0, stream="pool/b", shard=1)])
     await journal._database.write(lambda db: db.execute("UPDATE shard SET head = 0 WHERE shard = 1"))
+    # A store that has seen the higher head would take this for a loss of commits.
+    await journal.close()
+    await journal.open(None)
     for n in range(1, 3):
         got = await journal.append(
             [
