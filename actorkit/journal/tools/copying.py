@@ -76,8 +76,12 @@ async def copy_journal(
             f"These nodes use the journal: {', '.join(users[:5])}. Stop them first. Or copy most of it now with "
             "--in-use, and the rest after they have stopped."
         )
+    router = None if users else router_of(source)
+    if router is not None:
+        # The first write to a restarted server raises its epochs, which must not look like the work of a node.
+        await router.sweep()
     shards = await source.status()
-    if not users and (router := router_of(source)) is not None:
+    if router is not None:
         # Receipts are not copied, so a handled message that still had its row would be delivered again.
         await router.sweep()
     await _begin(source, target)
