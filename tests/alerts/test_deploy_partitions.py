@@ -127,7 +127,7 @@ async def test_a_node_names_the_partition_that_lacks_its_standby(compose):
             await asyncio.to_thread(compose.running[name].wait)
             await until(lambda number=number: "requires a standby" in system.partition_problems.get(number, ""))
             ready = await get("/health/ready")
-            assert (ready.status, f"Partition {number}" in ready.text) == (200 if number else 503, True)
+            assert (ready.status, f"Partition {number}" in ready.text) == (200, True)
             if number:
                 assert list(json.loads(ready.html)["partition_problems"]) == ["1"]
                 assert await here.deposit(1) == 2

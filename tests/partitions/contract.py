@@ -46,6 +46,7 @@ from actorkit.testing.contract.removal import RemovalSpec
 from actorkit.testing.faulty_journal import FaultyJournal
 from actorkit.testing.forwarding import ForwardingStore
 from tests.simulation.notes import notes_in
+from tests.support.waiting import until
 
 __all__ = ["PARTITIONS", "RouterSpec"]
 
@@ -258,6 +259,9 @@ class RouterSpec(JournalSpec, RemovalSpec):
             await old.sweep()
             return results
 
+        async def has_no_intent() -> bool:
+            return not await notes_in(old.partitions.of_shard(1).store)
+
         for epoch in range(1, 16):
             intent = required(old.decisions.intent_for(owing(stream=B, shard=1, epoch=epoch), A))
             assert await old.append([intent]) == [Appended(0)]
@@ -265,7 +269,10 @@ class RouterSpec(JournalSpec, RemovalSpec):
             deciding = decide(promising(owing(outcome=b"done"), promise), sweeps=epoch - 1)
             (result,), found = await asyncio.gather(deciding, take_over(epoch + 1))
             assert [each.body for each in found] == ([] if result == Outdated((1,)) else [b"body"])
-            await store.append([fulfilling(owing(stream=B, shard=1, epoch=epoch + 1))])
+            if found:
+                await store.append([fulfilling(owing(stream=B, shard=1, epoch=epoch + 1))])
+            await until(has_no_intent, "the intent is fulfilled or withdrawn")
+        await old.sweep()
         assert [await notes_in(each.store) for each in old.partitions.all] == [[]] * PARTITIONS
 
 

@@ -25,8 +25,8 @@ async def test_a_standby_that_is_cut_off_lacks_the_records_of_its_own_partition(
         standby.start()
         try:
             async with opened(urls[0]) as store:
-                await take_shards(store, range(2))
-                await store.append([replace(some_append(0, shard=1), metadata=b"")])
+                _, acquired = await take_shards(store, range(2))
+                await store.append([replace(some_append(0, shard=1, epoch=acquired.epoch), metadata=b"")])
             replicas = [url.replace(primary.url, standby.url) for url in urls]
             for number, pair in enumerate(zip(urls, replicas, strict=True)):
                 lag = await cli("journal", "lag", *pair, "--json")
