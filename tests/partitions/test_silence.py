@@ -78,7 +78,8 @@ async def test_a_node_without_shards_there_notices_through_its_calls_to_the_owne
     await calls
 
 
-async def test_slow_calls_to_many_partitions_cause_few_probes_but_stuck_ones_are_noticed(monkeypatch):
+async def test_slow_calls_to_many_partitions_cause_few_probes_but_stuck_ones_are_noticed(actor_system, monkeypatch):
+    """The fixture ``actor_system`` provides virtual time."""
     store, databases = journal_of(16)
     await store.open(16)
     others, waited_s, probed = store.partitions.all[1:], 1.5, []

@@ -22,6 +22,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
 from actorkit.testing.contract.kit import MakeStore, some_append, take_shards
 from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -66,12 +67,14 @@ async def asking(server: PostgresServer, schema: str) -> AsyncIterator[Any]:
 
 async def until_waiting(connection: Any, event: str) -> int:
     """Returns the server's process that waits for this, once there is one."""
-    found = None
-    while found is None:
-        found = await connection.fetchval("SELECT pid FROM pg_stat_activity WHERE wait_event_type = $1", event)
-        found = found or await connection.fetchval("SELECT pid FROM pg_stat_activity WHERE wait_event = $1", event)
-    assert isinstance(found, int)
-    return found
+    waiting = "SELECT pid FROM pg_stat_activity WHERE $1 IN (wait_event_type, wait_event)"
+
+    async def find():
+        # Inside a transaction, the view would never show a process that has connected since the first look.
+        await connection.execute("SELECT pg_stat_clear_snapshot()")
+        return await connection.fetchval(waiting, event)
+
+    return await until(find, f"a process waits for {event}")
 
 
 async def test_it_goes_on_by_itself_after_a_restart_of_the_server(postgres: PostgresServer) -> None:
