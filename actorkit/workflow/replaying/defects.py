@@ -171,6 +171,7 @@ def _finish(execution: FunctionExecution, result: object, races: _Races) -> _Tri
         cleanups = _next_cleanups(execution, races)
         if not cleanups:
             break
+        handler, earlier = _place_of_handler(defect), set(_pending(execution))
         for step in cleanups:
             if execution.ending is not None:
                 break
@@ -181,6 +182,12 @@ def _finish(execution: FunctionExecution, result: object, races: _Races) -> _Tri
                 execution.suppose(step, None, step.handles)
             else:
                 execution.suppose(step, _Unknown())
+        if handler is not None and _place_of_handler(defect) == handler:
+            # A helper that has caught an error, such as a timeout, no longer sees the error that its caller handles.
+            for step in _pending(execution):
+                if step not in earlier and not step.in_handler:
+                    step.in_handler = True
+                    step.in_finally = cleanups[0].in_finally
     ending = execution.ending
     if not isinstance(ending, Failed):
         return _Trial(may_recover=ending is not None or not _next_cleanups(execution, _Races()))
@@ -188,13 +195,22 @@ def _finish(execution: FunctionExecution, result: object, races: _Races) -> _Tri
     return _Trial(defect if escapes else None, may_recover=False)
 
 
+def _place_of_handler(error: BaseException | None) -> object:
+    """Return the outermost frame that ``error`` has reached, and the instruction at which that frame waits."""
+    trace = None if error is None else error.__traceback__
+    return None if trace is None else (trace.tb_frame, trace.tb_frame.f_lasti)
+
+
+def _pending(execution: FunctionExecution) -> list[Step[Any] | Scheduled]:
+    return [*(step for step in execution.open.values() if not step.is_abandoned), *execution.loop.pending_timers()]
+
+
 def _next_cleanups(execution: FunctionExecution, races: _Races) -> Sequence[Step[Any] | Scheduled]:
     """Return the steps or the timer that end next in a handler. Return none if later events may change its course."""
-    steps = [step for step in execution.open.values() if not step.is_abandoned]
-    if calls := [step for step in steps if step.in_handler and not isinstance(step.work, Wait)]:
-        return calls
-    pending: list[Step[Any] | Scheduled] = [*steps, *execution.loop.pending_timers()]
+    pending = _pending(execution)
     own = [each for each in pending if each.in_handler]
+    if calls := [each for each in own if isinstance(each, Step) and not isinstance(each.work, Wait)]:
+        return calls
     # An ``except`` block may wait to see what other tasks achieve, and only then decide whether to raise.
     if not own or (len(own) < len(pending) and not own[0].in_finally):
         return []

@@ -530,6 +530,12 @@ async def reminds(run):
     return None
 
 
+async def uses_a_timeout_block(run):
+    with suppress(TimeoutError):
+        async with asyncio.timeout(5):
+            await run.wait(Approval)
+
+
 async def awaits_an_event(run):
     with suppress(TimeoutError):
         await asyncio.wait_for(asyncio.Event().wait(), 5)
@@ -537,7 +543,10 @@ async def awaits_an_event(run):
 
 @pytest.mark.parametrize(
     ("block", "race"),
-    [*(("finally", each) for each in (times_out, races, reminds, awaits_an_event)), ("except", times_out)],
+    [
+        *(("finally", each) for each in (times_out, races, reminds, uses_a_timeout_block, awaits_an_event)),
+        *(("except", each) for each in (times_out, uses_a_timeout_block)),
+    ],
 )
 async def test_a_cleanup_with_a_race_does_not_run_while_a_bug_passes_through(started, block, race):
     async def body(run, _):
