@@ -6,7 +6,6 @@ keeps their layout until the setting of that name asks for the change, and a pla
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 import structlog
@@ -44,7 +43,12 @@ class Layouts:
         return Layout.FULL
 
     async def _turn_on(self, services: EntityServices) -> None:
-        # After an error, the next transaction asks again.
-        with suppress(JournalError):
+        try:
             await services.features.turn_on(_COMPACT)
-        self._is_asking = False
+        except JournalError as error:
+            # The next transaction asks again.
+            if not self._has_warned:
+                self._has_warned = True
+                _log.warning("journal.feature_unavailable", feature=_COMPACT, why=str(error))
+        finally:
+            self._is_asking = False
