@@ -83,8 +83,8 @@ class Postgres:
 
     def __init__(self, directory: Path, **options: str) -> None:
         directory.mkdir()
-        self._port = free_port()
-        os.environ["PGPORT"] = str(self._port)  # For the server, pg_isready and psql.
+        self.port = free_port()
+        os.environ["PGPORT"] = str(self.port)  # For the server, pg_isready and psql.
         self._server = PostgresServer(directory)
         self._server.options |= {"listen_addresses": "127.0.0.1", "log_checkpoints": "on", **options}
 
@@ -98,7 +98,7 @@ class Postgres:
     def new_database(self) -> str:
         name = self._server.new_schema()
         self._server.make_database(name)
-        return f"postgresql://postgres@127.0.0.1:{self._port}/{name}"
+        return f"postgresql://postgres@127.0.0.1:{self.port}/{name}"
 
     def cpu_s(self) -> float:
         """The CPU time of all the server's processes so far, including those that have exited."""

@@ -1,0 +1,163 @@
+"""A cheap HTTP client for the service's loads. It can send each write to the node that owns the pool."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import uvloop
+
+from bench.compare.processes import ANSWER_MAX_S, PeerFailed
+from bench.compare.service.loads import POOLS_PER_REGION, Request
+
+RETRIED = (429, 503, 504)
+RETRY_AFTER_S = 0.05
+_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)")
+_OWNER = re.compile(rb"\r\nPool-Owner: ([^\r]+)")
+_SERVER = re.compile(rb"\r\nServed-By: ([^\r]+)")
+
+
+class Answer(NamedTuple):
+    status: int
+    head: bytes
+    body: bytes
+
+
+class Owners:
+    """What the answers' hints have told: the token of each pool's owner, and the port that answers under a token."""
+
+    def __init__(self) -> None:
+        self._tokens: dict[int, bytes] = {}
+        self._ports: dict[bytes, int] = {}
+
+    def learn(self, pool: int, port: int, head: bytes) -> bool:
+        """Takes the head of an answer about the pool. Returns whether its owner gave the answer."""
+        owner, server = _OWNER.search(head), _SERVER.search(head)
+        if owner is None or server is None:
+            return False
+        self._tokens[pool] = owner[1]
+        self._ports[server[1]] = port
+        return owner[1] == server[1]
+
+    def port_of(self, pool: int | None, default: int) -> int:
+        return self._ports.get(self._tokens.get(pool), default)
+
+
+class _Connection(asyncio.Protocol):
+    """A keep-alive connection with at most one request in flight."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._received = b""
+        self._answer: asyncio.Future[Answer] | None = None
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+
+    def ask(self, data: bytes) -> asyncio.Future[Answer]:
+        self._answer = self._loop.create_future()
+        self._transport.write(data)
+        return self._answer
+
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        head, separator, body = self._received.partition(b"\r\n\r\n")
+        if separator and len(body) >= int(_LENGTH.search(head)[1]) and not self._answer.done():
+            self._received = b""
+            self._answer.set_result(Answer(int(head[9:12]), head, body))
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self._answer is not None and not self._answer.done():
+            self._answer.set_exception(PeerFailed("the service closed a connection before it answered"))
+
+
+@dataclass
+class Played:
+    """The outcome of a series of requests, all of which have succeeded."""
+
+    requests: int = 0
+    seconds: float = 0.0
+    cpu_s: float = 0.0
+    retries: int = 0
+    at_owner: int = 0
+    """The reservations that the pool's owner answered itself, according to the hint."""
+    reservations: list[bytes] = field(default_factory=list)
+    """The bodies of their answers."""
+    pools: list[bytes] = field(default_factory=list)
+    """The bodies of the other answers about one pool."""
+
+
+class Client:
+    """Each caller has a port of its own, in turn, and sends its next request as soon as it has an answer.
+
+    A caller that follows the hints has a connection to every port. After a retryable error it sends the same request
+    again, so no outcome stays unknown.
+    """
+
+    def __init__(self, ports: Sequence[int], callers: int, owners: Owners, *, follows_hints: bool = False) -> None:
+        self._ports = ports
+        self._callers = callers
+        self._owners = owners
+        self._follows_hints = follows_hints
+
+    def play(self, requests: Iterable[Request], seconds: float | None = None) -> Played:
+        """Sends all the requests, or as many as it can begin within ``seconds``."""
+        return uvloop.run(self._play(iter(requests), seconds))
+
+    async def _play(self, requests: Iterator[Request], seconds: float | None) -> Played:
+        played = Played()
+        with ExitStack() as stack:
+            homes = [self._ports[number % len(self._ports)] for number in range(self._callers)]
+            connections = [await self._connect(stack, self._ports if self._follows_hints else [home]) for home in homes]
+            begin_s, begin_cpu_s = time.perf_counter(), time.process_time()
+            until_s = begin_s + (ANSWER_MAX_S if seconds is None else seconds)
+            callers = (self._call(*each, requests, until_s, played) for each in zip(homes, connections, strict=True))
+            try:
+                await asyncio.wait_for(asyncio.gather(*callers), until_s - begin_s + ANSWER_MAX_S)
+            except TimeoutError:
+                raise PeerFailed(f"a request did not succeed within {ANSWER_MAX_S:.0f} s") from None
+            played.seconds = time.perf_counter() - begin_s
+            played.cpu_s = time.process_time() - begin_cpu_s
+        if seconds is None and next(requests, None) is not None:
+            raise PeerFailed(f"the service answered only {played.requests:,} requests within {ANSWER_MAX_S:.0f} s")
+        return played
+
+    async def _connect(self, stack: ExitStack, ports: Sequence[int]) -> dict[int, _Connection]:
+        connections = {}
+        for port in ports:
+            transport, connections[port] = await asyncio.get_running_loop().create_connection(
+                _Connection, "127.0.0.1", port
+            )
+            stack.callback(transport.close)
+        return connections
+
+    async def _call(
+        self,
+        home: int,
+        connections: dict[int, _Connection],
+        requests: Iterator[Request],
+        until_s: float,
+        played: Played,
+    ) -> None:
+        for data, pool, is_reservation in requests:
+            port = self._owners.port_of(pool, home) if self._follows_hints else home
+            status, head, body = await connections[port].ask(data)
+            while status in RETRIED:
+                played.retries += 1
+                await asyncio.sleep(RETRY_AFTER_S)
+                status, head, body = await connections[port].ask(data)
+            if status != 200 or (pool is None and body.count(b'"pool_id"') != POOLS_PER_REGION):
+                raise PeerFailed(f"the service gave a wrong answer, with status {status}: {body[:300].decode()}")
+            played.requests += 1
+            if is_reservation:
+                played.reservations.append(body)
+                played.at_owner += self._owners.learn(pool, port, head)
+            elif pool is not None:
+                played.pools.append(body)
+            if time.perf_counter() >= until_s:
+                return

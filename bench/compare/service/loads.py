@@ -1,0 +1,81 @@
+"""The requests of the service's loads, and the ledger that checks their answers. No I/O."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import random
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+CAPACITY = 10**9
+POOLS_PER_REGION = 20
+READS_PER_WRITE = 9
+LOADS = {"many": "many pools", "reads": "nine reads per write", "hot": "one hot pool"}
+"""In the order of their measurement. The hot pool comes last, because the other pools are passivated meanwhile."""
+_POST = b"POST /rpc/%b HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n%bContent-Length: %d\r\n\r\n%b"
+
+
+class Request(NamedTuple):
+    data: bytes
+    pool: int | None = None
+    """The one pool that the request is about."""
+    is_reservation: bool = False
+
+
+def post(route: bytes, body: bytes, key: bytes | None = None) -> bytes:
+    return _POST % (route, b"" if key is None else b"Idempotency-Key: %b\r\n" % key, len(body), body)
+
+
+def new_key() -> bytes:
+    return b"%032x" % random.getrandbits(128)
+
+
+def creation(pool: int, capacity: int = CAPACITY) -> Request:
+    body = {"pool_id": f"p{pool}", "capacity": capacity, "region": f"r{pool // POOLS_PER_REGION}"}
+    body |= {"starts_at": "2030-01-01T00:00:00Z", "ends_at": "2030-01-02T00:00:00Z", "labels": {"tier": "standard"}}
+    return Request(post(b"pools", json.dumps(body).encode(), new_key()), pool)
+
+
+def reservation(pool: int, key: bytes | None = None) -> Request:
+    return Request(post(b"reserve", b'{"pool_id":"p%d","quantity":1}' % pool, key or new_key()), pool, True)
+
+
+def availability(region: int) -> Request:
+    return Request(post(b"availability", b'{"region":"r%d","min_remaining":1}' % region))
+
+
+def description(pool: int) -> Request:
+    return Request(b"GET /rpc/pools/p%d HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n" % pool, pool)
+
+
+def requests_of(load: str, pools: int) -> Iterator[Request]:
+    """An endless series. Every reservation has a new key."""
+    for number in itertools.count():
+        if load == "reads" and number % (READS_PER_WRITE + 1):
+            yield availability(random.randrange(pools // POOLS_PER_REGION))
+        else:
+            yield reservation(0 if load == "hot" else random.randrange(pools))
+
+
+class Ledger:
+    """The reservations that a service has acknowledged. Each raises its pool's version by one, from 1."""
+
+    def __init__(self, pools: int) -> None:
+        self._versions: dict[str, list[int]] = {f"p{pool}": [] for pool in range(pools)}
+
+    def __len__(self) -> int:
+        return sum(map(len, self._versions.values()))
+
+    def record(self, answers: Iterable[bytes]) -> None:
+        for answer in map(json.loads, answers):
+            self._versions[answer["pool_id"]].append(answer["version"])
+
+    def wrong_pools(self, descriptions: Iterable[bytes]) -> list[str]:
+        """The pools that have not stored exactly the acknowledged reservations, each under a version of its own."""
+        stored = {each["pool_id"]: each["reserved"] for each in map(json.loads, descriptions)}
+        return [
+            pool
+            for pool, versions in self._versions.items()
+            if stored.get(pool) != len(versions) or sorted(versions) != list(range(2, len(versions) + 2))
+        ]
