@@ -524,6 +524,17 @@ class ActorSystem:
         entity_type = self._registered(cls)
         return EntityReference(self.region, PersistenceId.checked(entity_type.name, id), entity_type.handlers)
 
+    def owner_of(self, cls: type[PersistentActor[Any, Any]], id: str) -> NodeId | None:
+        """Return the node that owns an entity, as in `Member.node`, or `None` if this node knows of no owner.
+
+        This does no I/O. The result is only a hint for routing requests, because a shard can move at any time.
+
+        Raises:
+            InvalidId: The id is empty, too long or not a string.
+        """
+        entity_type = self._registered(cls)
+        return self.region.owner_of(PersistenceId.checked(entity_type.name, id))
+
     atomically = ATOMICALLY_METHOD
     """The function `atomically`: `await system.atomically(alice.withdraw(5), bob.deposit(5))`."""
 

@@ -174,6 +174,14 @@ class Cluster:
         """The reason why the last heartbeat failed; empty if it succeeded."""
         return self._store_failure
 
+    def node_at(self, address: str) -> NodeId | None:
+        """Return the member that listens at `address`: the newest, if a restarted node is still listed twice."""
+        found: Member | None = None
+        for member in self._members:
+            if member.address == address and (found is None or member.number > found.number):
+                found = member
+        return None if found is None else found.node
+
     def valid(self) -> bool:
         """Return whether this node's lease is valid, so that no other node can own its shards."""
         return self._clock.lease_s() < self._valid_until_s

@@ -305,6 +305,14 @@ class Region:
             self._cached_shards[pid] = shard
         return shard
 
+    def owner_of(self, pid: PersistenceId) -> NodeId | None:
+        """Return the node that owns the entity's shard, as far as this node knows."""
+        entity = self.memory.here.get(pid)
+        shard = entity.shard if entity is not None else self._cached_shards.get(pid) or self._find_shard(pid)
+        if shard.epoch:
+            return self._cluster.myself.node
+        return None if shard.owner is None else self._cluster.node_at(shard.owner)
+
     def _is_reachable(self, pid: PersistenceId) -> bool:
         """Return whether a call to the entity would be delivered or sent now, instead of waiting for an owner."""
         entity = self.memory.here.get(pid)

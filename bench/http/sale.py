@@ -49,6 +49,7 @@ class Plan(NamedTuple):
     peak_s: float
     settle_s: float
     patience_s: float
+    owner_hints: bool = True
 
 
 def _journal(*directories: Path) -> str:
@@ -64,7 +65,7 @@ class Sale:
         """For the shards' owners. It is opened before the load, because opening it stalls the generator."""
         self._nodes = [Node(f"n{number + 1}", logs) for number in range(NODES)]
         self._backends = {node: Backend(node.port) for node in self._nodes}
-        self._balancer = Balancer(list(self._backends.values()))
+        self._balancer = Balancer(list(self._backends.values()), follow_hints=plan.owner_hints)
         self._load = Load(self._balancer, plan.pools)
         self._phases: list[dict[str, Any]] = []
         self._marks: dict[str, float] = {}
@@ -311,6 +312,7 @@ _FILE = click.Path(dir_okay=False, path_type=Path)
 @click.option("--peak-s", type=_POSITIVE, default=16.0, help="The length of the search for the peak.")
 @click.option("--settle-s", type=_POSITIVE, default=6.0, help="The healthy time that ends each event.")
 @click.option("--patience-s", type=_POSITIVE, default=300.0, help="The longest wait for a start, a stop or a recovery.")
+@click.option("--owner-hints/--no-owner-hints", default=True, help="Send each write to the owner of its pool.")
 @click.option("--output", type=_FILE, default=RESULTS / "sale.json", help="The raw series. The logs go beside it.")
 @click.option("--picture", type=_FILE, default=PICTURE, help="The plot.")
 @click.option("--report-only", is_flag=True, help="Run nothing, and report on the series in --output.")

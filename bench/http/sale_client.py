@@ -9,6 +9,8 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
+from examples.capacity_service.hints import OwnerHints
+
 REFUSED = 1
 """In place of a status: the request was not sent, because no connection could be opened."""
 BROKEN = 2
@@ -19,6 +21,8 @@ IDLE_MAX_S = 30.0
 HEALTH_EVERY_S = 0.2
 
 _LENGTH = re.compile(rb"Content-Length: (\d+)")
+_SERVED_BY = re.compile(rb"Served-By: (\S+)")
+_OWNER = re.compile(rb"Pool-Owner: (\S+)")
 _POST = b"POST %b HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n%b\r\n%b"
 
 
@@ -119,20 +123,41 @@ class Backend:
 
 
 class Balancer:
-    """Sends to the ready nodes in turn, or to all if none is ready. It never repeats a request that it has sent."""
+    """Sends to the ready nodes in turn, or to all if none is ready. It never repeats a request that it has sent.
 
-    def __init__(self, backends: list[Backend]) -> None:
+    With ``follow_hints``, a request about one pool goes to the pool's last known owner while that node is ready.
+    """
+
+    def __init__(self, backends: list[Backend], *, follow_hints: bool = True) -> None:
         self.backends = backends
         self._turn = 0
+        self._follow_hints = follow_hints
+        self._hints: OwnerHints[Backend] = OwnerHints()
 
     def ready(self) -> list[Backend]:
         return [backend for backend in self.backends if backend.is_ready]
 
-    async def send(self, request: bytes) -> Answer:
+    async def send(self, request: bytes, pool_id: str = "") -> Answer:
         for _ in self.backends:
-            choices = self.ready() or self.backends
-            self._turn += 1
-            answer = await choices[self._turn % len(choices)].send(request)
+            backend = self._choose(pool_id)
+            answer = await backend.send(request)
+            if self._follow_hints:
+                # A request that was refused or broken has no headers, so its node is forgotten.
+                served_by = _header(_SERVED_BY, answer)
+                self._hints.learn(backend, served_by=served_by, pool_id=pool_id, owner=_header(_OWNER, answer))
             if answer.status != REFUSED:
                 return answer
         return Answer(REFUSED)
+
+    def _choose(self, pool_id: str) -> Backend:
+        owner = self._hints.owner_of(pool_id)
+        if owner is not None and owner.is_ready:
+            return owner
+        choices = self.ready() or self.backends
+        self._turn += 1
+        return choices[self._turn % len(choices)]
+
+
+def _header(pattern: re.Pattern[bytes], answer: Answer) -> str:
+    found = pattern.search(answer.head)
+    return "" if found is None else found[1].decode()

@@ -210,7 +210,8 @@ class Load:
 
     async def _write(self, write: Write) -> Answer:
         """Send a write once, and enter its outcome in the ledger."""
-        answer = await self._balancer.send(write.request())
+        pool_id = write.pools[0] if len(write.pools) == 1 else ""
+        answer = await self._balancer.send(write.request(), pool_id)
         if answer.status == 409 and b"insufficient-capacity" not in answer.body:
             raise RuntimeError(f"{write} was rejected, although its id is new: {answer.body!r}")
         if answer.status == 200:

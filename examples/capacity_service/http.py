@@ -33,6 +33,7 @@ from examples.capacity_service.answers import (
 from examples.capacity_service.deprecated import TRAFFIC, Traffic
 from examples.capacity_service.domain import PoolNotFound
 from examples.capacity_service.entity import Pool, describe
+from examples.capacity_service.hints import OWNER_HEADER, SERVED_BY_HEADER, node_token
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, is_id, split_full_id
 from examples.capacity_service.openapi import document
 from examples.capacity_service.requests import (
@@ -67,6 +68,8 @@ VERSION_MAX: Final = 10**18 - 1
 STATUSES: Final = {"pool-not-found": 404, "reservation-not-found": 404, "invalid-request": 400, "overloaded": 429}
 """Of the refusals in ``domain`` that are not 409."""
 
+_POOL_ID: Final = web.RequestKey("pool_id", str)
+"""The pool that a request is about, if it is about exactly one."""
 _DURATION: Final = Histogram(
     "http_request_duration_seconds",
     "The time from receiving a request's headers to sending its response, in seconds.",
@@ -116,6 +119,11 @@ def application(
             traffic.in_progress -= 1
         if stage() is Stage.ENDING:
             response.force_close()
+        if not response.prepared:
+            response.headers[SERVED_BY_HEADER] = _own_token(system, stage())
+            pool_id = request.get(_POOL_ID)
+            if pool_id is not None and (owner := system.owner_of(Pool, pool_id)) is not None:
+                response.headers[OWNER_HEADER] = node_token(owner)
         route = request.match_info.route.resource
         path = "" if route is None else route.canonical
         _duration_of(request.method, path, response.status).observe(time.perf_counter() - begun_s)
@@ -141,6 +149,11 @@ def application(
     app[TRAFFIC] = traffic
     app.on_shutdown.append(end_streams)
     return app
+
+
+def _own_token(system: ActorSystem, stage: Stage) -> str:
+    """Return this node's token. A node that has lost its membership joins again as a new incarnation."""
+    return node_token(system.node if stage is Stage.STARTING else system.clustering.cluster.myself.node)
 
 
 def _admit(request: web.Request, tokens: BearerTokens | None) -> None:
@@ -202,6 +215,7 @@ class Calls:
 
     async def change_pool(self, request: web.Request) -> web.Response:
         body = await self._read(request, _POOL)
+        request[_POOL_ID] = body.pool_id
         call = self._pool(body.pool_id).change.options(
             idempotency_key=_key(request, "pools"), deadline_s=self._deadline_s
         )
@@ -209,6 +223,7 @@ class Calls:
 
     async def reserve(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RESERVE)
+        request[_POOL_ID] = body.pool_id
         call = self._pool(body.pool_id).reserve.options(
             idempotency_key=_key(request, "reserve"), deadline_s=self._deadline_s
         )
@@ -217,6 +232,7 @@ class Calls:
     async def release(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RELEASE)
         pool_id = body.pool_id
+        request[_POOL_ID] = pool_id
         call = self._pool(pool_id).release.options(
             idempotency_key=_key(request, "release"), deadline_s=self._deadline_s
         )
@@ -295,7 +311,7 @@ class Calls:
 
     async def changes(self, request: web.Request) -> web.StreamResponse:
         self._check_read_model()
-        return await changes(request, self._system)
+        return await changes(request, self._system, {SERVED_BY_HEADER: _own_token(self._system, Stage.RUNNING)})
 
     def _check_read_model(self) -> None:
         if (reason := self._system.read_model.not_ready) is not None:
@@ -305,6 +321,7 @@ class Calls:
         pool_id = request.match_info["pool_id"]
         if not is_id(pool_id):
             raise Problem(400, "invalid-request", f"The pool id is invalid: expected {ID_WORDS}")
+        request[_POOL_ID] = pool_id
         version, time_us = _moment(request)
         if version is None and time_us is None:
             return _json(await self._pool(pool_id).describe.options(deadline_s=self._deadline_s)())
@@ -326,6 +343,7 @@ class Calls:
         if parts is None:
             raise Problem(400, "invalid-request", f"The reservation id is invalid: expected {RESERVATION_WORDS}")
         pool_id, part = parts
+        request[_POOL_ID] = pool_id
         return _json(await self._pool(pool_id).reservation.options(deadline_s=self._deadline_s)(part))
 
 

@@ -19,6 +19,7 @@ from examples.capacity_service.answers import (
     ReserveAllAnswer,
     ReserveAnswer,
 )
+from examples.capacity_service.hints import NODE_TOKEN_PATTERN, OWNER_HEADER, SERVED_BY_HEADER
 from examples.capacity_service.ids import ID_PATTERN, RESERVATION_PATTERN
 from examples.capacity_service.requests import (
     AvailabilityRequest,
@@ -58,6 +59,21 @@ def _parameter(place: str, name: str, schema: Json) -> Json:
     return {"in": place, "name": name, "required": place == "path", "schema": {"type": "string"} | schema}
 
 
+def _token_header(name: str, description: str, *, required: bool) -> Json:
+    schema = {"type": "string", "pattern": NODE_TOKEN_PATTERN}
+    return {name: {"description": description, "required": required, "schema": schema}}
+
+
+_SERVED_BY: Final = _token_header(
+    SERVED_BY_HEADER, "The opaque token of the node that answered. It changes when the node restarts.", required=True
+)
+_OWNER: Final = _token_header(
+    OWNER_HEADER,
+    "A hint: the token of the node that owns the pool, which answers requests about it without a hop. Absent if the "
+    "owner is unknown, or the request was rejected before its pool was read.",
+    required=False,
+)
+_ABOUT_ONE_POOL: Final = (PoolAnswer, ReserveAnswer, ReleaseAnswer, PoolDescription, ReservationAnswer)
 _KEY: Final = _parameter(
     "header", "Idempotency-Key", {"minLength": 1, "maxLength": 128, "pattern": "^[!-~]([ -~]*[!-~])?$"}
 )
@@ -97,9 +113,10 @@ def document() -> Json:
     for method, path, body, answer, parameters, statuses in _CALLS:
         problem = {"description": "a problem", "content": {Problem.media_type: {"schema": _ref(ProblemDetails)}}}
         answered = {"description": answer.__doc__, "content": {"application/json": {"schema": _ref(answer)}}}
+        headers = {"headers": _SERVED_BY | _OWNER if answer in _ABOUT_ONE_POOL else _SERVED_BY}
         operation: Json = {
             "parameters": list(parameters),
-            "responses": {"200": answered} | {str(status): problem for status in sorted(statuses)},
+            "responses": {"200": answered | headers} | {str(status): problem | headers for status in sorted(statuses)},
         }
         if body is not None:
             operation["summary"] = body.__doc__

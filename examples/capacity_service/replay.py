@@ -133,6 +133,11 @@ def _parse_capacity(context: click.Context, option: click.Parameter, value: str)
 @click.option(
     "--report", type=click.Path(dir_okay=False, path_type=Path), help="Write each command to this file as a JSON line."
 )
+@click.option(
+    "--owner-hints/--no-owner-hints",
+    default=True,
+    help="Send each command to the node that the header Pool-Owner last named for its pool, instead of to all in turn.",
+)
 def replay(
     urls: tuple[str, ...],
     speed: float | None,
@@ -145,6 +150,7 @@ def replay(
     reads: int,
     report: Path | None,
     atomic: bool = False,
+    owner_hints: bool = True,
 ) -> None:
     """Replay real hotel bookings and check the results.
 
@@ -168,9 +174,10 @@ def replay(
             opened = stack.enter_context(report.open("wb")) if report is not None else None
         except OSError as error:
             raise click.ClickException(f"The report {report} cannot be written: {error.strerror}") from error
+        client = ServiceClient(urls, connections=concurrency, patience_s=patience, follow_hints=owner_hints)
         try:
-            driver, client, asked, took_s = _run(
-                _replay(console, urls, stream, expected, concurrency, speed, patience, prefix, reads, opened, atomic)
+            driver, asked, took_s = _run(
+                _replay(console, client, urls, stream, expected, concurrency, speed, prefix, reads, opened, atomic)
             )
         except* (GaveUp, RuntimeError) as failures:
             raise click.ClickException(str(_first(failures))) from failures
@@ -194,19 +201,19 @@ def _too_long(stream: list[Command]) -> dict[int, int]:
 
 async def _replay(
     console: Console,
+    client: ServiceClient,
     urls: tuple[str, ...],
     stream: list[Command],
     expected: Recomputation,
     concurrency: int,
     speed: float | None,
-    patience_s: float,
     prefix: str,
     reads_per_command: int,
     report: BinaryIO | None,
     atomic: bool,
-) -> tuple[Driver, ServiceClient, Reads, float]:
+) -> tuple[Driver, Reads, float]:
     figures = Figures()
-    async with ServiceClient(urls, connections=concurrency, patience_s=patience_s) as client:
+    async with client:
         reads = Reads(client, urls, per_command=reads_per_command, differs=figures.differs)
         driver = Driver(
             client,
@@ -231,7 +238,7 @@ async def _replay(
             console.print(f"comparing what {url} shows as available")
             if not await driver.compare_availability(url):
                 console.print(f"{url} is no longer reachable, so it was not checked", style="yellow")
-        return driver, client, reads, took_s
+        return driver, reads, took_s
 
 
 async def _with_progress(console: Console, driver: Driver, total: int) -> None:

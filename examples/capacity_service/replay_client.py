@@ -2,7 +2,7 @@
 
 A broken connection, an overload and an unknown outcome are all met in the same way: the same request goes out again,
 with the same ``Idempotency-Key``, to the next node, until somebody answers or the patience ends. This is what any
-client of the service should do.
+client of the service should do. The first attempt goes to the pool's owner, if an earlier answer has named it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from typing import NamedTuple
 
 import aiohttp
 import msgspec
+
+from examples.capacity_service.hints import OWNER_HEADER, SERVED_BY_HEADER, OwnerHints
 
 __all__ = [
     "AvailabilityAnswer",
@@ -161,12 +163,14 @@ class _Unreachable(Exception):
 class ServiceClient:
     """Talks to one service through any of its nodes, over kept-alive connections.
 
-    Use it as an async context manager.
+    Use it as an async context manager. With ``follow_hints=False`` the nodes always take turns.
     """
 
-    def __init__(self, urls: Sequence[str], *, connections: int, patience_s: float) -> None:
+    def __init__(self, urls: Sequence[str], *, connections: int, patience_s: float, follow_hints: bool = True) -> None:
         self._urls = [url.rstrip("/") for url in urls]
         self._next_url = 0
+        self._follow_hints = follow_hints
+        self._hints: OwnerHints[str] = OwnerHints()
         self._connections = connections
         self._patience_s = patience_s
         self._session: aiohttp.ClientSession | None = None
@@ -186,14 +190,14 @@ class ServiceClient:
         assert self._session is not None
         await self._session.close()
 
-    async def post(self, path: str, body: object, *, key: str) -> Response:
-        """Sends a write until it has a final answer. Raises ``GaveUp``."""
+    async def post(self, path: str, body: object, *, key: str, pool_id: str = "") -> Response:
+        """Sends a write until it has a final answer. ``pool_id`` is its only pool, if any. Raises ``GaveUp``."""
         headers = {"Content-Type": "application/json", "Idempotency-Key": key}
-        return await self._send("POST", path, headers, msgspec.json.encode(body))
+        return await self._send("POST", path, headers, msgspec.json.encode(body), pool_id=pool_id)
 
-    async def get(self, path: str) -> Response:
+    async def get(self, path: str, *, pool_id: str = "") -> Response:
         """Asks until there is a final answer. Raises ``GaveUp``."""
-        return await self._send("GET", path, {}, None)
+        return await self._send("GET", path, {}, None, pool_id=pool_id)
 
     async def ask(self, url: str, path: str, body: object) -> Response | None:
         """Asks one node, and no other, what only reads. ``None``: it cannot be reached. Raises ``GaveUp``."""
@@ -213,24 +217,24 @@ class ServiceClient:
         return Response(answer.status, answer.body, 1, self._wall(started_s), self._wall())
 
     async def _send(
-        self, method: str, path: str, headers: dict[str, str], body: bytes | None, url: str = ""
+        self, method: str, path: str, headers: dict[str, str], body: bytes | None, url: str = "", pool_id: str = ""
     ) -> Response:
         started_s = time.perf_counter()
         attempts, backoff_s = 0, BACKOFF_MIN_S
-        first = self._next_url
-        if not url:
-            self._next_url += 1  # The nodes take turns, so that all of them have work.
+        first = 0 if url else self._first_node(pool_id)
         while True:
             node = url or self._urls[(first + attempts) % len(self._urls)]
             attempts += 1
             wait_s = 0.0
             try:
                 answer = await self._attempt(method, node + path, headers, body)
+                self._hints.learn(node, served_by=answer.served_by, pool_id=pool_id, owner=answer.owner)
                 if answer.status < HTTPStatus.BAD_REQUEST or not _problem(answer.body).retryable:
                     return Response(answer.status, answer.body, attempts, self._wall(started_s), self._wall())
                 failure = f"{answer.status} {_problem(answer.body).name}"
                 wait_s = answer.retry_after_s
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
+                self._hints.forget(node)
                 if url and isinstance(error, aiohttp.ClientConnectorError):
                     raise _Unreachable from error
                 failure = f"{type(error).__name__} {error}".rstrip()
@@ -241,12 +245,25 @@ class ServiceClient:
                 raise GaveUp(f"{method} {path}", self._patience_s, failure)
             await asyncio.sleep(wait_s)
 
+    def _first_node(self, pool_id: str) -> int:
+        """Return the index of the node that gets a request's first attempt."""
+        owner = self._hints.owner_of(pool_id) if self._follow_hints else None
+        if owner is not None:
+            return self._urls.index(owner)
+        turn = self._next_url
+        self._next_url += 1  # The nodes take turns, so that all of them have work.
+        return turn
+
     async def _attempt(self, method: str, url: str, headers: dict[str, str], body: bytes | None) -> _RawAnswer:
         assert self._session is not None
         async with self._session.request(method, url, data=body, headers=headers) as response:
             retry_after = response.headers.get("Retry-After", "")
             return _RawAnswer(
-                response.status, await response.read(), float(retry_after) if retry_after.isdigit() else 0.0
+                response.status,
+                await response.read(),
+                float(retry_after) if retry_after.isdigit() else 0.0,
+                response.headers.get(SERVED_BY_HEADER, ""),
+                response.headers.get(OWNER_HEADER, ""),
             )
 
     def _wall(self, perf_s: float | None = None) -> float:
@@ -257,6 +274,8 @@ class _RawAnswer(NamedTuple):
     status: int
     body: bytes
     retry_after_s: float
+    served_by: str
+    owner: str
 
 
 def _problem(body: bytes) -> Problem:

@@ -146,7 +146,7 @@ class Driver:
 
         async def create(pool: str, figures: PoolFigures) -> None:
             body = PoolBody(self._pool_name(pool), figures.capacity)
-            answer = await self._client.post("/rpc/pools", body, key=key)
+            answer = await self._client.post("/rpc/pools", body, key=key, pool_id=body.pool_id)
             if not answer.ok:
                 raise RuntimeError(f"pool {pool} was not created: {_described(answer)}")
 
@@ -165,7 +165,8 @@ class Driver:
         """Asks for every pool, strongly consistent, and counts those that are not as recomputed."""
 
         async def compare(pool: str, expected: PoolFigures) -> None:
-            answer = await self._client.get(f"/rpc/pools/{self._pool_name(pool)}")
+            pool_id = self._pool_name(pool)
+            answer = await self._client.get(f"/rpc/pools/{pool_id}", pool_id=pool_id)
             if not answer.ok:
                 self.figures.differs(f"pool {pool}: {_described(answer)}")
                 return
@@ -278,7 +279,8 @@ class Driver:
             member = "reservations" if first.op == "reserve" else "releases"
             answer = await self._client.post(f"/rpc/{first.op}-all", {member: bodies}, key=first.key)
         else:
-            answer = await self._client.post(f"/rpc/{first.op}", bodies[0], key=first.key)
+            pool_id = self._pool_name(first.pool)
+            answer = await self._client.post(f"/rpc/{first.op}", bodies[0], key=first.key, pool_id=pool_id)
         reads = _read(first.op, answer, full_ids, atomic=self._atomic)
         self._count(first.op, answer, reads[0])
         self._compare(commands, answer, reads, expected)

@@ -33,8 +33,8 @@ AT_ONCE: Final = 100
 _HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
 
 
-async def changes(request: web.Request, system: ActorSystem) -> web.StreamResponse:
-    """Answers until one side has had enough."""
+async def changes(request: web.Request, system: ActorSystem, headers: dict[str, str]) -> web.StreamResponse:
+    """Answers, with these additional headers, until one side has had enough."""
     wanted = parse_query(request.query).filter()
     streams = request.app[STREAMS]
     if len(streams) >= STREAMS_MAX:
@@ -44,7 +44,7 @@ async def changes(request: web.Request, system: ActorSystem) -> web.StreamRespon
     known, _, position = request.headers.get("Last-Event-ID", "").rpartition("/")
     after = int(position) if known == origin and position.isdecimal() and len(position) < 19 else None
     found = system.view(Pool.availability).changes(present=True, after=after, **wanted.question(ids_too=True))
-    response = web.StreamResponse(headers=_HEADERS)
+    response = web.StreamResponse(headers=_HEADERS | headers)
     streams.add(found)
     try:
         await response.prepare(request)

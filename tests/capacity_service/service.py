@@ -115,6 +115,8 @@ def check(method: str, path: str, reply: Reply, content_type: str) -> None:
     schema = response["content"][content_type]["schema"]
     jsonschema_rs.validator_for({**schema, "components": DOCUMENT["components"]}).validate(reply.body)
     for name, header in response.get("headers", {}).items():
+        if name not in reply.headers and not header["required"]:
+            continue
         value = reply.headers[name]
         is_number = header["schema"]["type"] == "integer"
         jsonschema_rs.validator_for(header["schema"]).validate(int(value) if is_number else value)
