@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from statistics import median
 from typing import Any
 
 from bench.compare.peers import COMPILED, PEERS, Peer
 
 Result = dict[str, Any]
+Results = dict[str, Result]
 Pair = tuple[float, float]
 """The rates of two sides in one interleaved round: a dividend and a divisor."""
 LOADS = ("light", "half", "full")
@@ -18,6 +20,7 @@ SHAPES = {
     "one_keyed": "one entity, with keys",
 }
 """The titles of the loads under which throughput is measured."""
+FEW_CALLERS_SHAPES = {"callers_64": "64 callers, with keys", "callers_1": "one caller, with keys"}
 
 
 def measured(results: dict[str, Result], *groups: str) -> list[tuple[Peer, Result]]:
@@ -32,6 +35,8 @@ def measured(results: dict[str, Result], *groups: str) -> list[tuple[Peer, Resul
                 name: {shape: {"own": sides["compiled"]} for shape, sides in result[name].items()}
                 for name in ("peak", "cpu_us")
             }
+            if "light" in result:
+                rounds["light"] = {"own": result["light"]["compiled"]}
             rows.append((COMPILED[peer.name], result | result["compiled"] | rounds))
     return rows
 
@@ -45,6 +50,11 @@ def peak_pairs(result: Result, shape: str, side: str = "baseline", by: str = "ow
     return list(zip(rates[side], rates[by], strict=True)) if side in rates else []
 
 
+def service_pairs(case: Result, side: str, peer: str) -> list[Pair]:
+    """The requests a second of one of the service's deployments and of its peer, in each interleaved round."""
+    return _pairs(case["sides"][side], case["sides"][peer])
+
+
 def transfer_pairs(case: Result, way: str) -> list[Pair]:
     """The throughput of transactions and that of another way to transfer, in each interleaved round."""
     return _pairs(case["ways"]["transactions"], case["ways"][way])
@@ -53,6 +63,11 @@ def transfer_pairs(case: Result, way: str) -> list[Pair]:
 def job_pairs(result: Result, ours: str, peer: str) -> list[Pair]:
     """The jobs a second of one of actorkit's setups and of a peer, in each interleaved round."""
     return _pairs(result["systems"][ours], result["systems"][peer])
+
+
+def backlog_pairs(backlog: Result) -> list[Pair]:
+    """The jobs a second with a backlog and without. Empty if their rounds did not alternate."""
+    return _pairs(backlog, {"rounds": backlog["rounds_without"]}) if "rounds_without" in backlog else []
 
 
 def _pairs(ours: Result, theirs: Result) -> list[Pair]:
@@ -69,6 +84,30 @@ def ratio(pair: Pair) -> float:
 def median_pair(pairs: list[Pair]) -> Pair:
     """The round with the median ratio. Of an even number of rounds, it is the lower of the middle two."""
     return sorted(pairs, key=ratio)[(len(pairs) - 1) // 2]
+
+
+def light_rounds(result: Result, side: str = "own") -> list[Result]:
+    """A side's latencies in each round at the light load. Older results have one run, and only of their own side."""
+    if "light" in result:
+        return result["light"].get(side, [])
+    return [result["latency"]["light"]] if side == "own" else []
+
+
+def ranked_ms(rounds: list[Result], name: str) -> list[float]:
+    """A percentile of each round. One that fell on a failed request is infinite."""
+    return [math.inf if each[name] is None else each[name] for each in rounds]
+
+
+def latency_ms(result: Result, load: str, name: str) -> float | None:
+    """A percentile under a load, as the median of its rounds. ``None`` if it fell on a failed request."""
+    middle = median(ranked_ms(light_rounds(result) if load == "light" else [result["latency"][load]], name))
+    return None if math.isinf(middle) else middle
+
+
+def has_lower_latency(result: Result, name: str) -> bool:
+    """Whether the peer's percentile at the light load was below actorkit's in each of several alternating rounds."""
+    theirs, ours = (ranked_ms(light_rounds(result, side), name) for side in ("own", "baseline"))
+    return len(ours) > 1 and all(their < our for their, our in zip(theirs, ours, strict=True))
 
 
 def median_resumed_s(result: Result) -> float | None:

@@ -130,22 +130,35 @@ class Measurement:
             }
 
     def backlog(self, system: JobSystem, settings: Settings) -> dict[str, Any]:
-        """Fills actorkit's pool while it has no worker, and then keeps the backlog at that depth under load."""
+        """Fills actorkit's pool while it has no worker, and then keeps the backlog at that depth under load.
+
+        The rounds alternate with those of a second node, which has no backlog.
+        """
         plan = self.plan
-        with self._deployed(system, settings) as side:
+        with self._deployed(system, settings) as side, self._deployed(system, settings) as short:
             side.stop_workers()
+            short.stop_workers()
             before_mb, begin_s = side.producer_mb(), time.monotonic()
             for filled in range(0, plan.backlog, FILL_JOBS):
                 side.producer.ask("fill", settings["callers"], min(FILL_JOBS, plan.backlog - filled))
             side.wait_for_pool(lambda pool: pool["waiting"] == plan.backlog)
             result = {"fill_s": round(time.monotonic() - begin_s, 1), "before_mb": round(before_mb, 1)}
             result["filled_mb"] = round(side.producer_mb(), 1)
-            side.add_workers()
-            self._round(side, 2 * plan.warm_up_s, plan.backlog)
-            rounds = [self._round(side, plan.round_s, plan.backlog) for _ in range(plan.rounds)]
+            rounds, without = [], []
+            for _ in range(plan.rounds):
+                rounds.append(self._round_with_new_workers(side, plan.backlog))
+                without.append(self._round_with_new_workers(short, 0))
             result["loaded_mb"] = round(side.producer_mb(), 1)
-            side.stop_workers()
-            return {**result, "rounds": rounds, "verified": side.verify(has_backlog=True)}
+            verified = side.verify(has_backlog=True) + short.verify()
+            return {**result, "rounds": rounds, "rounds_without": without, "verified": verified}
+
+    def _round_with_new_workers(self, side: Deployment, backlog: int) -> dict[str, float]:
+        """A worker that stayed would drain the backlog during the other node's round."""
+        side.add_workers()
+        self._round(side, self.plan.warm_up_s, backlog)
+        figures = self._round(side, self.plan.round_s, backlog)
+        side.stop_workers()
+        return figures
 
     def reruns_s(self, system: JobSystem, settings: Settings) -> list[float]:
         """The times from the kill of actorkit's worker to the start of its step on a worker that stood by."""

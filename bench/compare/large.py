@@ -36,7 +36,7 @@ def measure_large(directory: Path, *, quick: bool) -> dict[str, Any]:
             raise PeerFailed("the program does not read the events that the journal was filled with")
         keyed, spread = Load(plan.entities, keyed=True), Load(entities)
         for subject in subjects.values():
-            # An entity that is activated with keys looks up every key, like one whose key cache has overflowed.
+            # A long-lived entity has keys from before its activation.
             subject.peak(keyed, plan.lead_in_s)
             subject.restart()
             subject.check_deduplication()

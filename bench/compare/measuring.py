@@ -57,6 +57,7 @@ class Comparison:
             rounds = Rounds(subjects, plan, self._postgres)
             for shape, load in loads_of(peer, plan).items():
                 rounds.play(shape, load)
+            rounds.play_light(list(subjects) if peer.is_ours else ["own", "baseline"])
             result |= rounds.result | self._finish(peer, plan)
             if not peer.is_ours:
                 for name in subjects.keys() - {"own"}:
@@ -96,14 +97,10 @@ class Comparison:
         result["warm_up_calls"] = subject.warm_up(load)
 
     def _finish(self, peer: Peer, plan: Plan) -> dict[str, Any]:
-        """Measures latency and checks durability. Returns all results that the program has on its own."""
+        """Measures latency under load, and checks durability. Returns all results that the program has on its own."""
         subject, result = self._started[peer]
-        subject.capacity(2 * plan.lead_in_s)
-        self._postgres.settle()
-        subject.latency(plan.light_rate, plan.lead_in_s)
-        latency = {"light": subject.latency(plan.light_rate, plan.light_s)}
         capacity = subject.capacity(plan.capacity_s)
-        latency |= {"half": subject.latency(capacity / 2, plan.load_s), "full": subject.latency(capacity, plan.load_s)}
+        latency = {"half": subject.latency(capacity / 2, plan.load_s), "full": subject.latency(capacity, plan.load_s)}
         if not peer.is_ours:
             subject.kill_at_full_load()
         return result | {"latency": latency, "verified": subject.check_stored()}

@@ -74,7 +74,8 @@ PEERS = (
         "actorkit_commands.py",
         "One node with the default settings, which include snapshots and fenced writes. A restarted node sees from "
         "a lock file that the killed one has died. On another host it would wait 3 s for the lease.",
-        keys="Built in. The key is stored with the event, and looked up in an index of the journal.",
+        keys="Built in. The key is stored with the event, under an index of the journal. A filter in memory recognises "
+        "nearly all new keys, and the others are looked up.",
     ),
     Peer(
         "pekko",

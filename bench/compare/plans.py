@@ -10,9 +10,10 @@ from bench.compare.schedule import ENTITIES
 CHECKPOINT_TIMEOUT = "30s"
 """PostgreSQL's minimum. The rounds of every part last longer."""
 WARM_COMMANDS = 1_050 * ENTITIES
-"""Takes every entity past ``keys_in_memory`` and ``snapshot_every_events``."""
+"""Takes every entity past ``snapshot_every_events``."""
 WARM_STREAMS = 102_000
 """More runs or entities than ``streams_cached_max`` and ``entities_max``."""
+FEW_CALLERS = 64, 1
 
 
 @dataclass(frozen=True)
@@ -20,6 +21,8 @@ class Load:
     entities: int
     """0 for workflows, where every call starts a new run."""
     keyed: bool = False
+    callers: int | None = None
+    """By default, the plan's ``in_flight``. Callers take the entities in turn, and each stays with its own."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +41,8 @@ class Plan:
     rounds: int = 3
     round_s: float = 1.5
     capacity_s: float = 2.0
-    light_s: float = 30.0
+    light_rounds: int = 6
+    light_round_s: float = 2.5
     load_s: float = 3.0
     kills: int = 3
     timeout_s: float = 20.0
@@ -47,15 +51,15 @@ class Plan:
 
     def quick(self) -> Plan:
         plan = replace(self, warm_up_s=0.2, warm_up_calls=0, lead_in_s=0.05, rounds=1, round_s=0.2)
-        return replace(plan, capacity_s=0.3, light_s=0.5, load_s=0.3, kills=1)
+        return replace(plan, capacity_s=0.3, light_rounds=2, light_round_s=0.25, load_s=0.3, kills=1)
 
 
 _HTTP = Plan(in_flight=128, round_s=5.5)
-_WORKFLOWS = Plan(entities=0, in_flight=100, light_rate=5, round_s=5.5)
+_WORKFLOWS = Plan(entities=0, in_flight=100, light_rate=5, round_s=5.5, light_round_s=5.0)
 _PLANS = {
     "actorkit": Plan(warm_up_calls=WARM_COMMANDS, round_s=2.75),
     # The JIT compiler needs the long warm-up, and time to adapt to each load.
-    "pekko": Plan(warm_up_s=30.0, warm_up_calls=WARM_COMMANDS, lead_in_s=3.0, rounds=5, round_s=3.0),
+    "pekko": Plan(warm_up_s=30.0, warm_up_calls=WARM_COMMANDS, lead_in_s=3.0, rounds=5, round_s=2.0),
     "casty": Plan(round_s=2.75),
     "fastapi-actorkit": replace(_HTTP, warm_up_calls=WARM_COMMANDS, rounds=6),
     "fastapi-row-locks": _HTTP,
@@ -76,5 +80,6 @@ def loads_of(peer: Peer, plan: Plan) -> dict[str, Load]:
     """The loads of the peer's rounds, by their name in the results."""
     loads = {"many": Load(plan.entities), "many_keyed": Load(plan.entities, keyed=True)}
     if peer.group == "commands":
+        loads |= {f"callers_{count}": Load(plan.entities, keyed=True, callers=count) for count in FEW_CALLERS}
         loads |= {"one": Load(1), "one_keyed": Load(1, keyed=True)}
     return {shape: load for shape, load in loads.items() if peer.keys or not load.keyed}

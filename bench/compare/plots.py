@@ -10,7 +10,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
-from bench.compare.figures import LOADS, Result, median_resumed_s, number
+from bench.compare.figures import LOADS, Result, latency_ms, median_resumed_s, number
 from bench.compare.peers import Peer
 
 Rows = list[tuple[Peer, Result]]
@@ -76,7 +76,7 @@ def latency(rows: Rows, file: Path) -> None:
         if panel is not panels[0]:
             panel.sharex(panels[0])
         for row, (peer, result) in enumerate(rows):
-            values = [result["latency"][load][name] for name in ("p50_ms", "p99_ms")]
+            values = [latency_ms(result, load, name) for name in ("p50_ms", "p99_ms")]
             places = [value or result["plan"]["timeout_s"] * 1e3 for value in values]
             panel.plot(places, [row, row], color=_colour(peer), linewidth=2)
             for place, value, marker in zip(places, values, "o|", strict=True):

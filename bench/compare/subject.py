@@ -7,7 +7,7 @@ import math
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from statistics import median
@@ -48,6 +48,10 @@ class Subject:
             self._call_inside(load, WARM_UP_STEP_S)
         return self.acknowledged - before
 
+    def lead_in(self, load: Load) -> None:
+        """Lets the program adapt to a new load, for as long as its own plan says."""
+        self.peak(load, self._plan.lead_in_s)
+
     def restart(self) -> None:
         self._program.restart()
 
@@ -76,7 +80,8 @@ class Subject:
         return self.capacity(seconds) if self._peer.group == "http" else self._call_inside(load, seconds)
 
     def _call_inside(self, load: Load, seconds: float) -> float:
-        arguments = self._driver.next_id, load.entities, int(load.keyed), self._plan.in_flight, int(seconds * 1000)
+        callers = load.callers or self._plan.in_flight
+        arguments = self._driver.next_id, load.entities, int(load.keyed), callers, int(seconds * 1000)
         answer = self._program.ask("peak", *arguments)
         replies = sum(answer["acknowledged"].values())
         self._driver.acknowledged.update({int(key): count for key, count in answer["acknowledged"].items()})
@@ -166,7 +171,7 @@ class Rounds:
 
     def play(self, shape: str, load: Load) -> None:
         for subject in self._subjects.values():
-            subject.peak(load, self._plan.lead_in_s)
+            subject.lead_in(load)
         checkpoints = self._postgres.checkpoints()
         rounds: dict[str, list[tuple[float, ...]]] = {name: [] for name in self._subjects}
         for _ in range(self._plan.rounds):
@@ -178,6 +183,19 @@ class Rounds:
             self.result["peak"].setdefault(shape, {})[name] = list(rates)
             self.result["cpu_us"].setdefault(shape, {})[name] = [round(median(each), 1) for each in costs_us]
             print(f"    {shape}, {name}: {median(rates):,.0f}/s", flush=True)
+
+    def play_light(self, names: Sequence[str]) -> None:
+        """Adds ``light``: the latencies of these subjects in each round at the light load."""
+        plan, subjects = self._plan, {name: self._subjects[name] for name in names}
+        for subject in subjects.values():
+            subject.capacity(2 * plan.lead_in_s)  # Activates the entities that the last loads left idle.
+        self._postgres.settle()
+        for subject in subjects.values():
+            subject.latency(plan.light_rate, plan.lead_in_s)
+        self.result["light"] = {name: [] for name in subjects}
+        for _ in range(plan.light_rounds):
+            for name, subject in subjects.items():
+                self.result["light"][name].append(subject.latency(plan.light_rate, plan.light_round_s))
 
     def _round(self, subject: Subject, load: Load) -> tuple[float, ...]:
         before, program_s, server_s = subject.acknowledged, subject.cpu_s(), self._postgres.cpu_s()

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.compare.peers import interpreter
+from bench.compare.plans import CHECKPOINT_TIMEOUT
 from bench.compare.processes import PeerFailed, Postgres, RunningProgram
 from bench.compare.programs.bank import ACCOUNTS, ALL, OPENING_CENTS
 
@@ -37,8 +38,7 @@ WAYS = (
         "actorkit_transactions",
         (128, 256, 512),
         "One entity per account, and the default settings. The program does not say which account is busy. Each "
-        "account stores an event with the key. It looks every key up in the journal, as it does once its key cache is "
-        "full.",
+        "account stores an event with the key. The processes restart after every account has got its first key.",
     ),
     Way(
         "sagas",
@@ -65,11 +65,11 @@ class Plan:
     """The sizes and durations of the measurement."""
 
     accounts: int = len(ACCOUNTS)
-    warm_up_s: float = 10.0
-    trial_s: float = 3.0
+    warm_up_s: float = 6.0
+    trial_s: float = 2.0
     rounds: int = 5
-    round_s: float = 8.0
-    """The whole measurement lasts long enough for several passes of autovacuum and for two checkpoints."""
+    round_s: float = 4.0
+    """The whole measurement lasts long enough for several passes of autovacuum and many checkpoints."""
 
 
 QUICK = Plan(warm_up_s=0.3, trial_s=0.1, rounds=1, round_s=1.0)
@@ -152,7 +152,7 @@ def _measure_load(sides: list[_Side], fee: int, plan: Plan) -> dict[str, Any]:
 def measure_transfers(directory: Path, *, quick: bool) -> dict[str, Any]:
     """The entry in the results file. The databases and logs go into ``directory``."""
     plan, cases = QUICK if quick else Plan(), []
-    with Postgres(directory / "postgres") as postgres:
+    with Postgres(directory / "postgres", checkpoint_timeout=CHECKPOINT_TIMEOUT) as postgres:
         sides = [_Side(way, postgres, directory) for way in WAYS]
         with _all_running(sides, 1):
             versions = {name: value for side in sides for name, value in side.description()["versions"].items()}

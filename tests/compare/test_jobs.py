@@ -39,8 +39,12 @@ serve(start, front_end=None, control=JobControl)
 
 @pytest.mark.slow
 def test_a_real_worker_runs_jobs_while_the_backlog_is_kept(postgres, tmp_path):
-    postgres.make_database(name := postgres.new_schema())
-    server = SimpleNamespace(new_database=lambda: postgres.url.replace("/postgres?", f"/{name}?"), cpu_s=lambda: 0)
+    def new_database():
+        name = postgres.new_schema()
+        postgres.make_database(name)
+        return postgres.url.replace("/postgres?", f"/{name}?")
+
+    server = SimpleNamespace(new_database=new_database, cpu_s=lambda: 0)
     plan = replace(QUICK, backlog=30, warm_up_s=0.05, round_s=0.1)
     measurement = Measurement(server, tmp_path, plan, lambda _: Path(sys.executable))
 
@@ -48,6 +52,7 @@ def test_a_real_worker_runs_jobs_while_the_backlog_is_kept(postgres, tmp_path):
 
     assert result["verified"] >= 3
     assert result["rounds"][0]["waiting"] <= 30 + 4
+    assert result["rounds_without"][0]["waiting"] == 0
     assert result["filled_mb"] > 0
 
 
@@ -83,6 +88,10 @@ def test_the_page_divides_both_rates_of_actorkit_by_each_peers(tmp_path):
     divisions = "300 ÷ 300 = **1.00** (1.00 to 2.00) | 900 ÷ 300 = **3.00** (3.00 to 4.00)"
     assert f"| DBOS queues | 300 (300 to 300) | 300 + 200 + 100 | {divisions} |" in text
     assert "| DBOS queues | 5.00 | 9.00 | 1 + 20 + 3 |" in text
-    assert "| 99,000 jobs | 700 |" in text
+    assert "| 99,000 jobs | 700 | 300 + 200 + 100 |  |" in text
+    assert "not in alternating rounds" in text
+    jobs["backlog"]["rounds_without"] = rounds(1000)
+    alternating = write_page({"jobs": jobs}, tmp_path).read_text()
+    assert "| 99,000 jobs | 700 | 300 + 200 + 100 | 700 ÷ 1,000 = **0.70** |" in alternating
     assert all(figure in text for figure in ("by 120 MB", "by 150 MB", "4.00 (3.00 to 6.00) s", "began: jobs."))
     assert "**The comparison of job queues** has not been measured." in write_page({}, tmp_path).read_text()

@@ -7,9 +7,17 @@ import pytest
 
 from bench.compare.__main__ import RESULTS
 from bench.compare.environments import ROOT
+from bench.compare.figures import has_lower_latency
 from bench.compare.page import METHOD_PAGE, PAGE, REPORT_PAGE, write_page
 
 DIVISION = re.compile(r"([\d,.]+) ÷ ([\d,.]+) = \*\*([\d.]+)\*\*")
+LIGHT_PLAN = {"light_rounds": 3, "light_round_s": 2.5}
+
+
+def light(p50_ms, p99_ms, slowest_ms=20):
+    """A round at the light load."""
+    counts = {"requests": 500, "errors": 0, "timeouts": 0, "dropped": 0}
+    return {"p50_ms": p50_ms, "p99_ms": p99_ms, "max_ms": slowest_ms, **counts}
 
 
 @pytest.mark.slow
@@ -43,7 +51,7 @@ def test_a_ratio_shows_the_rates_of_its_own_round(tmp_path):
     stored = json.loads(RESULTS.read_text())
     ours = {"peak": {"many": {"own": [111, 111, 111]}}}
     casty = {"peak": {"many": {"own": [100, 200, 400], "baseline": [300, 900, 200]}}}
-    del stored["actorkit"]["compiled"]
+    stored["actorkit"].pop("compiled", None)
 
     text = write_page({"actorkit": stored["actorkit"] | ours, "casty": stored["casty"] | casty}, tmp_path).read_text()
 
@@ -60,7 +68,8 @@ def test_the_page_reports_a_faster_peer_failures_and_missing_peers(tmp_path):
         "one_keyed": {"own": [20], "baseline": [10]},
     }
     results["casty"]["cpu_us"] = {"one": {"own": [30, 12], "baseline": [1, 1]}}
-    results["casty"]["latency"]["light"]["p999_ms"] = 4321
+    results["casty"]["light"] = {"own": [light(1, 2, slowest_ms=4321)], "baseline": [light(1, 2)]}
+    results["casty"]["plan"] |= LIGHT_PLAN
     results["casty"]["latency"]["full"]["p99_ms"] = None
     results["casty"]["outages"][0]["resumed_s"] = None
     results["pekko"] = {"problem": "could not be installed: no Maven"}
@@ -72,7 +81,7 @@ def test_the_page_reports_a_faster_peer_failures_and_missing_peers(tmp_path):
     assert (
         "| casty | commands | 4,000 ÷ 8,000 = **0.50** | 70.0 ÷ 10.0 = **7.00** |  | 10.0 ÷ 20.0 = **0.50** |" in text
     )
-    assert " / 4,321 |" in text
+    assert "| 4,321 |" in text
     assert "| casty | higher peak throughput, higher throughput on one entity with keys |" in text
     assert " / failed |" in text
     assert "| casty | did not resume |" in text
@@ -99,6 +108,8 @@ def test_the_page_shows_the_compiled_form_beside_the_pure_one(tmp_path):
         "peak": {"many": {"own": [400], "compiled": [600]}},
         "cpu_us": {"many": {"own": [300, 100], "compiled": [200, 100]}},
         "compiled": {"verified": 98_765},
+        "light": {"own": [light(2, 4)], "compiled": [light(1, 3)]},
+        "plan": stored["actorkit"]["plan"] | LIGHT_PLAN,
     }
     pekko = {"peak": {"many": {"own": [800], "baseline": [400], "compiled": [600]}}}
     text = write_page({"actorkit": stored["actorkit"] | ours, "pekko": stored["pekko"] | pekko}, tmp_path).read_text()
@@ -106,4 +117,47 @@ def test_the_page_shows_the_compiled_form_beside_the_pure_one(tmp_path):
     assert "| actorkit, compiled | 600 |  |  | 200 + 100 |" in text
     assert "| Pekko | 800 | 400 ÷ 800 = **0.50** | 600 ÷ 800 = **0.75** |" in text
     assert "| Pekko | commands (actorkit compiled) | 600 ÷ 800 = **0.75** |" in text
+    assert "| actorkit, compiled | 1.00 |  | 3.00 |  |" in text
     assert text.count("| 98,765 |") == 1
+
+
+def with_light_rounds(own, baseline):
+    pekko = json.loads(RESULTS.read_text())["pekko"]
+    return pekko | {"light": {"own": own, "baseline": baseline}, "plan": pekko["plan"] | LIGHT_PLAN}
+
+
+def test_the_page_gives_the_range_of_the_latencies_and_claims_only_what_every_round_shows(tmp_path):
+    pekko = with_light_rounds([light(1, 4), light(1.5, 5), light(1, 9)], [light(2, 11), light(2, 12), light(3, 3)])
+    text = write_page({"pekko": pekko}, tmp_path).read_text()
+    medians, tails = "1.00 (1.00 to 1.50) | 2.00 (2.00 to 3.00)", "5.00 (4.00 to 9.00) | 11.0 (3.00 to 12.0)"
+    assert f"| Pekko | {medians} | {tails} | 20.0 | 3 of 2.5 s |" in text
+    assert "lower median latency" in text
+    assert "lower tail latency" not in text
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours", "is_lower"),
+    [([1, 1], [2, None], True), ([1, None], [2, 2], False), ([1, 2], [2, 2], False), ([1], [2], False)],
+)
+def test_a_failure_is_slower_than_any_reply_and_neither_a_tie_nor_one_round_is_a_win(theirs, ours, is_lower):
+    pekko = with_light_rounds([light(1, each) for each in theirs], [light(1, each) for each in ours])
+    assert has_lower_latency(pekko, "p99_ms") is is_lower
+
+
+def test_older_results_show_their_date_and_their_single_run_and_claim_no_latency(tmp_path):
+    pekko = with_light_rounds([light(1, 2)] * 3, [light(1, 2)] * 3)
+    older = {name: value for name, value in pekko.items() if name != "light"}
+    older["machine"] = pekko["machine"] | {"date": "2020-01-02", "commit": "abc123"}
+    older["latency"] = pekko["latency"] | {"light": light(0.01, 0.02)}
+    older["plan"] = pekko["plan"] | {"light_s": 30}
+    older["peak"] = {"many": {"own": [10], "baseline": [20]}}
+    pekko["peak"] = pekko["peak"] | {shape: {"own": [40], "baseline": [20]} for shape in ("callers_1", "callers_64")}
+
+    text = write_page({"pekko": pekko, "casty": older}, tmp_path).read_text()
+
+    assert "| casty | commands | 20.0 ÷ 10.0 = **2.00** |  |  |  | 2020-01-02, abc123 |" in text
+    assert "| casty | 0.01 |  | 0.02 |  | 20.0 | one run of 30 s, alone |" in text
+    assert "| casty | nothing (latency was not measured in rounds) |" in text
+    assert "Measured on 2020-01-02 at commit abc123: casty." in text
+    assert "| Pekko | 20.0 ÷ 40.0 = **0.50** | 20.0 ÷ 40.0 = **0.50** |" in text
+    assert "higher throughput for 64 callers, higher throughput for one caller" in text

@@ -19,19 +19,29 @@ from bench.compare.processes import PeerFailed
 from bench.compare.programs.actorkit_commands import Stock
 from bench.compare.programs.harness import STOCK
 from bench.compare.schedule import ENTITIES
-from bench.compare.subject import Subject, running
-
-
-@pytest.fixture
-def database(postgres):
-    postgres.make_database(name := postgres.new_schema())
-    return postgres.url.replace("/postgres?", f"/{name}?")
+from bench.compare.subject import Rounds, Subject, running
 
 
 def test_the_warm_up_exceeds_the_default_limits():
-    persistence = PersistenceSettings()
-    assert max(persistence.keys_in_memory, persistence.snapshot_every_events) * ENTITIES < WARM_COMMANDS
+    assert PersistenceSettings().snapshot_every_events * ENTITIES < WARM_COMMANDS
     assert max(PostgresSettings().streams_cached_max, ShardingSettings().entities_max) < WARM_STREAMS
+
+
+def test_the_rounds_at_light_load_alternate():
+    runs = []
+
+    def subject(name):
+        def latency(rate, seconds):
+            runs.append((name, seconds))
+            return {"p99_ms": len(runs)}
+
+        return SimpleNamespace(capacity=lambda seconds: None, latency=latency)
+
+    subjects = {name: subject(name) for name in ("own", "baseline", "compiled")}
+    rounds = Rounds(subjects, Plan(lead_in_s=1, light_rounds=2, light_round_s=3), SimpleNamespace(settle=lambda: None))
+    rounds.play_light(["own", "baseline"])
+    assert runs == [("own", 1), ("baseline", 1), ("own", 3), ("baseline", 3), ("own", 3), ("baseline", 3)]
+    assert rounds.result["light"] == {"own": [{"p99_ms": 3}, {"p99_ms": 5}], "baseline": [{"p99_ms": 4}, {"p99_ms": 6}]}
 
 
 @pytest.mark.parametrize(("replies", "stored"), [(["a", "b"], 1), (["a", "a"], 2)])
@@ -52,6 +62,8 @@ def test_a_program_stores_every_new_key_and_no_repeated_one(name, database, tmp_
         subject.peak(Load(1, keyed=True), 0.05)
         subject.check_deduplication()
         assert subject.stored()[0] == subject.acknowledged > 4
+        subject.peak(Load(ENTITIES, keyed=True, callers=2), 0.05)
+        assert {key for key, count in subject.stored().items() if count} == {0, 1}
 
 
 @pytest.mark.slow

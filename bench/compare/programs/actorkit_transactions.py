@@ -48,7 +48,7 @@ async def start(database: str, transfer: Callable[..., Awaitable[None]] = in_a_t
         accounts = [system.get(Account, name) for name in ALL]
 
         async def open_accounts() -> None:
-            # An entity that has a key when it is activated looks all keys up in the journal, as an old one does.
+            # Like a long-lived entity, each account then has a key from before its next activation.
             deposits = (each.move.options(idempotency_key="opening", deadline_s=60) for each in accounts)
             await asyncio.gather(*(deposit("opening", OPENING_CENTS) for deposit in deposits))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass
@@ -82,7 +82,7 @@ class Measurement:
             verified = sum(self._on_each(lambda each: each.check_stored()))
         return {"versions": versions, "plan": asdict(self._plan), "distances": distances, "verified": verified}
 
-    def _on_each(self, action: Any) -> list[Any]:
+    def _on_each(self, action: Callable[[Deployment], Any]) -> list[Any]:
         """For work that is not measured, so the deployments can do it at the same time."""
         with ThreadPoolExecutor() as threads:
             return list(threads.map(action, self._deployments))

@@ -1,0 +1,143 @@
+"""The page of the method and the settings, and the table of the machine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from bench.compare import plots
+from bench.compare.figures import (
+    Result,
+    Results,
+    measured,
+)
+from bench.compare.job_systems import SYSTEMS
+from bench.compare.page.cells import (
+    GENERATED,
+    settings_of,
+    spread,
+    table,
+)
+from bench.compare.page.service import service_setups
+from bench.compare.peers import PEERS, Peer
+from bench.compare.transfers import WAYS
+
+METHOD_INTRODUCTION = f"""\
+{GENERATED}
+
+# Method and settings of the comparison
+
+This page says how [the benchmarks against other systems](../../docs/benchmarks.md) were measured."""
+
+METHOD = """\
+## Method
+
+- **Databases.** The peers of a section share a new PostgreSQL server, reached over loopback TCP, and each has its own
+  database. Temporal uses SQLite. The driver, the program and the database share the machine's cores. A slower disk
+  favours systems that combine writes in one commit.
+- **Checkpoints.** For the service, commands and workflows, PostgreSQL starts a checkpoint every 30 s, ten times as
+  often as by default. Checkpoints and autovacuum run during the rounds of both sides. A table below counts them.
+- **Warm-up.** actorkit first takes over a million commands, with keys except behind FastAPI. Each of the 1,000 entities
+  then has over 1,000 keys, and has passed its snapshot interval (1,000 events). Pekko gets at least as many commands.
+  For workflows, actorkit first finishes more runs than its cache of stream ids holds (100,000). Commands reach that
+  limit, and the limit of 100,000 active entities, only in the last load on the large journal. No key gets old enough
+  to expire, and no retention runs. The other peers get a short warm-up, so their tables stay smaller than actorkit's.
+- **Keys.** A filter in memory recognises nearly all new keys, so they need no read. Results that name actorkit 0.3.0,
+  and the peers' results from the same commit, had no such filter: actorkit looked every key up in the journal.
+- **Python.** All Python programs run on conda-forge's optimised interpreter, with uvloop and the garbage collector
+  settings of `actorkit.run`. Ray's actor process keeps Ray's defaults.
+- **Pure and compiled.** actorkit runs as pure Python unless a figure says compiled. On a machine with a C compiler, the
+  compiled wheel joins the rounds of actorkit, Pekko and DBOS, in a process and a database of its own.
+- **Peak throughput** is measured after a warm-up. Each caller calls again as soon as it has its reply. A peer's rounds
+  alternate with rounds of actorkit on the same server. Each ratio is that of the median pair of rounds, or of the lower
+  one if two are in the middle. actorkit's own row has separate rounds, so dividing two rows can give a very different
+  ratio. One actorkit process serves all peers of a section, so the later peers meet it with a larger journal.
+- **CPU time** is that of the program with its child processes, and that of all PostgreSQL processes during its round.
+  It leaves out the driver and Temporal's server.
+- **Latency** comes from one open-loop driver in another process. It sends requests at a fixed rate, whatever the
+  replies do, and counts from the time at which a request was due. Queueing and the driver's own delay are included.
+  Errors, timeouts and requests beyond the driver's backlog limit count as failed, and rank as slower than any reply.
+- **Transport.** The driver uses HTTP for FastAPI. For the other programs it uses a minimal line protocol over TCP, so
+  that a web server does not hide their differences.
+- **Full load** is the rate that the same driver reached in a closed loop just before. It is measured once for each
+  system, apart from the rounds, so it can be lower or higher than their median. A system has no reserve at this rate,
+  so its queue can grow for the whole run. Expect these latencies to vary widely between runs.
+- **Light load** starts after a vacuum and a checkpoint. A peer's rounds alternate with rounds of actorkit, and each
+  round has percentiles of its own. A few stalls, in the program, the database or the machine, decide a round's 99th
+  percentile, so the page gives the range. For workflows, that percentile is the round's slowest run. Half and full load
+  last a few seconds, so one stall can decide their 99th percentile.
+- **Durability check.** Each program is killed at full load: a peer at the end, and actorkit before its warm-up. A new
+  process then counts the stored commands of each entity, or lists the finished workflows. actorkit counts again at
+  the end, without a kill. A program fails if anything acknowledged is missing. The database is never killed, so this
+  check does not test its syncing.
+- **Deduplication check.** A program gets one key twice at once, and twice more after its kills and its warm-up. It
+  fails unless it stores one command and always gives the same reply."""
+
+
+def _distinct(values: Iterable[object]) -> str:
+    return " or ".join(dict.fromkeys(map(str, values)))
+
+
+def _transfer_setups() -> Iterator[str]:
+    yield "## Transfers"
+    links = ([f"[{way.title}](programs/{way.module}.py)", way.setup] for way in WAYS)
+    yield table(["program", "setup"], links, figures=False)
+
+
+def _job_setups(systems: Results) -> Iterator[str]:
+    yield "## Jobs"
+    rows = (
+        [f"[{system.title}](programs/{system.module}.py)", system.setup]
+        + [settings_of(each["settings"]) for each in (systems[system.name], systems[system.name]["latency"])]
+        for system in SYSTEMS
+    )
+    yield table(["program", "setup", "for jobs/s", "for the time to start"], rows, figures=False)
+
+
+def _setups(rows: plots.Rows) -> Iterator[str]:
+    yield "## How the setups differ"
+    links = ([f"[{peer.title}](programs/{peer.source})", peer.setup] for peer, _ in rows)
+    yield table(["program", "setup"], links, figures=False)
+    keys = ([peer.title, peer.keys or "None."] for peer in PEERS if peer.group == "commands")
+    yield table(["", "idempotency keys"], keys, figures=False)
+    yield "## Versions and settings"
+
+    def cells(peer: Peer, result: Result) -> Iterator[str]:
+        plan = result["plan"]
+        yield peer.title
+        yield ", ".join(f"{name} {value}" for name, value in result["versions"].items())
+        yield settings_of(result["settings"]) or "defaults"
+        yield (
+            f"{plan['in_flight']:,} in flight, {plan['rounds']} rounds of "
+            f"{plan['round_s']:g} s, {plan['load_s']:g} s at half and full load, timeout {plan['timeout_s']:g} s"
+        )
+        yield f"{result['warm_up_calls']:,}" if "warm_up_calls" in result else ""
+        yield " + ".join(map(str, result["checkpoints"].values()))
+        yield "{date}, at commit {commit}".format(**result["machine"])
+
+    head = ["", "versions", "settings", "measurement", "calls in the warm-up", "checkpoints in the rounds, by load"]
+    yield table([*head, "measured on"], (list(cells(*row)) for row in rows), figures=False)
+
+
+def machine_section(rows: plots.Rows) -> Iterator[str]:
+    yield "## The machine"
+    machines = [result["machine"] for _, result in rows]
+    facts = {
+        "hardware": (f"{each['cores']} cores of {each['processor']}, {each['memory_gib']} GiB" for each in machines),
+        "system": (f"{each['system']}, {each['file_system']}" for each in machines),
+        "one disk sync": [f"{spread([each['sync_ms'] for each in machines])} ms"],
+        "PostgreSQL": (", ".join(f"`{name}={value}`" for name, value in each["postgres"].items()) for _, each in rows),
+    }
+    yield table(["machine", ""], ([name, _distinct(values)] for name, values in facts.items()), figures=False)
+
+
+def method_blocks(results: Results) -> Iterator[str]:
+    yield METHOD_INTRODUCTION
+    yield METHOD
+    if "distances" in results.get("service", {}):
+        yield from service_setups(results["service"])
+    if rows := measured(results):
+        yield from _setups(rows)
+    if "cases" in results.get("transfers", {}):
+        yield from _transfer_setups()
+    if "systems" in results.get("jobs", {}):
+        yield from _job_setups(results["jobs"]["systems"])

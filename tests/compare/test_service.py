@@ -1,0 +1,171 @@
+"""The service's comparison: its peer is correct, its client follows the hints, and its checks find wrong results."""
+
+import itertools
+import json
+import socket
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import asdict
+from http.client import HTTPConnection
+from pathlib import Path
+from types import SimpleNamespace
+from urllib.parse import urlsplit
+
+import msgspec
+import pytest
+
+from bench.compare.__main__ import RESULTS
+from bench.compare.page import METHOD_PAGE, write_page
+from bench.compare.processes import PeerFailed, RunningProgram
+from bench.compare.service.client import Client, Owners
+from bench.compare.service.deployments import Nodes
+from bench.compare.service.distance import way_to
+from bench.compare.service.loads import LOADS, POOLS_PER_REGION, Ledger, requests_of, reservation
+from bench.compare.service.measuring import COSTS, SIDES, Plan
+from examples.capacity_service.answers import AvailabilityAnswer, ReserveAnswer
+
+
+def post(port, route, body, key=None):
+    headers = {} if key is None else {"Idempotency-Key": key}
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request("POST", f"/rpc/{route}", json.dumps(body), headers)
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())
+
+
+@pytest.fixture
+def peer(database, tmp_path):
+    """The port of the SQL service."""
+    with RunningProgram([sys.executable, "-m", "bench.compare.programs.sql_service"], database, tmp_path) as program:
+        program.description()
+        program.ask("connections", 8)
+        yield program.port
+
+
+@pytest.mark.slow
+def test_the_peer_never_oversells_and_repeats_its_answer_for_a_key(peer):
+    post(peer, "pools", {"pool_id": "p", "capacity": 10})
+    keys = [str(number // 2) for number in range(40)]
+    with ThreadPoolExecutor(8) as threads:
+        answers = list(threads.map(lambda key: post(peer, "reserve", {"pool_id": "p"}, key), keys))
+    assert answers[::2] == answers[1::2]
+    assert sorted(status for status, _ in answers[::2]) == [200] * 10 + [409] * 10
+    granted = {key: body for key, (status, body) in zip(keys, answers, strict=True) if status == 200}
+    assert sorted(msgspec.convert(body, ReserveAnswer).remaining for body in granted.values()) == list(range(10))
+
+    key, body = granted.popitem()
+    assert post(peer, "reserve", {"pool_id": "p"}, key) == (200, body), "although the pool is sold out"
+    assert post(peer, "reserve", {"pool_id": "p", "quantity": 2}, key)[0] == 422
+    assert post(peer, "reserve", {"pool_id": "p", "quantity": 0})[0] == 400
+    assert post(peer, "reserve", {"pool_id": "other"})[0] == 404
+
+
+@pytest.mark.slow
+def test_the_peer_answers_availability_as_the_service_does(peer):
+    window = {"starts_at": "2030-01-01T00:00:00Z", "ends_at": "2030-01-02T00:00:00Z", "labels": {"tier": "gold"}}
+    for pool_id, capacity, region in (("b", 5, "west"), ("a", 3, "west"), ("c", 0, "west"), ("d", 5, "east")):
+        post(peer, "pools", {"pool_id": pool_id, "capacity": capacity, "region": region, **window})
+    post(peer, "reserve", {"pool_id": "a"})
+
+    def found(**question):
+        answer = msgspec.convert(post(peer, "availability", question)[1], AvailabilityAnswer)
+        return [pool.pool_id for pool in answer.pools], answer.truncated
+
+    first = {"pool_id": "a", "capacity": 3, "remaining": 2, "version": 2, "region": "west", **window}
+    assert post(peer, "availability", {"pool_ids": ["a"]})[1]["pools"] == [first]
+    assert found(region="west", min_remaining=1) == (["a", "b"], False)
+    assert found(labels={"tier": "gold"}, ends_after=window["starts_at"], limit=3) == (["a", "b", "c"], True)
+    assert found(starts_before=window["starts_at"]) == ([], False)
+
+
+@pytest.mark.slow
+def test_a_killed_node_has_stored_what_it_acknowledged_and_an_unknown_reservation_fails_the_check(database, tmp_path):
+    postgres = SimpleNamespace(new_database=lambda: database, run=lambda *query: ["one owner|256|256"])
+    nodes = Nodes(1, POOLS_PER_REGION, Path(sys.executable), postgres, tmp_path)
+    with nodes.running(database, 1):
+        nodes.wait_until_ready()
+        nodes.create_pools()
+        nodes.check_deduplication()
+        played = nodes.play(itertools.islice(requests_of("reads", POOLS_PER_REGION), 50), callers=4)
+    assert played.requests == 50
+    with nodes.running(database, 1):
+        nodes.wait_until_ready()
+        nodes.check_deduplication()
+        assert nodes.check_stored() == 1 + 5
+        Client(nodes.ports, 1, Owners()).play([reservation(3)])
+        with pytest.raises(PeerFailed, match="such as p3"):
+            nodes.check_stored()
+
+
+@pytest.mark.slow
+def test_the_proxy_delays_requests_and_passes_on_all_bytes_and_the_end(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as server, way_to(server.getsockname()[1], 20, tmp_path) as way:
+        port = urlsplit(way.url("postgresql://postgres@127.0.0.1:1/name")).port
+        with socket.create_connection(("127.0.0.1", port), timeout=60) as client, server.accept()[0] as served:
+            begin_s = time.monotonic()
+            client.sendall(b"one ")
+            client.sendall(b"two")
+            client.shutdown(socket.SHUT_WR)
+            assert b"".join(iter(lambda: served.recv(100), b"")) == b"one two"
+            assert time.monotonic() - begin_s >= 0.02
+            served.sendall(b"!")
+            assert client.recv(100) == b"!"
+
+
+@pytest.mark.parametrize(
+    ("versions", "reserved", "wrong"),
+    [([3, 2], 2, []), ([2, 3], 1, ["p0"]), ([2], 2, ["p0"]), ([2, 2], 2, ["p0"]), ([], None, ["p0"])],
+    ids=["right", "lost", "stored twice", "one version for two", "no pool"],
+)
+def test_the_ledger_finds_lost_and_repeated_reservations(versions, reserved, wrong):
+    ledger = Ledger(1)
+    ledger.record(json.dumps({"pool_id": "p0", "version": version}).encode() for version in versions)
+    stored = [] if reserved is None else [json.dumps({"pool_id": "p0", "reserved": reserved}).encode()]
+    assert ledger.wrong_pools(stored) == wrong
+
+
+@pytest.mark.parametrize(
+    ("load", "writes", "is_spread"), [("many", 100, True), ("reads", 10, True), ("hot", 100, False)]
+)
+def test_each_load_has_its_share_of_writes_and_a_new_key_for_each(load, writes, is_spread):
+    reservations = [each for each in itertools.islice(requests_of(load, 3000), 100) if each.is_reservation]
+    assert len({each.data.partition(b"Idempotency-Key: ")[2][:32] for each in reservations}) == writes
+    assert (len({each.pool for each in reservations}) > 1) is is_spread
+
+
+def test_a_hint_is_followed_once_the_owner_has_answered_under_its_token():
+    owners = Owners()
+    assert not owners.learn(7, 8001, b"HTTP/1.1 200 OK\r\nPool-Owner: b\r\nServed-By: a")
+    assert owners.port_of(7, 8003) == 8003
+    assert owners.learn(9, 8002, b"HTTP/1.1 200 OK\r\nServed-By: b\r\nPool-Owner: b\r\nDate: today")
+    assert owners.port_of(7, 8003) == 8002
+    assert not owners.learn(5, 8001, b"HTTP/1.1 200 OK")
+    assert owners.port_of(5, 8003) == 8003
+    assert owners.port_of(None, 8003) == 8003
+
+
+def test_the_page_leads_with_the_service_and_names_its_losses(tmp_path):
+    def side(*rates):
+        figures = {f"{name}_cpu_us": 100 * number for number, name in enumerate(COSTS, 1)}
+        figures |= {"idle_percent": 3, "at_owner": 0.5, "retries": 1}
+        return {"rounds": [{"per_second": rate, **figures} for rate in rates]}
+
+    sides = dict(zip(SIDES, (side(200, 400), side(300, 800), side(100, 200), side(200, 400)), strict=True))
+    case = {"settings": {"processes": 2, "connections": 16}, "sides": sides}
+    distances = {"2ms": {"round_trip_ms": 2.2, "loads": dict.fromkeys(LOADS, case)}}
+    stored = json.loads(RESULTS.read_text())["actorkit"]
+    service = stored | {"plan": asdict(Plan()), "distances": distances, "verified": 1234}
+
+    text = write_page({"service": service}, tmp_path).read_text()
+
+    assert text.partition("\n## ")[2].startswith("The capacity service\n")
+    ratios = "300 ÷ 200 = **1.50** | 100 ÷ 200 = **0.50** | 200 ÷ 200 = **1.00**"
+    assert f"| one hot pool, database 2 ms away | {ratios} |" in text
+    assert "| 550 (300 to 800) | 300 ÷ 200 = **1.50** (1.50 to 2.00) | 100 + 200 | 400 + 300 |" in text
+    assert "an empty query took 2.20 ms" in text
+    assert text.count("faster than three nodes (many pools, database 2 ms away; ") == 1
+    assert "faster than one node" not in text
+    assert "| `processes=2`, `connections=16` | 3 | 50% / 50% | 2 / 2 / 2 / 2 |" in (tmp_path / METHOD_PAGE).read_text()
+    assert "**The capacity service** has not been measured." in write_page({}, tmp_path).read_text()
