@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from actorkit._util.deprecation import NOT_PASSED, RemovedAttribute, warn_if_passed
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
+from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.engine.checks import (
     INT64_MAX,
     NUMBER_BITS,
@@ -59,6 +60,8 @@ from actorkit.journal.records import (
     Gone,
     Held,
     IdPage,
+    KeyCursor,
+    KeyPage,
     NewEvent,
     Outdated,
     PendingOrigin,
@@ -350,6 +353,17 @@ class MemoryJournal:
         records = [await self.find_key(stream, key, since_us=since_us) for stream, key, since_us in asked]
         outcomes = (None if record is None else record.outcome for record in records)
         return [UNDECIDED if len(outcome or b"") > OUTCOME_MAX_BYTES else outcome for outcome in outcomes]
+
+    async def read_fingerprints(self, cursors: Sequence[KeyCursor], *, limit: int) -> list[KeyPage]:
+        self._check_open()
+        return [self._key_page(cursor, limit) for cursor in cursors]
+
+    def _key_page(self, cursor: KeyCursor, limit: int) -> KeyPage:
+        keyed = self._streams[cursor.stream].keyed if cursor.stream in self._streams else []
+        end = bisect_left(keyed, (cursor.time_us, cursor.row), key=lambda record: (record.time_us, record.position))
+        page = keyed[max(end - limit, self._first_key(cursor.stream, cursor.since_us)) : end]
+        rest = None if len(page) < limit else cursor._replace(time_us=page[0].time_us, row=page[0].position)
+        return KeyPage(b"".join(fingerprint(record.key or "") for record in page), rest)
 
     async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
         page = await self.read_stream(stream, after=first - 1, limit=last + 1 - first)

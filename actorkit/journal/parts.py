@@ -34,6 +34,8 @@ from actorkit.journal.records import (
     GapRow,
     Held,
     IdPage,
+    KeyCursor,
+    KeyPage,
     PendingOrigin,
     PendingRow,
     Posted,
@@ -432,6 +434,17 @@ class BulkReads(Protocol):
         ...
 
 
+class KeyPages(Protocol):
+    """The read that loads key filters. In a store without this part, a recovered entity looks every key up."""
+
+    async def read_fingerprints(self, cursors: Sequence[KeyCursor], *, limit: int) -> list[KeyPage]:
+        """Return one page for each cursor, with up to ``limit`` keys of the database and some of the archive.
+
+        A stream's pages have every key that was stored before the first one was read. They may have other keys too.
+        """
+        ...
+
+
 class Removals(Protocol):
     """The operations behind deletion and retention. ``actorkit.journal.removal`` explains the terms."""
 
@@ -820,6 +833,7 @@ class OwnParts:
     removals: Removals
     recent: EventReader | None = None
     bulk: BulkReads | None = None
+    key_pages: KeyPages | None = None
     removed_ids: RemovedIds | None = None
     promises: Promises | None = None
     run_attributes: RunAttributes | None = None
@@ -901,6 +915,12 @@ class StoreParts:
     def bulk(self) -> BulkReads | None:
         """Bulk reads for deduplication. ``None`` if they would bypass an overridden ``find_key`` or ``read_stream``."""
         part: BulkReads | None = _shortcut(self._store, "bulk", "find_keys", "find_key", "read_stream")
+        return part
+
+    @property
+    def key_pages(self) -> KeyPages | None:
+        """The read that loads key filters. ``None`` if it would bypass an overridden look-up of keys."""
+        part: KeyPages | None = _shortcut(self._store, "key_pages", "read_fingerprints", "find_key", "find_keys")
         return part
 
     @property

@@ -399,6 +399,25 @@ OUTCOME_MAX_BYTES: Final = 4096
 """The largest outcome that ``find_keys`` returns."""
 
 
+class KeyCursor(NamedTuple):
+    """A place in the idempotency keys that a stream has stored at ``since_us`` or later."""
+
+    stream: str
+    since_us: int
+    time_us: int
+    row: int
+    """Records are read newest first. Those before ``(time_us, row)`` are left. The store defines ``row``."""
+    segment: int = 0
+    """The archive is read last. The segments that end after this position are left."""
+
+
+class KeyPage(NamedTuple):
+    """The concatenated fingerprints of some keys, and the place of the next page. That is ``None`` at the end."""
+
+    fingerprints: bytes
+    next: KeyCursor | None
+
+
 class Skimmed(NamedTuple):
     """The times and the metadata of a range of events, without their payloads. Neither field has a defined order."""
 

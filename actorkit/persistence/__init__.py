@@ -24,7 +24,7 @@ Handling a call:
 - ``appends``: from a decision to an ``Append``. ``records``: its metadata. ``stamps``: the hybrid logical clock.
 - ``reminders``: their due times.
 - ``output_gate``: holds answers until they are durable.
-- ``deduplication``: answers repeated calls, with ``keys``, ``key_reads`` and ``resent_calls``.
+- ``deduplication``: answers repeated calls, with ``keys``, ``key_filter``, ``key_reads`` and ``resent_calls``.
 - ``services``: the objects that all entities share. ``ownership``: an entity's view of its shard.
 
 Activation and failure:

@@ -29,7 +29,7 @@ from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.protocols import StreamStart
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
-from actorkit.persistence.reconciliation import Reconciled, abandon, make_final, reconcile, take_over
+from actorkit.persistence.reconciliation import Reconciled, abandon, inherit_keys, make_final, reconcile, take_over
 from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshots import event_digest, is_large, next_snapshot
@@ -138,6 +138,8 @@ class Activator:
         services = self._services
         services.counters.recoveries += 1
         services.counters.events_replayed += recovery.events_read
+        if entity.predecessor is not None:
+            inherit_keys(entity, entity.predecessor)
         entity.predecessor = None
         self._activated(entity)
         entity.restore(recovery)

@@ -34,6 +34,7 @@ from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.deduplication import Deduplicator
 from actorkit.persistence.fencing import FENCED_OFF
+from actorkit.persistence.key_filter import KeyFilter
 from actorkit.persistence.messages import Delivered, delivered
 from actorkit.persistence.output_gate import Answer, OutputGate
 from actorkit.persistence.ownership import ShardOwnership
@@ -83,6 +84,8 @@ class Entity:
     has_keys: bool = True
     """False if the journal had no idempotency key for this entity at its activation."""
     deduplicator: Deduplicator | None = None
+    left_filter: KeyFilter | None = None
+    """The key filter that this activation has left to its successor."""
     held: Call[Any] | None = None
     """The hop of the transaction that holds this entity. No other call is handled until this is ``None`` again."""
     ended: bool = False
@@ -479,6 +482,9 @@ class Entity:
         self.actor = None
         if self.held is not None:
             self._queue_again(self.held)
+        elif self.deduplicator is not None:
+            # Not while held: the transaction's key may be stored from a promise, which the filter never sees.
+            self.left_filter = self.deduplicator.keys.filter
         self.gate.close()
         self._resize(0)
         if self.deduplicator is not None:

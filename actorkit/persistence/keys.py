@@ -1,11 +1,10 @@
 """Idempotency keys of one entity: which of them the journal has, and with which outcome.
 
-Only the journal's index lists all keys, so their number costs no memory, and an activation loads none. When the next
+Only the journal's index lists the keys and their outcomes, and an activation waits for none of them. When the next
 call has an unknown key, the keys of all waiting calls are looked up together, while earlier commands are still being
 committed. The read cannot see those commands, so their keys are kept in memory until they are stored.
 
-An entity that had no keys when it was activated also keeps a short hash (*fingerprint*) of each of its first keys. A
-key with an unseen fingerprint is new and needs no read, which saves short-lived entities a round trip.
+Most new keys need no read at all, because the entity's ``KeyFilter`` rules them out.
 """
 
 from __future__ import annotations
@@ -16,9 +15,9 @@ from itertools import islice
 from typing import Any, Final, Literal, Protocol, TypeAlias
 
 from actorkit.errors import JournalError, Overloaded, Unavailable
-from actorkit.journal.archive.segments import fingerprint
 from actorkit.journal.records import UNDECIDED, AskedKey
 from actorkit.persistence.calls import Call
+from actorkit.persistence.key_filter import KeyFilter
 from actorkit.persistence.services import EntityServices
 
 Recalled: TypeAlias = bytes | Literal["new"] | Overloaded
@@ -28,7 +27,6 @@ It is the stored outcome for a repeat, and ``"new"`` for a first call. It is ``O
 entity already has ``keys_max`` keys.
 """
 
-_FINGERPRINT_BYTES: Final = len(fingerprint(""))
 RESENT_WINDOW_MIN_US: Final = 60_000_000
 """Longer than any hold of a transaction. If a resent hop missed its key, its entity would store its part twice."""
 _SINGLE_READS_MAX: Final = 8
@@ -54,12 +52,13 @@ class KeyedEntity(Protocol):
 class Keys:
     """Tracks which idempotency keys one entity has seen. Implements ``KeyAsker``."""
 
-    __slots__ = ("_count", "_entity", "_fingerprints", "_is_counted", "_services", "known", "pending")
+    __slots__ = ("_count", "_entity", "_is_counted", "_services", "_window_us", "filter", "known", "pending")
 
     def __init__(self, services: EntityServices, entity: KeyedEntity, *, has_keys: bool) -> None:
         """Start tracking. ``has_keys`` is False if the entity is known to have no stored idempotency key."""
         self._services = services
         self._entity: KeyedEntity | None = entity
+        self._window_us = int(services.settings.keys_window_s * 1e6)
         self.pending: dict[str, bytes] = {}
         """The encoded outcomes of the commands that are being committed, by idempotency key."""
         self.known: dict[str, bytes | Literal["new"]] = {}
@@ -67,8 +66,10 @@ class Keys:
 
         When a command with one of these keys runs, its outcome replaces the entry.
         """
-        self._fingerprints = None if has_keys else bytearray()
-        """A short hash of each of the entity's idempotency keys, or ``None`` if some keys are only in the journal."""
+        self.filter = KeyFilter(services.settings, services.memory)
+        if not has_keys:
+            self.filter.begin(services.clock.wall_us())
+            self.filter.since_us = 0
         self._count = None if has_keys else 0
         """An upper bound on the number of the entity's unexpired keys, or ``None`` until they are counted.
 
@@ -79,8 +80,16 @@ class Keys:
 
     def close(self) -> None:
         """Free the key hashes, and ignore unfinished journal reads, because the entity's activation has ended."""
+        loaders = self._services.key_reads.loaders
+        if loaders is not None and self.filter.cursor is not None:
+            loaders.of_stream(self.filter.cursor.stream).queue.pop(self.filter, None)
         self._entity = None
-        self._drop_fingerprints()
+        self._services.memory.keys_bytes -= self.filter.size_bytes
+
+    def inherit(self, key_filter: KeyFilter) -> None:
+        """Continue with the filter of the previous activation. Call this before any other method."""
+        self.filter = key_filter
+        self._services.memory.keys_bytes += key_filter.size_bytes
 
     def forget_look_up(self) -> None:
         self.known.clear()
@@ -96,7 +105,7 @@ class Keys:
             return "new"
         found = self.pending.get(key) or self.known.get(key)
         if found is None:
-            if self._fingerprints is None or fingerprint(key) in self._fingerprints:
+            if not self._is_ruled_out(call, key):
                 return None
         elif found != "new":
             return found
@@ -108,6 +117,18 @@ class Keys:
         what = f"the idempotency key table of {call.pid}"
         return Overloaded(what, limit=limit, retry_after_s=60, setting="PersistenceSettings.keys_max")
 
+    def _is_ruled_out(self, call: Call[Any], key: str) -> bool:
+        """Return True if the filter lacks a key, and reaches as far back as a look-up of that key would."""
+        entity, since_us = self._entity, self.filter.since_us
+        if entity is None or not self.filter.lacks(key):
+            return False
+        if not since_us:
+            return True
+        if call.fence is None and call.handler.kind.has_method and entity.time_us - self._window_us >= since_us:
+            # The usual case needs no clock.
+            return True
+        return self._look_back_us(call, self._window_start_us(entity)) >= since_us
+
     def remember(self, call: Call[Any], key: str, outcome: bytes) -> None:
         """Keep the outcome for an idempotency key in ``pending``. The output gate removes it once it is committed."""
         self.pending[key] = outcome
@@ -115,18 +136,8 @@ class Keys:
             self.known[key] = outcome
         if self._count is not None and call.fence is None:
             self._count += 1
-        if self._fingerprints is not None:
-            services, settings = self._services, self._services.settings
-            is_full = len(self._fingerprints) >= settings.keys_in_memory * _FINGERPRINT_BYTES
-            if is_full or services.memory.keys_bytes >= settings.keys_of_all_max_bytes:
-                self._drop_fingerprints()
-            else:
-                self._fingerprints += fingerprint(key)
-                services.memory.keys_bytes += _FINGERPRINT_BYTES
-
-    def _drop_fingerprints(self) -> None:
-        self._services.memory.keys_bytes -= len(self._fingerprints or b"")
-        self._fingerprints = None
+        if self._entity is not None:
+            self.filter.add(key, self._entity.time_us)
 
     # --------------------------------------------------------------------------------------------------- in the store
 
@@ -137,6 +148,8 @@ class Keys:
         self.forget_look_up()
         stream, since_us, known, pending = entity.stream, self._window_start_us(entity), self.known, self.pending
         wanted: list[AskedKey] = []
+        # If the count fails, the calls whose keys were asked for fail with it.
+        may_skip = self.filter.since_us <= since_us and not self._needs_count
         for call in islice(entity.waiting, calls_max):
             key = call.key
             if key is None or key in known or call.progress != "queued":
@@ -145,16 +158,22 @@ class Keys:
                 # The key may be stored, and so leave ``pending``, just after the read has missed it.
                 known[key] = pending[key]
             elif call.attempt > 1 or (call.fence is None if call.handler.kind.has_method else key != call.command_id):
+                if may_skip and self._is_ruled_out(call, key):
+                    continue
                 known[key] = "new"
                 is_plain = call.fence is None and call.handler.kind.has_method
                 wanted.append((stream, key, since_us if is_plain else self._look_back_us(call, since_us)))
+        if (loaders := self._services.key_reads.loaders) is not None:
+            self.filter.count_look_ups(len(wanted), stream, since_us, pending)
+            if self.filter.cursor is not None:
+                loaders.of_stream(stream).load(self.filter, self.filter.cursor)
         return wanted
 
     def _look_back_us(self, call: Call[Any], window_start_us: int) -> int:
-        """Return the time from which a stored key counts, for a fenced call or a transaction."""
+        """Return the time from which a stored key counts. Fenced calls and transactions may look further back."""
         if _has_internal_key(call):
             return 0
-        if call.attempt == 1:
+        if call.attempt == 1 or call.handler.kind.has_method:
             return window_start_us
         return min(window_start_us, self._services.clock.wall_us() - RESENT_WINDOW_MIN_US)
 
@@ -224,8 +243,7 @@ class Keys:
         entity.handle_waiting()
 
     def _window_start_us(self, entity: KeyedEntity) -> int:
-        services = self._services
-        return max(services.clock.wall_us(), entity.time_us) - int(services.settings.keys_window_s * 1e6)
+        return max(self._services.clock.wall_us(), entity.time_us) - self._window_us
 
 
 def _has_internal_key(call: Call[Any]) -> bool:

@@ -146,6 +146,18 @@ async def _is_stored(entity: Entity, answer: Answer) -> bool:
     return record is not None and record.epoch == append.epoch and record.metadata == append.metadata
 
 
+def inherit_keys(entity: Entity, old: Entity) -> None:
+    """Pass on the key filter of the failed activation ``old``, so that a failing handler causes no new load."""
+    key_filter = old.left_filter
+    if key_filter is None or old.gate.in_doubt:
+        return
+    entity.new_deduplicator().keys.inherit(key_filter)
+    # A closed gate may have submitted appends, and records no keys.
+    for answer in old.gate.answers or ():
+        if answer.append is not None and answer.append.key is not None:
+            key_filter.add(answer.append.key, answer.append.time_us)
+
+
 def take_over(entity: Entity, reconciled: Reconciled) -> None:
     """Pass the work of a failed activation to the new activation ``entity``.
 

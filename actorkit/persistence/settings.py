@@ -64,10 +64,10 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
     as a key on each of its entities, even if it has none.
     """
 
-    keys_in_memory: int = 1_024
-    """The maximum number of idempotency keys that an entity tracks in memory, at 4 bytes each. This lets it recognize a
-    new key without a journal read. An entity that has more keys, or had any when it was activated, looks keys up in the
-    journal, many in one read.
+    keys_in_memory: int = 8_000_000
+    """The maximum number of idempotency keys that an entity tracks in memory, at 4 to 5 bytes each. This lets it
+    recognize a new key without a journal read. An entity that has more keys looks them up in the journal, many in one
+    read. Allow for the keys of twice `keys_window_s`.
     """
 
     keys_in_memory_max_bytes: int = 4 << 20

@@ -6,9 +6,10 @@ from itertools import count
 
 import pytest
 
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.parts import parts_of
-from actorkit.journal.records import UNDECIDED
+from actorkit.journal.records import UNDECIDED, KeyCursor
 from actorkit.journal.settings import ArchiveSettings
 from actorkit.testing.contract.kit import outcome_of, some_append, take_shards
 from tests.archive.kit import SHARDS, archive_until, in_database
@@ -48,6 +49,17 @@ async def replay(store, stream, after, limit):
     return events, time_us
 
 
+async def fingerprints(store, since_us, limit):
+    """Returns each stream with each of its fingerprints. The streams share their reads."""
+    found, cursors = set(), [KeyCursor(stream, since_us, INT64_MAX, INT64_MAX) for stream in STREAMS]
+    while cursors:
+        pages = await parts_of(store).key_pages.read_fingerprints(cursors, limit=limit)
+        for cursor, (marks, _) in zip(cursors, pages, strict=True):
+            found |= {(cursor.stream, marks[n : n + 4]) for n in range(0, len(marks), 4)}
+        cursors = [page.next for page in pages if page.next is not None]
+    return found
+
+
 async def compare(rng, store, model, now_us):
     async def same(method, *arguments, **options):
         found, expected = [await getattr(each, method)(*arguments, **options) for each in (store, model)]
@@ -58,6 +70,8 @@ async def compare(rng, store, model, now_us):
         await same("read_log", shard, after=0, limit=10_000)
         await same("read_log", shard, after=rng.randint(-1, head + 1), limit=rng.randint(0, 20))
     await same("read_logs", {shard: tuple(sorted(rng.choices(range(head + 1), k=2))) for shard, head in heads.items()})
+    listed = await fingerprints(store, now_us // 2, 3)
+    assert await fingerprints(model, now_us // 2, 1_000) <= listed <= await fingerprints(model, 0, 1_000)
     for stream in [*STREAMS, "jar/none"]:
         for after, limit in [(0, 10_000), (rng.randint(-1, 30), rng.randint(1, 12))]:
             await same("read_stream", stream, after=after, limit=limit)

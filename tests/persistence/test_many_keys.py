@@ -39,6 +39,9 @@ class SlowJournal(ScriptedJournal):
     async def find_keys(self, asked):
         return await self._read("find_keys", asked)
 
+    async def read_fingerprints(self, cursors, **how):
+        return await self._read("read_fingerprints", cursors, **how)
+
     async def find_key(self, *arguments, **how):
         return await self._read("find_key", *arguments, **how)
 

@@ -104,10 +104,11 @@ class ArchiveIndex(Protocol):
         """
         ...
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
-        """Return the hashes of the archived idempotency keys for each ``(stream, since_us)`` in ``asked``.
+    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
+        """Return the hashes of the archived idempotency keys for each ``(stream, since_us, after)`` in ``asked``.
 
-        Each result is an index into ``asked``, and the concatenated hashes from one segment.
+        They come from the stream's first ``limit`` such segments that end after position ``after``. Each result is an
+        index into ``asked``, the last position of one segment, and the concatenated hashes from that segment.
         """
         ...
 

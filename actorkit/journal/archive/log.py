@@ -14,17 +14,23 @@ A stream can be read in three ways, which differ only if some of the wanted even
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from operator import attrgetter
-from typing import Final, Protocol
+from itertools import groupby
+from operator import attrgetter, itemgetter
+from typing import Final, Protocol, TypeAlias
 
 from actorkit.journal.archive.index import Block
 from actorkit.journal.archive.reader import ArchiveReader, find_archive
-from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.archive.segments import fingerprint, fingerprints_of
 from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import EventReader, parts_of
-from actorkit.journal.records import UNDECIDED, AskedKey, EventPage, Recorded, Skimmed, StreamStart
+from actorkit.journal.records import UNDECIDED, AskedKey, EventPage, KeyCursor, KeyPage, Recorded, Skimmed, StreamStart
 
 _PAGE_MAX_BYTES: Final = 4 << 20
+_KEYS_PER_SEGMENT: Final = 256
+"""A page of fingerprints takes one segment for this many keys of its limit. A segment can have 32 times as many."""
+
+StoredKeys: TypeAlias = tuple[Sequence[bytes], Sequence[int]]
+"""The keys after one cursor, in UTF-8, and the time and the row of the oldest."""
 
 
 class NeedsArchive(Exception):
@@ -49,13 +55,15 @@ class DatabaseLog(EventReader, Protocol):
 
     async def find_keys(self, asked: Sequence[AskedKey]) -> tuple[list[bytes | None], bool]: ...
 
+    async def read_keys(self, cursors: Sequence[KeyCursor], *, limit: int) -> tuple[list[StoredKeys], bool]: ...
+
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]: ...
 
     async def count_keys(self, stream: str, *, since_us: int) -> tuple[int, bool]: ...
 
 
 class ArchivedLog:
-    """The ``Log`` and ``BulkReads`` of a SQL store. It completes the database's answers with archived records."""
+    """The ``Log``, ``BulkReads`` and ``KeyPages`` of a SQL store. It adds archived records to the database's."""
 
     def __init__(self, database: DatabaseLog, archive: ArchiveReader) -> None:
         self._database = database
@@ -142,16 +150,36 @@ class ArchivedLog:
         found, has_archive = await self._database.find_keys(asked)
         if not has_archive:
             return found
-        by_stream: dict[tuple[str, int], dict[int, list[int]]] = {}
+        by_stream: dict[tuple[str, int, int], dict[int, list[int]]] = {}
         for n, (stream, key, since_us) in enumerate(asked):
-            wanted = by_stream.setdefault((stream, since_us), {})
+            wanted = by_stream.setdefault((stream, since_us, 0), {})
             wanted.setdefault(memoryview(fingerprint(key)).cast("I")[0], []).append(n)
         groups = list(by_stream.values())
-        for group, fingerprints in await self._index.fingerprints(list(by_stream)):
+        for group, _, fingerprints in await self._index.fingerprints(list(by_stream), limit=POSITION_MASK):
             for match in set(groups[group]).intersection(memoryview(fingerprints).cast("I")):
                 for n in groups[group][match]:
                     found[n] = UNDECIDED
         return found
+
+    async def read_fingerprints(self, cursors: Sequence[KeyCursor], *, limit: int) -> list[KeyPage]:
+        """Read the database's keys, and after the last of them the archive's index. This reads no segment."""
+        found, has_archive = await self._database.read_keys(cursors, limit=limit)
+        pages = [
+            KeyPage(fingerprints_of(keys), None if len(keys) < limit else cursor._replace(time_us=end[0], row=end[1]))
+            for cursor, (keys, end) in zip(cursors, found, strict=True)
+        ]
+        ended = [n for n, page in enumerate(pages) if page.next is None]
+        if not has_archive or not ended:
+            return pages
+        asked = [(cursors[n].stream, cursors[n].since_us, cursors[n].segment) for n in ended]
+        segments_max = 1 + limit // _KEYS_PER_SEGMENT
+        for place, group in groupby(sorted(await self._index.fingerprints(asked, limit=segments_max)), itemgetter(0)):
+            n = ended[place]
+            _, segments, archived = zip(*group, strict=True)
+            rest = cursors[n]._replace(time_us=cursors[n].since_us, row=0, segment=segments[-1])
+            fingerprints = b"".join([pages[n].fingerprints, *archived])
+            pages[n] = KeyPage(fingerprints, rest if len(segments) == segments_max else None)
+        return pages
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> list[Recorded]:
         found, has_archive = await self._database.recent_keys(stream, since_us=since_us, limit=limit)

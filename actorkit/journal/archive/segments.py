@@ -11,6 +11,7 @@ name begins with the name of the original.
 from __future__ import annotations
 
 import re
+import struct
 from collections.abc import Iterator, Sequence
 from hashlib import sha256
 from operator import attrgetter
@@ -96,6 +97,11 @@ def check_installed() -> None:
 def fingerprint(key: str) -> bytes:
     """Return the four-byte hash under which the index lists an idempotency key."""
     return crc32(key.encode(errors="surrogatepass")).to_bytes(4)
+
+
+def fingerprints_of(keys: Sequence[bytes]) -> bytes:
+    """Return the concatenated ``fingerprint`` of many keys in UTF-8."""
+    return struct.pack(f">{len(keys)}I", *map(crc32, keys))
 
 
 def record_bytes(record: Recorded) -> int:

@@ -78,10 +78,10 @@ class PartitionedArchiveIndex:
             lambda index: index.keyed_blocks(stream, since_us=since_us, after=after, fingerprint=fingerprint),
         )
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
-        found: list[tuple[int, bytes]] = []
-        for partition in dict.fromkeys(self._partitions.of_stream(stream) for stream, _ in asked):
-            found += await _ask(partition, lambda index: index.fingerprints(asked))
+    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
+        found: list[tuple[int, int, bytes]] = []
+        for partition in dict.fromkeys(self._partitions.of_stream(stream) for stream, _, _ in asked):
+            found += await _ask(partition, lambda index: index.fingerprints(asked, limit=limit))
         return found
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:

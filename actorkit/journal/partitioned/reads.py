@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from heapq import nsmallest
 from itertools import chain
 
+from actorkit.errors import JournalUnavailable
 from actorkit.journal.partitioned.partition import Partition, required
 from actorkit.journal.partitioned.partitions import Partitions
 from actorkit.journal.parts import StoreParts
@@ -14,6 +15,8 @@ from actorkit.journal.records import (
     AskedKey,
     EventPage,
     Gap,
+    KeyCursor,
+    KeyPage,
     PendingOrigin,
     Recorded,
     Removal,
@@ -38,7 +41,7 @@ class PartitionedRecent:
 
 
 class PartitionedLog:
-    """The ``Log``, ``BulkReads`` and ``StreamScan`` of a partitioned journal."""
+    """The ``Log``, ``BulkReads``, ``KeyPages`` and ``StreamScan`` of a partitioned journal."""
 
     def __init__(self, partitions: Partitions) -> None:
         self._partitions = partitions
@@ -82,6 +85,14 @@ class PartitionedLog:
             return await partition.call(lambda parts: required(parts.bulk).find_keys(some))
 
         return await self._partitions.scatter(asked, lambda key: self._of(key[0]), read)
+
+    async def read_fingerprints(self, cursors: Sequence[KeyCursor], *, limit: int) -> list[KeyPage]:
+        async def read(partition: Partition, some: list[KeyCursor]) -> list[KeyPage]:
+            if partition.parts.key_pages is None:
+                raise JournalUnavailable(f"The store of partition {partition.number} cannot list idempotency keys.")
+            return await partition.call(lambda parts: required(parts.key_pages).read_fingerprints(some, limit=limit))
+
+        return await self._partitions.scatter(cursors, lambda cursor: self._of(cursor.stream), read)
 
     async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
         if (partition := self._of(stream)).parts.bulk is None:

@@ -49,6 +49,7 @@ class PartitionedStore(ComposedStore):
             recent=PartitionedRecent(partitions),
             scan=log,
             bulk=log,
+            key_pages=log,
             outbox=self.messages,
             runs=runs,
             run_attributes=runs,

@@ -13,7 +13,7 @@ from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.log import FROM_ARCHIVE_MARK, PostgresLog
 from actorkit.journal.postgres.migrations import TABLES
-from actorkit.journal.postgres.names import stored_name
+from actorkit.journal.postgres.names import stored_name, stored_names
 from actorkit.journal.records import DELETED_TYPE, Recorded
 
 _STREAM: Final = "(SELECT id FROM stream WHERE name = $1)"
@@ -22,10 +22,11 @@ _BLOCKS: Final = f"""
         segment, start, size_bytes, checksum
     FROM archived WHERE stream = {_STREAM}"""  # noqa: S608
 _FINGERPRINTS: Final = """
-    SELECT n - 1, keys FROM unnest($1::bytea[], $2::bigint[]) WITH ORDINALITY AS asked(name, since_us, n)
+    SELECT n - 1, segment, keys
+    FROM unnest($1::bytea[], $2::bigint[], $3::bigint[]) WITH ORDINALITY AS asked(name, since_us, after, n)
     CROSS JOIN LATERAL (
-        SELECT keys FROM archived
-        WHERE stream = (SELECT id FROM stream WHERE name = asked.name) AND keyed_us >= since_us OFFSET 0) AS found"""
+        SELECT segment, keys FROM archived WHERE stream = (SELECT id FROM stream WHERE name = asked.name)
+            AND keyed_us >= since_us AND segment > after ORDER BY segment LIMIT $4) AS found"""
 _BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = $1::integer), 0)"
 _START: Final = f"($1::integer::bigint << {POSITION_BITS})"
 _ADD: Final = f"""
@@ -146,9 +147,9 @@ class PostgresArchiveIndex:
         name = stored_name(stream)
         return list(starmap(Block, await self._read(statement, name, since_us, after, fingerprint)))
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
-        names = [stored_name(stream) for stream, _ in asked]
-        return [(n, keys) for n, keys in await self._read(_FINGERPRINTS, names, [since_us for _, since_us in asked])]
+    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
+        streams, since_us, after = zip(*asked, strict=True)
+        return await self._read(_FINGERPRINTS, stored_names(streams), since_us, after, limit)
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
         statement = f"SELECT log FROM record WHERE stream = {_STREAM} AND key IS NOT NULL AND time_us >= $2"  # noqa: S608

@@ -13,6 +13,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 from actorkit.journal.archive.index import without_mark
+from actorkit.journal.archive.log import StoredKeys
 from actorkit.journal.engine.checks import STARTS_MAX_BYTES
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.append import PostgresAppender
@@ -23,6 +24,7 @@ from actorkit.journal.records import (
     OUTCOME_MAX_BYTES,
     AskedKey,
     EventPage,
+    KeyCursor,
     Recorded,
     ScannedStream,
     Skimmed,
@@ -70,6 +72,16 @@ _FIND_KEYS: Final = f"""
 
 $1 names each stream once, and $2 gives the place in $1 of each key's stream. A new key costs one index seek.
 """
+_READ_KEYS: Final = """
+    SELECT n, found.* FROM unnest($1::bytea[], $2::bigint[], $3::bigint[], $4::bigint[])
+        WITH ORDINALITY AS asked(name, since_us, until_us, before, n)
+    CROSS JOIN LATERAL (SELECT array_agg(key), min(ARRAY[time_us, log]) FROM (
+        SELECT * FROM (
+            SELECT key, time_us, log FROM record WHERE stream = (SELECT id FROM stream WHERE name = asked.name)
+                AND key IS NOT NULL AND time_us BETWEEN since_us AND until_us AND (time_us < until_us OR log < before)
+            ORDER BY time_us DESC FETCH FIRST $5 ROWS WITH TIES) AS newest
+        ORDER BY time_us DESC, log DESC LIMIT $5) AS page) AS found"""
+"""Reads a page of keys for each cursor. The innermost query asks for the order that the index ``record_keyed`` has."""
 _SKIM_EVENTS: Final = f"""
     SELECT array_agg(time_us), string_agg(metadata, '') FROM record WHERE {_STREAM} AND sequence BETWEEN $2 AND $3"""  # noqa: S608
 _RECENT_KEYS: Final = f"{_RECORD} WHERE {_KEYED} ORDER BY time_us DESC, log DESC LIMIT $3"
@@ -129,6 +141,7 @@ def _with_mark(query: str, *, columns: int) -> str:
 
 _FIND_KEY_MARKED: Final = _with_mark(_FIND_KEY, columns=11)
 _FIND_KEYS_MARKED: Final = _with_mark(_FIND_KEYS, columns=2)
+_READ_KEYS_MARKED: Final = _with_mark(_READ_KEYS, columns=3)
 _RECENT_KEYS_MARKED: Final = _with_mark(_RECENT_KEYS, columns=11)
 _COUNT_KEYS_MARKED: Final = _with_mark(_COUNT_KEYS, columns=1)
 
@@ -193,6 +206,11 @@ class PostgresLog:
         for n, outcome in rows:
             found[n - 1] = outcome
         return found, has_archive
+
+    async def read_keys(self, cursors: Sequence[KeyCursor], *, limit: int) -> tuple[list[StoredKeys], bool]:
+        streams, *bounds, _ = zip(*cursors, strict=True)
+        rows, has_archive = without_mark(await self._read(_READ_KEYS_MARKED, stored_names(streams), *bounds, limit))
+        return [(keys or (), end or ()) for _, keys, end in sorted(rows, key=itemgetter(0))], has_archive
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]:
         rows, has_archive = without_mark(

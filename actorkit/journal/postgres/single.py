@@ -119,6 +119,7 @@ class SingleStore(ComposedStore):
             recent=recent,
             scan=recent,
             bulk=log,
+            key_pages=log,
             outbox=PostgresOutbox(general, replay_max_bytes=settings.replay_max_bytes),
             runs=PostgresRuns(general),
             run_attributes=PostgresRunAttributes(general),

@@ -23,9 +23,10 @@ _BLOCKS: Final = f"""
     FROM archived CROSS JOIN segment ON segment.shard = archived.shard AND segment.last = archived.segment
     WHERE stream = {_STREAM}"""  # noqa: S608
 _FINGERPRINTS: Final = """
-    WITH wanted(n, name, since_us) AS (VALUES {wanted})
-    SELECT n, keys FROM wanted CROSS JOIN archived
-        ON stream = (SELECT id FROM stream WHERE name = wanted.name) AND keyed_us >= since_us"""
+    WITH wanted(n, name, since_us, after) AS (VALUES {wanted})
+    SELECT n, segment, keys FROM wanted CROSS JOIN stream USING (name) CROSS JOIN archived ON stream = id AND segment IN
+        (SELECT segment FROM archived WHERE stream = id AND keyed_us >= since_us AND segment > after
+        ORDER BY segment LIMIT ?)"""
 _BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = ?1), 0)"
 _START: Final = f"(?1 << {POSITION_BITS})"
 _MAY_ADD: Final = f"""
@@ -97,10 +98,11 @@ class SqliteArchiveIndex:
         statement = f"{_BLOCKS} AND keyed_us >= ?2 AND segment > ?3 AND instr(keys, ?4) ORDER BY segment DESC"
         return list(starmap(Block, await self._database.read(statement, (stream, since_us, after, fingerprint))))
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int]]) -> list[tuple[int, bytes]]:
-        found: list[tuple[int, bytes]] = []
+    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
+        found: list[tuple[int, int, bytes]] = []
         for first, statement, parameters in look_up(_FINGERPRINTS, asked):
-            found += [(first + n, keys) for n, keys in await self._database.read(statement, tuple(parameters))]
+            rows = await self._database.read(statement, (*parameters, limit))
+            found += [(first + n, segment, keys) for n, segment, keys in rows]
         return found
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:

@@ -17,8 +17,9 @@ from typing import Any
 
 import msgspec
 
-from actorkit.errors import JournalCorrupt
+from actorkit.errors import JournalCorrupt, JournalUnavailable
 from actorkit.journal.archive.index import without_mark
+from actorkit.journal.archive.log import StoredKeys
 from actorkit.journal.engine.checks import STARTS_MAX_BYTES
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.records import (
@@ -27,6 +28,7 @@ from actorkit.journal.records import (
     UNDECIDED,
     AskedKey,
     EventPage,
+    KeyCursor,
     Recorded,
     ScannedStream,
     Skimmed,
@@ -131,6 +133,15 @@ _FIND_KEYS = f"""
     WHERE outcome IS NOT NULL UNION ALL SELECT NULL {MARK}"""  # noqa: S608 - our own constant
 """Reads the stored outcome for each idempotency key. An outcome larger than ``OUTCOME_MAX_BYTES`` is returned empty."""
 
+_READ_KEYS = f"""
+    WITH wanted(n, name, since_us, until_us, before, segment) AS (VALUES {{wanted}})
+    SELECT n, (SELECT json_group_array(json_array(time_us, row, key)) FROM (
+        SELECT time_us, row, key FROM record INDEXED BY record_keyed
+        WHERE stream = (SELECT id FROM stream WHERE name = wanted.name) AND key IS NOT NULL
+            AND time_us BETWEEN since_us AND until_us AND (time_us < until_us OR row < before)
+        ORDER BY time_us DESC, row DESC LIMIT ?))
+    FROM wanted WHERE name IS NOT NULL UNION ALL SELECT NULL, NULL {MARK}"""  # noqa: S608 - our own constant
+
 _SKIM_EVENTS = """SELECT json_group_array(time_us), CAST(group_concat(metadata, '') AS BLOB) FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?) AND sequence BETWEEN ? AND ?"""
 
@@ -155,6 +166,7 @@ _integers = msgspec.json.Decoder(list[int]).decode
 _texts = msgspec.json.Decoder(list[str]).decode
 _starts = msgspec.json.Decoder(list[tuple[int, int, int, int]]).decode
 _events = msgspec.json.Decoder(list[tuple[int, int, int, str, int]]).decode
+_keys = msgspec.json.Decoder(list[tuple[int, int, str]]).decode
 _outcomes = msgspec.json.Decoder(list[tuple[int, str]]).decode
 
 
@@ -225,6 +237,18 @@ class SqliteLog:
                 return [UNDECIDED] * len(asked), False
             for n, outcome in _outcomes(rows[0][0]):
                 found[first + n] = bytes.fromhex(outcome)
+        return found, has_archive
+
+    async def read_keys(self, cursors: Sequence[KeyCursor], *, limit: int) -> tuple[list[StoredKeys], bool]:
+        found: list[StoredKeys] = []
+        has_archive = False
+        for _, statement, parameters in look_up(_READ_KEYS, cursors):
+            rows, has_archive = without_mark(await self._database.read(statement, (*parameters, limit)))
+            if not rows:
+                raise JournalUnavailable("Idempotency keys cannot be listed, because a stream's name is not Unicode.")
+            for _, text in sorted(rows):
+                page = _keys(text)
+                found.append(([key.encode() for _, _, key in page], min(page)[:2] if page else ()))
         return found, has_archive
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]:

@@ -101,6 +101,7 @@ class SqliteJournal(ComposedStore):
         self.own_parts = OwnParts(
             log=log,
             bulk=log,
+            key_pages=log,
             recent=recent,
             scan=recent,
             outbox=SqliteOutbox(database),

@@ -16,6 +16,8 @@ import msgspec
 import pytest
 
 from actorkit.errors import JournalUnavailable, NamespaceMismatch
+from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import (
     Acquired,
@@ -32,7 +34,7 @@ from actorkit.journal.protocols import (
     StoredForms,
     StoredSnapshot,
 )
-from actorkit.journal.records import OUTCOME_MAX_BYTES, UNDECIDED
+from actorkit.journal.records import OUTCOME_MAX_BYTES, UNDECIDED, KeyCursor
 from actorkit.testing.contract.kit import (
     OWNER,
     SHARDS,
@@ -400,6 +402,21 @@ class JournalSpec(PartsSpec, MemberSpec, DueSpec, RunSpec, RunAttributeSpec, Pro
             not_text, stored = await bulk.find_keys([("pool/a", "\ud800", 0), ("pool/a", "a", 0)])
             assert not_text in (None, UNDECIDED)
             assert stored in (b"\xff", UNDECIDED)
+
+    async def test_pages_of_fingerprints_have_the_keys_since_a_time(self, store: Store) -> None:
+        times = {"old": 9, "a\0b": 10, 'é"': 10, **{f"tie {n}": 11 for n in range(7)}, "new": 12}
+        await store.append([outcome_of(0, b"o", key=key, time_us=time_us) for key, time_us in times.items()])
+        if (part := parts_of(store).key_pages) is None:
+            return
+        cursor: KeyCursor | None = KeyCursor("pool/a", 10, INT64_MAX, INT64_MAX)
+        found: list[bytes] = []
+        while cursor is not None:
+            empty, page = await part.read_fingerprints([cursor._replace(stream="pool/b"), cursor], limit=3)
+            assert empty == (b"", None)
+            assert len(page.fingerprints) <= 3 * 4
+            found += [page.fingerprints[n : n + 4] for n in range(0, len(page.fingerprints), 4)]
+            cursor = page.next
+        assert sorted(found) == sorted(fingerprint(key) for key in times if key != "old")
 
     async def test_events_are_skimmed_as_they_are_read(self, store: Store) -> None:
         appends = [msgspec.structs.replace(some_append(n, time_us=n), metadata=bytes([0, n])) for n in range(5)]

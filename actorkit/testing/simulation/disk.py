@@ -83,6 +83,7 @@ class _Engine(MemoryJournal):
         for shard in self._shards:
             shard.epoch = max(shard.epoch, floor)
 
+    read_fingerprints = MemoryJournal.read_fingerprints
     find_keys = MemoryJournal.find_keys
     """Keeps the bulk reads, which the override of ``read_stream`` would switch off. They go through that override."""
 

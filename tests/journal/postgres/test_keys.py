@@ -4,6 +4,7 @@ import pytest
 
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.parts import parts_of
+from actorkit.journal.records import KeyCursor
 from actorkit.journal.settings import PostgresSettings
 from tests.journal.postgres.test_store import asking, opened
 
@@ -20,7 +21,7 @@ OUTCOMES = f"""
     ["SELECT", "ANALYZE record", f"{KEYLESS}; ANALYZE record"],
     ids=["no statistics", "statistics of an empty table", "statistics without keys"],
 )
-async def test_a_look_up_reads_only_its_key_whatever_the_statistics_say(postgres, before_planning):
+async def test_a_look_up_or_a_page_reads_only_its_keys_whatever_the_statistics_say(postgres, before_planning):
     schema = postgres.new_schema()
     async with (
         opened(postgres, schema, PostgresSettings(connections_max=1)) as journal,
@@ -34,6 +35,10 @@ async def test_a_look_up_reads_only_its_key_whatever_the_statistics_say(postgres
                 *await parts_of(journal).bulk.find_keys([("pool/a", key, 0) for key in ("k12000", "k")]),
             ]
 
+        async def page():
+            cursor = KeyCursor("pool/a", 0, 12_000, 12_000)
+            return (await parts_of(journal).key_pages.read_fingerprints([cursor], limit=20))[0]
+
         async def rows_read():
             await journal._database.general.read("SELECT pg_stat_force_next_flush()")
             query = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = $1 AND relname = 'record'"
@@ -42,10 +47,13 @@ async def test_a_look_up_reads_only_its_key_whatever_the_statistics_say(postgres
         await beside.execute("ALTER TABLE record SET (autovacuum_enabled = off)")
         await beside.execute(f"INSERT INTO stream VALUES (1, 'pool/a'); {before_planning}")
         assert await look_up() == [None, None, None]
+        assert await page() == (b"", None)
         await beside.execute(KEYED)
         before = await rows_read()
         assert await look_up() == [b"o", b"o", None]
         assert 0 < await rows_read() - before < 10
+        assert (await page()).next.time_us == 11_980
+        assert await rows_read() - before < 40
 
 
 @pytest.mark.parametrize("sorted_max", [30, 100_000], ids=["many", "few"])

@@ -1,0 +1,249 @@
+"""A new key needs no read: the key filter, its load, its bounds, and every way by which it could miss a key."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from actorkit.errors import HandlerFailed, JournalUnavailable
+from actorkit.journal.archive.segments import fingerprint
+from actorkit.journal.memory import MemoryJournal
+from actorkit.journal.parts import parts_of
+from actorkit.persistence.key_filter import LOAD_AFTER_LOOK_UPS, KeyFilter
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.testing.forwarding import ForwardingStore
+from tests.persistence.actors import Account
+from tests.persistence.kit import sent, start, stored_in_doubt
+from tests.persistence.test_many_keys import SlowJournal, put, put_all
+from tests.support.waiting import spin_until
+
+HOUR_US = 3_600_000_000
+
+
+def filter_of(system):
+    [entity] = system.region.memory.here.values()
+    return entity.gate.keys.filter
+
+
+async def restarted(nodes, keys, entities=1, **changes):
+    """Returns a new node, its journal and its accounts, which have the keys k0, k1 and so on between them."""
+    inner = MemoryJournal()
+    async with nodes.running(nodes.journal(inner)) as system:
+        await put_all([system.get(Account, f"{n}") for n in range(entities)], range(keys))
+    journal = SlowJournal(inner)
+    system = await nodes.start(journal, **changes)
+    return system, journal, [system.get(Account, f"{n}") for n in range(entities)]
+
+
+async def put_new(account, name, count=LOAD_AFTER_LOOK_UPS):
+    """Puts under new keys, one after the other, and gives a load the time to finish."""
+    for number in range(count):
+        await put(account, f"{name}{number}")
+    await asyncio.sleep(0.1)
+
+
+@settings(max_examples=40)
+@given(st.lists(st.text() | st.lists(st.text(), max_size=5) | st.integers(0, 700), max_size=12), st.integers(0, 3_000))
+def test_a_filter_agrees_with_a_set(steps, keys_max):
+    """A step is one key, a page of keys, or the size of a page. Only a dropped filter may know less than the set."""
+    memory = SimpleNamespace(keys_bytes=0)
+    key_filter = KeyFilter(PersistenceSettings(keys_in_memory=keys_max), memory)
+    key_filter.begin(0)
+    added = []
+    for step in steps:
+        if isinstance(step, str):
+            key_filter.add(step)
+            added.append(step)
+        else:
+            page = step if isinstance(step, list) else [f"k{len(added) + n}" for n in range(step)]
+            key_filter.add(b"".join(map(fingerprint, page)))
+            added += page
+        assert not any(map(key_filter.lacks, added))
+        assert memory.keys_bytes == key_filter.size_bytes
+    unused = sum(key_filter.lacks(f"unused {n}") for n in range(100))
+    if len(added) > keys_max:
+        assert unused == memory.keys_bytes == 0
+    else:
+        assert unused >= 95
+        assert 4 * len(added) <= memory.keys_bytes <= 5 * len(added)
+
+
+@pytest.mark.verifies("P3")
+@pytest.mark.parametrize("stored", [1_000, 10_000])
+async def test_the_reads_for_new_keys_after_a_restart_do_not_grow_with_the_stored_keys(nodes, stored):
+    system, journal, accounts = await restarted(nodes, stored)
+    await put_all(accounts, range(stored, stored + 100))
+    await spin_until(lambda: filter_of(system).cursor is None)
+    await put_all(accounts, range(stored + 100, stored + 1_000))
+    assert journal.calls["find_keys"] == 1
+    assert journal.calls["read_fingerprints"] == 1 + stored // 8_192
+    assert 4 * stored < system.region.services.memory.keys_bytes < 5 * (stored + 1_100)
+    await put_all(accounts, range(stored + 1_000))
+    assert await accounts[0].balance() == stored + 1_000
+
+
+async def test_an_entity_with_few_calls_loads_nothing_and_one_with_some_loads_little(nodes):
+    system, journal, [account] = await restarted(nodes, 2_000)
+    await put_new(account, "few", LOAD_AFTER_LOOK_UPS - 1)
+    assert journal.calls["read_fingerprints"] == 0
+    await put_new(account, "some", 1)
+    assert journal.calls["read_fingerprints"] == 1
+    assert system.region.services.memory.keys_bytes < 5 * 300
+
+
+async def test_small_entities_share_one_read_at_a_time_and_commands_do_not_wait_for_it(nodes):
+    _, journal, accounts = await restarted(nodes, 200, entities=100)
+    read, may_read, reads = journal.inner.read_fingerprints, asyncio.Event(), []
+
+    async def held(cursors, **how):
+        reads.append(len(cursors))
+        await may_read.wait()
+        return await read(cursors, **how)
+
+    journal.inner.read_fingerprints = held
+    await put_all(accounts, range(200, 2_000))
+    assert len(reads) == 1
+    may_read.set()
+    await asyncio.sleep(1)
+    assert sum(reads) == 100
+    assert len(reads) <= 5
+    journal.calls.clear()
+    await put_all(accounts, range(2_000, 2_200))
+    assert set(journal.calls) == {"append"}
+
+
+@pytest.mark.verifies("P3")
+async def test_keys_that_are_pending_or_used_during_a_load_are_in_the_filter(nodes):
+    system, journal, [account] = await restarted(nodes, 5)
+    await put_new(account, "new", LOAD_AFTER_LOOK_UPS - 2)
+    journal.hold()
+    calls = []
+    for amount, key in enumerate(["pending", "during"], 10):
+        calls.append(start(put(account, key, amount)))
+        await spin_until(lambda amount=amount: f"put {amount}" in Account.runs)
+    await spin_until(lambda: journal.calls["read_fingerprints"] and filter_of(system).cursor is None)
+    journal.let_go()
+    replies = await asyncio.gather(*calls)
+    assert [await put(account, "pending", 10), await put(account, "during", 11)] == replies
+
+
+@pytest.mark.verifies("P3")
+async def test_a_fenced_call_looks_further_back_than_a_loaded_filter(nodes):
+    system, _, [account] = await restarted(nodes, 1)
+    nodes.clock.wall_offset_us += 100 * HOUR_US
+    await put_new(account, "new")
+    assert filter_of(system).lacks("k0")
+    call, shard = put(account, "k0"), system.region.shard_of("account/0")
+    call.fence = shard.number, shard.tenure
+    assert await sent(system, call, attempt=2) == 1
+
+
+@pytest.mark.verifies("P3")
+async def test_a_filter_that_was_loaded_while_the_clock_was_ahead_is_loaded_again(nodes):
+    system, journal, [account] = await restarted(nodes, 1)
+    nodes.clock.wall_offset_us += 100 * HOUR_US
+    # These store nothing, so the entity's time stays where it was.
+    await asyncio.gather(
+        *(account.hesitate.options(idempotency_key=f"{n}")() for n in range(9)), return_exceptions=True
+    )
+    await asyncio.sleep(1)
+    await account.balance()
+    assert filter_of(system).lacks("k0")
+    nodes.clock.wall_offset_us -= 100 * HOUR_US
+    assert await put(account, "k0") == 1
+    await put_new(account, "new")
+    journal.calls.clear()
+    await put_new(account, "newer")
+    assert set(journal.calls) == {"append"}
+
+
+async def test_fingerprints_expire_with_their_keys(nodes):
+    journal = SlowJournal()
+    system = await nodes.start(journal, keys_window_s=3_600)
+    account = system.get(Account, "a")
+    for hour in range(10):
+        for half in range(2):
+            await put_new(account, f"{hour}.{half}.", 50)
+            nodes.clock.wall_offset_us += HOUR_US // 2
+            assert system.region.services.memory.keys_bytes <= 5 * 200
+        assert await put(account, f"{hour}.1.0") == 100 * hour + 51
+    assert journal.calls["read_fingerprints"] == 9
+
+
+@pytest.mark.parametrize("limit", [{"keys_in_memory": 100}, {"keys_of_all_max_bytes": 400}])
+async def test_an_entity_without_room_looks_keys_up_and_tries_ever_less_often(nodes, limit):
+    system, journal, [account] = await restarted(nodes, 150, **limit)
+    for number in range(1_000):
+        await put(account, f"new{number}")
+        assert system.region.services.memory.keys_bytes <= 400
+    assert journal.calls["read_fingerprints"] == 3
+    assert await put(account, "k0") == 1
+
+
+async def test_a_failed_load_fails_no_call_and_is_tried_again(nodes):
+    _, journal, [account] = await restarted(nodes, 5)
+
+    async def failing(cursors, **how):
+        raise JournalUnavailable("the network is down")
+
+    journal.inner.read_fingerprints = failing
+    await put_new(account, "new")
+    del journal.inner.read_fingerprints
+    await asyncio.sleep(1)
+    await put_new(account, "newer", 2 * LOAD_AFTER_LOOK_UPS)
+    journal.calls.clear()
+    await put_new(account, "newest")
+    assert set(journal.calls) == {"append"}
+    assert await put(account, "k0") == 1
+
+
+async def test_passivation_stops_a_load_and_frees_its_memory(nodes):
+    system, journal, accounts = await restarted(nodes, 300, passivate_after_s=1.0)
+    await put_new(accounts[0], "new")
+    assert system.region.services.memory.keys_bytes > 0
+    read = journal.inner.read_fingerprints
+
+    async def slow(cursors, **how):
+        await asyncio.sleep(30)
+        return await read(cursors, **how)
+
+    journal.inner.read_fingerprints = slow
+    await put(accounts[0], "last")
+    await asyncio.sleep(10)
+    assert not system.region.services.key_reads.loaders.all[0].queue
+    await asyncio.sleep(30)
+    assert system.region.entities == system.region.services.memory.keys_bytes == 0
+
+
+@pytest.mark.verifies("P3")
+async def test_a_failing_handler_costs_no_load_but_a_commit_in_doubt_does(nodes):
+    system, journal, [account] = await restarted(nodes, 5)
+    await put_new(account, "new")
+    size_bytes = system.region.services.memory.keys_bytes
+    with pytest.raises(HandlerFailed):
+        await account.boom()
+    assert system.region.services.counters.settlements == 1
+    assert system.region.services.memory.keys_bytes == size_bytes
+    journal.calls.clear()
+    await put_new(account, "newer")
+    assert set(journal.calls) == {"append"}
+    journal.script.append(stored_in_doubt)
+    reply = await put(account, "doubt")
+    await put_new(account, "newest")
+    assert journal.calls["read_fingerprints"] == 1
+    assert [await put(account, "doubt"), await put(account, "k0")] == [reply, 1]
+
+
+def test_pages_of_keys_do_not_bypass_a_subclass_or_need_a_method_that_a_store_lacks():
+    class Renaming(MemoryJournal):
+        async def find_key(self, stream, key, *, since_us):
+            return await super().find_key(f"tenant-{stream}", key, since_us=since_us)
+
+    class WithOwnBulkReads(MemoryJournal):
+        async def find_keys(self, asked):
+            return await super().find_keys([(f"tenant-{stream}", *rest) for stream, *rest in asked])
+
+    for store in (Renaming(), WithOwnBulkReads()):
+        assert parts_of(store).key_pages is parts_of(ForwardingStore(store)).key_pages is None
