@@ -532,8 +532,8 @@ class ActorSystem:
         Raises:
             InvalidId: The id is empty, too long or not a string.
         """
-        entity_type = self._registered(cls)
-        return self.region.owner_of(PersistenceId.checked(entity_type.name, id))
+        self._check_started()
+        return self.region.owner_of(PersistenceId.checked(entity_type_of(cls).name, id))
 
     atomically = ATOMICALLY_METHOD
     """The function `atomically`: `await system.atomically(alice.withdraw(5), bob.deposit(5))`."""

@@ -34,6 +34,8 @@ _SCANNED_PER_RESULT: Final = 4
 """If a range holds one of this many keys, the first keys of the whole view are tried first."""
 _LISTED_PER_CHECK: Final = 16
 """Listing this many keys of a range costs about as much as checking whether one key is in it."""
+_CHECKED_UNPLANNED_MAX: Final = 32
+"""Checking up to this many keys is faster than looking for a better plan."""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -129,18 +131,19 @@ class _KeysInSpans:
 class _KeysInRange(_KeysInSpans):
     """The keys of the entries whose indexed field lies in a range. Implements ``_Selection``."""
 
-    __slots__ = ("_range", "_values")
+    __slots__ = ("_values", "field", "range")
 
-    def __init__(self, pairs: Pairs, values: Mapping[str, Any], range: Range) -> None:
+    def __init__(self, field: str, pairs: Pairs, values: Mapping[str, Any], range: Range) -> None:
         super().__init__([pairs.span(*range)])
         self._values = values
-        self._range = range
+        self.field = field
+        self.range = range
 
     def has(self, key: str, /) -> bool:
         value = self._values.get(key)
         if value is None:
             return False
-        low, high, low_included, high_included = self._range
+        low, high, low_included, high_included = self.range
         if low is not None and not (value > low or (low_included and value == low)):
             return False
         return high is None or value < high or (high_included and value == high)
@@ -266,13 +269,13 @@ class _ByRange:
             self.values[key] = value
             self._pairs.add(value, key)
 
-    def range_of(self, wanted: Any) -> Range:
+    def _range_of(self, wanted: Any) -> Range:
         """Convert a condition to a range of comparable values. Raises ``TypeError`` if it does not suit the field."""
         range = wanted if isinstance(wanted, Range) else Range(wanted, wanted, low_included=True, high_included=True)
         return Range(self._bound(range.low), self._bound(range.high), range.low_included, range.high_included)
 
     def select(self, wanted: Any) -> list[_Selection]:
-        return [_KeysInRange(self._pairs, self.values, self.range_of(wanted))]
+        return [_KeysInRange(self._name, self._pairs, self.values, self._range_of(wanted))]
 
     def _bound(self, value: Any) -> Any:
         if value is None:
@@ -421,7 +424,6 @@ class Indexes(Generic[V]):
         self._order = SortedKeys(entries)
         values = {field.name: _equality_index(field) for field in declared.fields if not field.ordered}
         ranges = {field.name: _ByRange(field) for field in declared.fields if field.ordered}
-        self._ranges = ranges
         self._by_field: Mapping[str, _FieldIndex] = {**values, **ranges}
         self._indexes: tuple[_FieldIndex, ...] = (*values.values(), *ranges.values())
         self._fields_of: Callable[[Any], Any] = attrgetter(*self._by_field) if self._by_field else id
@@ -461,16 +463,22 @@ class Indexes(Generic[V]):
             raise ValueError(f"limit must be 0 or more, or None for no limit, not {limit}.")
         if isinstance(ids, str):
             raise TypeError(f"ids must be a collection of ids, not one id. Write ids=[{ids!r}].")
-        conditions = {name: wanted for name, wanted in conditions.items() if wanted is not None}
-        selections = [each for name, wanted in conditions.items() for each in self._index(name).select(wanted)]
+        selections: list[_Selection] = []
+        for name, wanted in conditions.items():
+            if wanted is not None:
+                selections += self._index(name).select(wanted)
         if ids is not None:
             selections.append(_Keys(key for key in ids if key in self._entries))
         most = len(self._entries) if limit is None else min(limit, len(self._entries))
         if not selections:
             return self._check(self._order, selections, where, most)
-        selections.sort(key=lambda selection: selection.steps())
-        candidates = self._overlapping(conditions)
-        best = selections[0] if candidates is None or selections[0].steps() <= candidates.steps() else candidates
+        if len(selections) > 1:
+            selections.sort(key=lambda selection: selection.steps())
+        first, *others = selections
+        if isinstance(first, _Keys) and (not others or first.steps() <= _CHECKED_UNPLANNED_MAX):
+            return self._check(first.in_order(most), others, where, most)
+        candidates = self._overlapping(selections)
+        best = first if candidates is None or first.steps() <= candidates.steps() else candidates
         if isinstance(best, _KeysInSpans) and best.size * _SCANNED_PER_RESULT > len(self._entries):
             # For a wide range, the view's first keys usually hold enough matches, and are several times as fast.
             scanned = _switching(self._order, _SCANNED_PER_RESULT * (most + 1), lambda: best.in_order(most))
@@ -482,12 +490,11 @@ class Indexes(Generic[V]):
             keys = _switching(keys, spans.size // _LISTED_PER_CHECK, lambda: best.among(spans.unordered()))
         return self._check(keys, [each for each in selections if each is not best], where, most)
 
-    def _overlapping(self, conditions: Mapping[str, Any]) -> _KeysInSpans | None:
+    def _overlapping(self, selections: list[_Selection]) -> _KeysInSpans | None:
+        ranges = {each.field: each.range for each in selections if isinstance(each, _KeysInRange)}
         for window in self._windows:
-            if window.start in conditions and window.end in conditions:
-                starts = self._ranges[window.start].range_of(conditions[window.start])
-                ends = self._ranges[window.end].range_of(conditions[window.end])
-                return window.select(starts, ends)
+            if window.start in ranges and window.end in ranges:
+                return window.select(ranges[window.start], ranges[window.end])
         return None
 
     def _check(
@@ -497,10 +504,15 @@ class Indexes(Generic[V]):
         matching = iter(keys)
         for selection in selections:
             matching = filter(selection.has, matching)
-        if where is not None:
-            matching = (key for key in matching if where(entries[key].value))
-        found = {key: entries[key] for key in islice(matching, most)}
-        return Found(found, next(matching, None) is not None)
+        found: dict[str, Entry[V]] = {}
+        for key in matching:
+            entry = entries[key]
+            if where is None or where(entry.value):
+                if not most:
+                    return Found(found, truncated=True)
+                most -= 1
+                found[key] = entry
+        return Found(found, truncated=False)
 
     def _index(self, field: str) -> _FieldIndex:
         index = self._by_field.get(field)

@@ -139,7 +139,7 @@ class View(Generic[V]):
             ValueError: `limit` is negative.
         """
         self._check(self._name)
-        self._require(ids if isinstance(ids, Collection) else None)
+        self._require(ids if ids is not None and isinstance(ids, Collection) else None)
         return self._values.find(conditions, where=where, ids=ids, limit=limit)
 
     def changes(

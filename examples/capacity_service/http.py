@@ -6,8 +6,9 @@ import asyncio
 import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from datetime import UTC, datetime
 from enum import Enum
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -19,7 +20,7 @@ from actorkit import ActorSystem, Rejected
 from actorkit.errors import Overloaded, VersionNotReached
 from actorkit.operations import is_foreign_page, is_local
 from actorkit.problems import Problem
-from actorkit.readmodel import Derived
+from actorkit.readmodel import Derived, View
 from examples.capacity_service.answers import (
     AsOf,
     PoolAnswer,
@@ -46,7 +47,7 @@ from examples.capacity_service.requests import (
     ReserveRequest,
 )
 from examples.capacity_service.streams import STREAMS, changes, end_streams
-from examples.capacity_service.times import from_us, parse_time, restore_plus, to_us
+from examples.capacity_service.times import parse_time, restore_plus, to_us
 from examples.capacity_service.tokens import BearerTokens, Token, TokenError, decode_writes, encode_token, encode_writes
 from examples.capacity_service.views import RecentAnswers
 
@@ -68,8 +69,9 @@ VERSION_MAX: Final = 10**18 - 1
 STATUSES: Final = {"pool-not-found": 404, "reservation-not-found": 404, "invalid-request": 400, "overloaded": 429}
 """Of the refusals in ``domain`` that are not 409."""
 
-_POOL_ID: Final = web.RequestKey("pool_id", str)
-"""The pool that a request is about, if it is about exactly one."""
+_JSON: Final = "application/json"
+_POOL_ID: Final = "checked_pool_id"
+"""The entry of ``request.match_info`` in which a call names its pool, if it is about exactly one."""
 _DURATION: Final = Histogram(
     "http_request_duration_seconds",
     "The time from receiving a request's headers to sending its response, in seconds.",
@@ -103,10 +105,13 @@ def application(
         begun_s = time.perf_counter()
         traffic.in_progress += 1
         problem_name = ""
+        match_info = request.match_info
+        resource = match_info.route.resource
+        route = "" if resource is None else resource.canonical
         try:
-            if not request.path.startswith("/health/"):
+            if not (route or request.path).startswith("/health/"):
                 _admit(request, tokens)
-            if stage() is Stage.STARTING and request.path != "/health/live":
+            if stage() is Stage.STARTING and route != "/health/live":
                 raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
             if traffic.in_progress > REQUESTS_MAX:
                 raise Overloaded("the table of requests in progress", limit=REQUESTS_MAX, setting="REQUESTS_MAX")
@@ -117,17 +122,17 @@ def application(
             problem_name, response = _failed(request, error)
         finally:
             traffic.in_progress -= 1
-        if stage() is Stage.ENDING:
+        now = stage()
+        if now is Stage.ENDING:
             response.force_close()
         if not response.prepared:
-            response.headers[SERVED_BY_HEADER] = _own_token(system, stage())
-            pool_id = request.get(_POOL_ID)
+            response.headers[SERVED_BY_HEADER] = _own_token(system, now)
+            pool_id = match_info.get(_POOL_ID)
             if pool_id is not None and (owner := system.owner_of(Pool, pool_id)) is not None:
                 response.headers[OWNER_HEADER] = node_token(owner)
-        route = request.match_info.route.resource
-        path = "" if route is None else route.canonical
-        _duration_of(request.method, path, response.status).observe(time.perf_counter() - begun_s)
-        traffic.ended[request.method, path, response.status, problem_name] += 1
+        status = response.status
+        _duration_of(request.method, route, status).observe(time.perf_counter() - begun_s)
+        traffic.ended[request.method, route, status, problem_name] += 1
         await _with_the_others()
         return response
 
@@ -195,7 +200,16 @@ class Calls:
         self._deadline_s = deadline_s
         self._pool = lru_cache(maxsize=REFERENCES_MAX)(self._reference)
         self._recent = RecentAnswers()
-        self._encoded: Derived[PoolView, bytes] | None = None
+
+    @cached_property
+    def _view(self) -> View[PoolView]:
+        """It exists once the system has started."""
+        return self._system.view(Pool.availability)
+
+    @cached_property
+    def _encoded(self) -> Derived[PoolView, bytes]:
+        """The JSON of each pool, which is encoded once after each change and not for each answer."""
+        return self._view.derive(_encode)
 
     def _reference(self, pool_id: str) -> Pool:
         return self._system.get(Pool, pool_id)
@@ -215,7 +229,7 @@ class Calls:
 
     async def change_pool(self, request: web.Request) -> web.Response:
         body = await self._read(request, _POOL)
-        request[_POOL_ID] = body.pool_id
+        request.match_info[_POOL_ID] = body.pool_id
         call = self._pool(body.pool_id).change.options(
             idempotency_key=_key(request, "pools"), deadline_s=self._deadline_s
         )
@@ -223,7 +237,7 @@ class Calls:
 
     async def reserve(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RESERVE)
-        request[_POOL_ID] = body.pool_id
+        request.match_info[_POOL_ID] = body.pool_id
         call = self._pool(body.pool_id).reserve.options(
             idempotency_key=_key(request, "reserve"), deadline_s=self._deadline_s
         )
@@ -232,7 +246,7 @@ class Calls:
     async def release(self, request: web.Request) -> web.Response:
         body = await self._read(request, _RELEASE)
         pool_id = body.pool_id
-        request[_POOL_ID] = pool_id
+        request.match_info[_POOL_ID] = pool_id
         call = self._pool(pool_id).release.options(
             idempotency_key=_key(request, "release"), deadline_s=self._deadline_s
         )
@@ -257,11 +271,14 @@ class Calls:
         return await _all_written(items, transaction, ReleaseAllAnswer)
 
     async def _read(self, request: web.Request, body: Body[T]) -> T:
-        if request.content_type != "application/json":
+        # The usual header needs no parsing.
+        if request.headers.get("Content-Type") != _JSON and request.content_type != _JSON:
             raise Problem(415, "unsupported-media-type", "The Content-Type must be application/json.")
         try:
-            if request.content.is_eof():  # as a rule, and then there is nothing to wait for
-                return body.decode(await request.read())
+            content = request.content
+            # As a rule the whole body has come with the headers, and there is nothing to wait for.
+            if content.is_eof() and content.total_bytes <= BODY_MAX_BYTES:
+                return body.decode(content.read_nowait())
             async with asyncio.timeout(self._deadline_s):
                 return body.decode(await request.read())
         except (TimeoutError, web.RequestPayloadError):
@@ -278,14 +295,14 @@ class Calls:
                 raise Problem(400, "invalid-request", f"{TOKEN_HEADER}: {error}") from None
             except TimeoutError as error:
                 raise Problem(504, "read-model-behind", str(error), retryable=True) from None
-        return web.Response(body=self.available(body), content_type="application/json")
+        return web.Response(body=self.available(body), content_type=_JSON)
 
     async def _shown(self, writes: list[Token]) -> None:
         """Wait until the read model shows these writes or, if none is listed, all writes that were answered so far."""
         begun_s = time.monotonic()
         left_s = READ_YOUR_WRITES_MAX_S
         for pool_id, version in writes:
-            await self._system.view(Pool.availability).wait_for(pool_id, version=version, deadline_s=left_s)
+            await self._view.wait_for(pool_id, version=version, deadline_s=left_s)
             left_s = max(0.0, READ_YOUR_WRITES_MAX_S - (time.monotonic() - begun_s))
         while not writes and (waited_s := time.monotonic() - begun_s) < self._system.read_model_age_s:
             if waited_s > READ_YOUR_WRITES_MAX_S:
@@ -295,15 +312,13 @@ class Calls:
     def available(self, body: AvailabilityRequest) -> bytes:
         """The answer to a question that can be answered at once. Raises ``Problem`` where the read model cannot."""
         self._check_read_model()
-        view = self._system.view(Pool.availability)
+        view = self._view
         # What this node owns it publishes before it answers; what others have written may be older than it seems.
-        as_of = AsOf(from_us(time.time_ns() // 1000), age_ms(self._system.read_model_age_s))
+        as_of = AsOf(datetime.now(UTC), age_ms(self._system.read_model_age_s))
         wanted = body.filter()
         pools = self._recent.get(view.revision, wanted, body.limit)
         if pools is None:
             entries, truncated = view.find(ids=wanted.pool_ids, limit=body.limit, **wanted.question())
-            if self._encoded is None:
-                self._encoded = view.derive(_encode)
             end = b"true" if truncated else b"false"
             pools = b'{"pools":[%b],"truncated":%b,"as_of":' % (b",".join(self._encoded.of(entries)), end)
             self._recent.keep(wanted, body.limit, pools)
@@ -321,7 +336,7 @@ class Calls:
         pool_id = request.match_info["pool_id"]
         if not is_id(pool_id):
             raise Problem(400, "invalid-request", f"The pool id is invalid: expected {ID_WORDS}")
-        request[_POOL_ID] = pool_id
+        request.match_info[_POOL_ID] = pool_id
         version, time_us = _moment(request)
         if version is None and time_us is None:
             return _json(await self._pool(pool_id).describe.options(deadline_s=self._deadline_s)())
@@ -343,7 +358,7 @@ class Calls:
         if parts is None:
             raise Problem(400, "invalid-request", f"The reservation id is invalid: expected {RESERVATION_WORDS}")
         pool_id, part = parts
-        request[_POOL_ID] = pool_id
+        request.match_info[_POOL_ID] = pool_id
         return _json(await self._pool(pool_id).reservation.options(deadline_s=self._deadline_s)(part))
 
 
@@ -408,7 +423,7 @@ def _rejected(pool_id: str, rejection: Rejected) -> Problem:
 
 
 def _json(value: Any, headers: dict[str, str] | None = None) -> web.Response:
-    return web.Response(body=_encode(value), headers=headers, content_type="application/json")
+    return web.Response(body=_encode(value), headers=headers, content_type=_JSON)
 
 
 def _moment(request: web.Request) -> tuple[int | None, int | None]:

@@ -6,9 +6,11 @@ import asyncio
 import math
 from typing import Any
 
+import msgspec
 import pytest
 
 from actorkit import ActorSystem
+from examples.capacity_service.answers import PoolView
 from tests.capacity_service.service import Client
 
 START, END = "2026-03-01T08:00:00Z", "2026-03-01T10:00:00.5Z"
@@ -399,3 +401,23 @@ async def test_a_damaged_token_is_400(service: Client) -> None:
     token = (await service.pool("p")).token
     damaged = token[:3] + ("A" if token[3] != "A" else "B") + token[4:]
     assert (await service.post("availability", {}, token=damaged)).problem == "invalid-request"
+
+
+async def test_availability_encodes_only_the_pools_that_have_changed(
+    service: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    encoded: list[str] = []
+
+    def encode(value: object) -> bytes:
+        if isinstance(value, PoolView):
+            encoded.append(value.pool_id)
+        return msgspec.json.encode(value)
+
+    monkeypatch.setattr("examples.capacity_service.http._encode", encode)
+    for pool_id in "abc":
+        await service.pool(pool_id)
+    await service.pool_ids()
+    await service.reserve("b")
+    reply = await service.post("availability", {"min_remaining": 1})
+    assert [pool["remaining"] for pool in reply.body["pools"]] == [10, 9, 10]
+    assert encoded == ["a", "b", "c", "b"]

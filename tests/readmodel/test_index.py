@@ -6,6 +6,7 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
 from typing import Annotated, Any, Literal, NamedTuple
+from unittest import mock
 
 import pytest
 from hypothesis import given
@@ -95,6 +96,9 @@ def test_what_is_found_is_what_looking_at_everything_finds(
         among = [key for key in expected if key in ids]
         assert list(values.find(question, ids=ids).entries) == among
         assert list(values.find(question, ids=ids, limit=limit).entries) == among[:limit]
+        with mock.patch("actorkit.readmodel.index._CHECKED_UNPLANNED_MAX", 0):  # the plans for larger views
+            assert list(values.find(question).entries) == expected
+            assert list(values.find(question, ids=ids, limit=limit).entries) == among[:limit]
         cheap = [key for key in expected if values.entries[key].value.price in (0, 1)]
         assert list(values.find(question, where=lambda slot: slot.price in (0, 1)).entries) == cheap
 
@@ -177,8 +181,7 @@ def test_a_window_finds_what_overlaps_without_going_through_the_past_and_the_fut
     view = filled(10_000)
     index: Any = view._values._indexes
     starts, ends = before(NOON + timedelta(hours=5_050)), after(NOON + timedelta(hours=5_002))
-    window = index._windows[0]
-    candidates = window.select(index._ranges["starts_at"].range_of(starts), index._ranges["ends_at"].range_of(ends))
+    candidates = index._overlapping([*index._index("starts_at").select(starts), *index._index("ends_at").select(ends)])
     assert candidates.size == 49
 
 
