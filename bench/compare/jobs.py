@@ -154,6 +154,8 @@ class Measurement:
 
     def _round_with_new_workers(self, side: Deployment, backlog: int) -> dict[str, float]:
         """A worker that stayed would drain the backlog during the other node's round."""
+        # The last worker took some jobs as it left. Replacing them during the round would slow the round down.
+        side.producer.ask("fill", side.settings["callers"], max(0, backlog - side.producer.ask("waiting")))
         side.add_workers()
         self._round(side, self.plan.warm_up_s, backlog)
         figures = self._round(side, self.plan.round_s, backlog)

@@ -112,7 +112,7 @@ class JobControl:
         return {
             "jobs": min(len(self._starts) - enqueued, self._started - started),
             "seconds": time.monotonic() - begin_s,
-            "waiting": len(self._starts) - self._started,
+            "waiting": await self.waiting(),
         }
 
     async def fill(self, callers: int, jobs: int) -> None:
@@ -124,6 +124,10 @@ class JobControl:
                 await self._queue.enqueue(self._new_number())
 
         await asyncio.gather(*(caller() for _ in range(callers)))
+
+    async def waiting(self) -> int:
+        """The number of jobs that have not started."""
+        return len(self._starts) - self._started
 
     async def latencies_ms(self, jobs: int) -> list[float]:
         """The times from the call to the job's start, for one job at a time."""
