@@ -8,7 +8,8 @@ A pool's entity decides where a step runs. The run's node then sends the step st
    the placement lasts, and drops a ticket that the run does not know.
 3. The run sends ``Attach``. The worker starts each placement once, and answers with a ``Report`` of its parts, progress
    and end. A new owner of the run repeats steps 1 and 3, and so finds the same attempt.
-4. The commit that stores the attempt's end also sends ``leave`` to the pool.
+4. The commit that stores the attempt's end also sends ``leave`` to the pool. If that commit ends the run with a result,
+   the node instead calls ``leave`` afterwards, for many runs at once. Step 2 makes up for a call that is lost.
 5. The worker calls ``sync`` every second. It keeps the attempts and results that the pool lists, and stops the others.
    If a run gives up a running attempt, as by ``terminate``, the pool counts it until a ``sync`` says that it has ended.
 

@@ -66,6 +66,8 @@ class WorkerLeft(Event):
 
 
 class Queued(Event):
+    __equality_is_exact__ = True
+
     ticket: StepTicket
 
 

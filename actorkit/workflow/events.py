@@ -218,6 +218,8 @@ class SignalConsumed(_SparseEvent, name="Heard"):
 class Waits(_SparseEvent):
     """The run now waits for other signals than before, or it has started or stopped waiting."""
 
+    __equality_is_exact__ = True
+
     signals: tuple[tuple[str, bytes], ...]
     is_waiting: bool = field(name="rests")
     """True if the run does nothing but wait, so that it can be passivated."""
@@ -229,6 +231,8 @@ class Waits(_SparseEvent):
     """If the run is waiting, the pool and the ticket of each of its queued steps."""
     failure: tuple[int, str] | None = None
     """The number and the error of the attempt of ``step``, if one has failed."""
+    ended_us: int = 0
+    """The time at which the wait ended, if that was before this event."""
 
 
 class PartsPublished(_SparseEvent, name="Published"):

@@ -10,6 +10,7 @@ from actorkit.workers import backlog, entity
 from actorkit.workers.monitor import PoolMonitor
 from actorkit.workers.placements import Placements
 from actorkit.workflow.attempt.pools import Report
+from actorkit.workflow.per_node.worker_links import WorkerLinks
 from actorkit.workflow.runner import pooled_step
 from actorkit.workflow.runner.host import RunHost
 from actorkit.workflow.runner.pooled_step import PooledStep
@@ -25,7 +26,7 @@ async def messages_return_after_the_end(world):
     await world.start("plain", 2)
     await world.finish("plain")
     for _ in range(4):
-        world.messages.replay("Attach", "Report", "enter", "sync", "placed", "leave")
+        world.messages.replay("leave", "Attach", "Report", "enter", "sync", "placed")
         await asyncio.sleep(1)
 
 
@@ -137,6 +138,31 @@ async def a_rewind_leaves_an_attempt_behind(world):
     await world.finish("rewind")
 
 
+async def a_node_crashes_before_it_returns_a_ticket(world):
+    with patch.object(WorkerLinks, "_send_returned", nothing):
+        await world.start("plain", 2)
+        await world.reaches("plain", "over")
+        assert (await world.pool()).placed
+        world.owner("sp_run/plain").crash("by the scenario")
+    await world.finish("plain")
+
+    async def is_returned():
+        return not (await world.pool()).placed
+
+    await world.until(is_returned, "leak", within_s=15)
+
+
+async def a_node_crashes_before_it_stores_a_wake_up(world):
+    for n in range(3):
+        await world.start(f"plain-{n}", 8)
+    await world.reaches("plain-2", "waiting")
+    while not seen.of("plain-2"):
+        await asyncio.sleep(0.05)
+    await world.reaches("plain-2", "waiting", within_s=0)
+    world.owner("sp_run/plain-2").crash("by the scenario")
+    await world.finish("plain-2", within_s=20)
+
+
 def nothing(*_):
     return ()
 
@@ -165,6 +191,8 @@ MUTATIONS = {
     "old list": (an_attach_overtakes_the_reply_to_a_sync, "once", Placements, "synced", forget_all_unlisted),
     "unconfirmed stop": (a_running_step_is_cancelled, "overlap", PooledStep, "_ask", stop_without_asking),
     "one wake-up": (a_wake_up_is_lost, "stall", PoolMonitor, "due", nothing),
+    "no repair": (a_node_crashes_before_it_returns_a_ticket, "leak", PoolMonitor, "_told", nothing),
+    "unstored wake-up": (a_node_crashes_before_it_stores_a_wake_up, "stall", PoolMonitor, "due", nothing),
     "members only": (the_database_is_down_for_long, "(once|stall)", PoolMonitor, "lost_workers", trust_the_membership),
     "no suspects": (a_step_kills_its_workers, "stall", backlog, "_SUSPECT_LOSSES", 1_000),
 }

@@ -24,6 +24,8 @@ _IDS_PER_MESSAGE: Final = 1_000
 class Place(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A pool's answer about one ticket."""
 
+    __equality_is_exact__ = True
+
     kind: Literal["placed", "near", "far", "absent"]
     """``near`` and ``far`` tickets wait, in a short or a long queue. A full pool answers a new ticket ``absent``."""
     turn: int = 0

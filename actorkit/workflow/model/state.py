@@ -43,6 +43,7 @@ from actorkit.workflow.model.replay_rules import RULES
 from actorkit.workflow.output import Cut, with_cut
 
 _WHY_MAX_CHARS: Final = 10_000
+_KEPT_ARGUMENTS_MAX_BYTES: Final = 1_000
 
 
 class Phase:
@@ -138,6 +139,8 @@ class RunState(State):
     swept_lineages: dict[int, Lineage] = field(default_factory=dict[int, Lineage])
     """For each of the ``sweeps``, the lineage when the run was terminated."""
     job_turn: bytes = b""
+    first_event: Began | None = None
+    """The run's first event, until the run has progress, and only if it is small. It spares a queued job a read."""
 
     @applies(Began)
     def begin(self, event: Began) -> None:
@@ -148,6 +151,7 @@ class RunState(State):
             is_adopted=event.attributes is not None and event.attributes.get(PARENT) != self.attributes.get(PARENT),
         )
         self.job_turn = job_turn(event.arguments)
+        self.first_event = event if event.at == 1 and len(event.arguments) <= _KEPT_ARGUMENTS_MAX_BYTES else None
         self._run()
         self.began_at, self.rules, self.outcome_count, self.chain = event.at, event.rules, 0, b""
         self.committed, self.waits, self.from_function, self.tickets = False, (), 0, ()
@@ -168,6 +172,7 @@ class RunState(State):
     @applies(Progressed)
     def progress(self, event: Progressed) -> None:
         self._run()
+        self.first_event = None
         # A node adds outcomes only after the whole history has replayed under its rules, so those hold from then on.
         self.rules = min(self.rules, event.rules)
         self.outcome_count += event.count
@@ -311,6 +316,7 @@ class RunState(State):
         if event.refusal:
             self.why = "; ".join(filter(None, (str(decode_rejection(event.refusal))[:_WHY_MAX_CHARS], not_compensated)))
         self.result, self.rejection = event.result, event.refusal
+        self.first_event = None
         self.signals, self.waits, self.compensations, self.tickets = [], (), {}, ()
         if event.terminated:
             self.next, self.next_signals = None, []
@@ -339,6 +345,9 @@ class RunState(State):
     def is_queued(self) -> bool:
         """True if the run may have a place in the queue of a pool or a limit."""
         return bool(self.tickets) or any(is_permit(name) for name, _ in self.waits)
+
+    def has_ticket(self, id: int) -> bool:
+        return any(each == id for _, each in self.tickets)
 
     @property
     def is_over(self) -> bool:

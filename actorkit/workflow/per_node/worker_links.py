@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -13,12 +13,15 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.parts import parts_of
+from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
 from actorkit.remoting.events import PeerEvent
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.attempt.pools import POOL_TYPE, Attach, Report
+from actorkit.workflow.attempt.pools import POOL_TYPE, Attach, Report, leave_messages
 from actorkit.workflow.settings import WorkflowSettings
+
+_log = get_logger("actorkit.workflow")
 
 _FACT: Final = "pools"
 _PROBLEMS_MAX: Final = 50
@@ -69,6 +72,7 @@ class WorkerLinks:
         self._mode = settings.pools
         self._has_peers = region.services.store.capabilities.multi_process and not isinstance(self.loop, BareLoop)
         self._problems: dict[str, dict[str, str]] = {}
+        self._returned: list[tuple[str, int]] = []
         remoting.register(Attach, lambda peer, message: self._receive(peer.address, message))
         remoting.register(Report, lambda peer, message: self._receive(peer.address, message))
         remoting.subscribe(self._peer_changed)
@@ -101,6 +105,19 @@ class WorkerLinks:
             # A stopping system would wait for the call.
             call.withdraw()
             raise
+
+    def return_tickets(self, tickets: Iterable[tuple[str, int]]) -> None:
+        """Return the tickets of a run whose end is stored. The runs of one group commit share a call to each pool."""
+        if not self._returned:
+            self.loop.call_soon(self._send_returned)
+        self._returned += tickets
+
+    def _send_returned(self) -> None:
+        returned = self._returned
+        self._returned = []
+        for message in leave_messages(returned):
+            call: Call[None] = Call(self.region, message.pid, self.region.handler(POOL_TYPE, "leave"), message.args)
+            self.region.begin(call).add_done_callback(_log_lost_return)
 
     # --------------------------------------------------------------------------------------------------------- messages
 
@@ -145,3 +162,8 @@ class WorkerLinks:
         shared = [msgspec.json.decode(fact, type=dict[str, str]) for fact in self.cluster.facts_of_owners(_FACT)]
         known = [*self._problems.values(), *shared]
         return next((problems[each] for problems in known for each in waiting_for if each in problems), "")
+
+
+def _log_lost_return(answer: asyncio.Future[None]) -> None:
+    if not answer.cancelled() and (error := answer.exception()) is not None:
+        _log.info("pool.return_lost", why=str(error), hint="The pool frees the slots when it next asks their runs.")

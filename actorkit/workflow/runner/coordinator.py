@@ -387,6 +387,10 @@ class RunCoordinator:
             step.notify(place)
         return step is not None or id in self._saver.returning
 
+    def expect(self, id: int, place: Place) -> None:
+        """Keep the place that has woken the run, for the step that will have this ticket."""
+        self._steps.first_place = id, place
+
     def tickets(self) -> tuple[tuple[str, int], ...]:
         """Return the pool and the id of each ticket that the run may have."""
         current = (step.ticket for step in self._steps.pooled.values())

@@ -28,6 +28,7 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.attempt.dependencies import Dependencies, Dependency
+from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.attempt.step_region import step_region
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.cleanup.descendants import Sweeper
@@ -156,6 +157,8 @@ class RunHost:
                 lambda workflow: self.pauses.paused.get(workflow),
                 self.services.stopping.defer,
                 self.services.stopping.add_tickets,
+                workers.return_tickets,
+                self._execute_placed,
                 settings.requests_max,
                 Sweeper(region, self._tasks.begin, settings.call_deadline_s).begin,
                 journal_id(store),
@@ -358,6 +361,15 @@ class RunHost:
             self._is_polling = True
             self.loop.call_later(_POLL_S, self._poll)
         coordinator.begin(began, signals_after)
+
+    def _execute_placed(self, stream: str, id: int, place: Place) -> None:
+        """Execute a waiting run whose ticket a pool has placed. If that is not possible now, the pool calls again."""
+        entity = self.region.memory.here.get(PersistenceId.parse(stream))
+        # A history of only ``Began`` and ``Waits`` has nothing to replay.
+        is_new = entity is not None and entity.sequence == 2 and entity.state.phase == Phase.WAITING
+        self._execute(stream, entity.state.first_event if entity is not None and is_new else None)
+        if (coordinator := self._coordinators.get(stream)) is not None:
+            coordinator.expect(id, place)
 
     def _execute_later(self, stream: str, after_s: float, signals_after: int) -> None:
         """Replay a run from the journal, after a short delay."""

@@ -9,6 +9,7 @@ from typing import Any, Final, Protocol
 
 from actorkit.errors import StepFailed
 from actorkit.sharding.shard import Shard
+from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.attempt.retries import Failure, Retry
 from actorkit.workflow.attempt.work import FunctionCall, Step
 from actorkit.workflow.events import Attempts
@@ -38,6 +39,7 @@ class Dispatcher(Protocol):
     notable: dict[OpenStep, None]
     deferred: list[OpenStep]
     dropped: dict[str, bytes]
+    first_place: tuple[int, Place] | None
     surely_new: int
     running: int
     remote: int

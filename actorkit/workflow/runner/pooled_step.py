@@ -81,7 +81,7 @@ class PooledStep(OpenStep):
         """Why the journal cannot use pools yet."""
         self.place = _ABSENT
         self._news: Place | None = None
-        self._woken: asyncio.Future[None] | None = None
+        self._woken: asyncio.Future[bool] | None = None
         self._must_ask = self._must_attach = True
         self._is_unknown = False
         self._parts = 0
@@ -203,7 +203,10 @@ class PooledStep(OpenStep):
             check_size(f"the input of {self.step.name}", arguments)
         except TypeError as error:
             return AttemptEnd("incurable", error=error_text(error))
-        self._must_ask = True
+        id, place = self.dispatcher.first_place or (0, None)
+        if id == self._id and not self.is_stopped:
+            self._news = place
+        self._must_ask = self._news is None
         try:
             while not self._is_stored:
                 if self._must_leave:
@@ -455,14 +458,15 @@ class PooledStep(OpenStep):
 
     async def _wait(self, timeout_s: float | None) -> bool:
         """Wait for ``_wake``. Return False after the timeout."""
-        self._woken = self._links.loop.create_future()
+        loop = self._links.loop
+        self._woken = loop.create_future()
+        timer = None if timeout_s is None else loop.call_later(timeout_s, self._wake, False)
         try:
-            async with asyncio.timeout(timeout_s):
-                await self._woken
-        except TimeoutError:
-            return False
-        return True
+            return await self._woken
+        finally:
+            if timer is not None:
+                timer.cancel()
 
-    def _wake(self) -> None:
+    def _wake(self, is_in_time: bool = True) -> None:
         if self._woken is not None and not self._woken.done():
-            self._woken.set_result(None)
+            self._woken.set_result(is_in_time)

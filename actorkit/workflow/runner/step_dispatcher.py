@@ -13,6 +13,7 @@ from actorkit._util.backoff import backoff_s
 from actorkit._util.stalls import stall_watch
 from actorkit.errors import StepFailed
 from actorkit.persistence.calls import Call
+from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.attempt.retries import Failure, step_failed
 from actorkit.workflow.attempt.work import FunctionCall, Step, Wait
 from actorkit.workflow.events import Attempts
@@ -65,6 +66,7 @@ class StepDispatcher:
         "delayed",
         "dropped",
         "fence",
+        "first_place",
         "flushes",
         "forwarding",
         "has_followed",
@@ -127,6 +129,8 @@ class StepDispatcher:
         """True once a step has followed another run or a pool. Until then, ``children`` and ``queued`` are empty."""
         self.pooled: dict[int, PooledStep] = {}
         """The steps on pools, by the id of their current ticket."""
+        self.first_place: tuple[int, Place] | None = None
+        """The id and the place of the ticket that has woken the run. Its step need not ask the pool again."""
         self.open: dict[Step[Any], OpenStep] = {}
         self.forwarding: set[OpenStep] = set()
         """The steps that wait for the answer or the parts of another run."""

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final, ParamSpec, Self
 
 import msgspec
@@ -91,6 +92,7 @@ P = ParamSpec("P")
 
 _NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING, EXHAUSTED)
 _LISTED_MAX: Final = 1_000
+_NEW_PLACE_US: Final = 500_000
 _SWEEP_AGAIN: Final = timedelta(seconds=20)
 _STEP_MAX_CHARS: Final = 256
 
@@ -455,7 +457,26 @@ class RunEntity(
     @command
     def placed(self, id: int, place: Place) -> bool:
         """Take a pool's news about a ticket, which may be late or repeated. Return False if the run lacks it."""
-        return self._notify_step(id, place if place.token else None, wakes=bool(place.token))
+        if not place.token:
+            return self._notify_step(id, None, wakes=False)
+        state = self.state
+        is_resting = self._coordinator() is None
+        if is_resting and state.phase == Phase.WAITING and state.has_ticket(id):
+            current_decision().effects = (partial(self._environment.execute_placed, self._entity.stream, id, place),)
+            if place.age_us < _NEW_PLACE_US and not state.outcome_count:
+                # The pool repeats this call after a second, so only a longer attempt pays for storing the wake-up.
+                # A run with outcomes may have a permit, which ``terminate`` keeps only for a run that is running.
+                return True
+        elif is_resting and self._predates_history(place) and not state.has_ticket(id):
+            return False
+        return self._notify_step(id, place, wakes=True)
+
+    def _predates_history(self, place: Place) -> bool:
+        """Return True if a held or paused run, which may not know all its tickets, has restarted since a placement."""
+        state = self.state
+        if state.phase not in (Phase.HELD, Phase.PAUSED) or (state.began_at == 1 and state.removals == 0):
+            return False
+        return self.context.now_us - place.age_us < state.began_us
 
     @command
     def ticket_dropped(self, id: int) -> None:
@@ -525,8 +546,12 @@ class RunEntity(
         if progress.attributes is not None or failing_us != state.failing_us:
             self._index(failing_us)
         if returned := progress.returned + (state.tickets if progress.phase == Phase.DONE else ()):
-            # Sent with this commit, so a worker keeps a result until it is stored.
-            self._return_tickets(returned)
+            # Either way, a worker keeps a result until it is stored.
+            if progress.result and state.next is None:
+                # This is cheaper than a message. If the call is lost, the pool's next ``placed`` finds the run ended.
+                current_decision().effects = (partial(self._environment.return_tickets, returned),)
+            else:
+                self._return_tickets(returned)
         step = now.step[:_STEP_MAX_CHARS]
         is_waiting = progress.phase == Phase.WAITING
         if progress.phase == Phase.PAUSED:

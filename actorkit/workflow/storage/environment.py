@@ -104,6 +104,10 @@ class RunEnvironment:
     """As ``Stopping.defer``."""
     track_tickets: Callable[[str, tuple[tuple[str, int], ...]], None]
     """As ``Stopping.add_tickets``."""
+    return_tickets: Callable[[tuple[tuple[str, int], ...]], None]
+    """As ``WorkerLinks.return_tickets``."""
+    execute_placed: Callable[[str, int, Place], None]
+    """Makes the node execute a waiting run. Takes the run's stream, and the id and the place of its placed ticket."""
     requests_max: int
     sweep: Callable[[PersistenceId, str, int], None]
     """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""

@@ -224,9 +224,12 @@ class RunTransitions(PersistentActor[S, Any]):
         if coordinator is not None:
             has_ticket = coordinator.placed(id, place)
         else:
-            has_ticket = state.phase != Phase.WAITING or any(each == id for _, each in state.tickets)
-        if has_ticket and wakes and (state.phase == Phase.WAITING or self._rests_with_workflow):
-            self.emit(Waits(state.waits, False))
+            has_ticket = state.phase != Phase.WAITING or state.has_ticket(id)
+        # The run may have woken without a commit, and changed code may lack the ticket that a crash would rely on.
+        is_awaited = has_ticket or (state.phase == Phase.WAITING and state.has_ticket(id))
+        if is_awaited and wakes and (state.phase == Phase.WAITING or self._rests_with_workflow):
+            ended_us = 0 if place is None or coordinator is None else current_decision().time_us - place.age_us
+            self.emit(Waits(state.waits, False, ended_us=ended_us))
             current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step, int(state.failing_us > 0))))
         return has_ticket
 
