@@ -366,8 +366,7 @@ class RunHost:
         """Execute a waiting run whose ticket a pool has placed. If that is not possible now, the pool calls again."""
         entity = self.region.memory.here.get(PersistenceId.parse(stream))
         # A history of only ``Began`` and ``Waits`` has nothing to replay.
-        is_new = entity is not None and entity.sequence == 2 and entity.state.phase == Phase.WAITING
-        self._execute(stream, entity.state.first_event if entity is not None and is_new else None)
+        self._execute(stream, entity.state.first_event if entity is not None and entity.sequence == 2 else None)
         if (coordinator := self._coordinators.get(stream)) is not None:
             coordinator.expect(id, place)
 
