@@ -7,6 +7,7 @@ client and a workflow. Its arguments are the combined calls, and it has a handle
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from itertools import zip_longest
 from typing import Any, Final, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, cast, overload
@@ -47,6 +48,8 @@ class Item(msgspec.Struct, frozen=True):
     handler: Handler
     args: tuple[Any, ...]
     encoded_args: bytes
+    size_bytes: int
+    """The bytes that the call counts against ``SIZE_MAX_BYTES``, before its handler has run."""
 
     def __repr__(self) -> str:
         return f"{self.pid}.{self.handler.name}({', '.join(map(repr, self.args))})"
@@ -131,15 +134,14 @@ def atomically(
     """
     try:
         items = _items_of(calls)
-    finally:
+    except BaseException:
         for call in calls:
             if isinstance(call, Coroutine) and not getattr(call, "cr_running", False):
                 _discard(call)
+        raise
     first = calls[0]
     assert isinstance(first, Call)
-    kind = TRANSACTION if any(item.handler.kind.writes for item in items) else SNAPSHOT
-    name = "+".join(dict.fromkeys([item.handler.name for item in items]))
-    handler = Handler(kind, _CombinedSignature(name, items), name, None)
+    handler = _combined(*[item.handler for item in items])
     pid = PersistenceId(TRANSACTION_TYPE, str(first.pid))
     # The options of a method are checked by the same rules.
     method: Method[..., Any] = Method(first.target, pid, handler, None, None)
@@ -149,6 +151,14 @@ def atomically(
 
 ATOMICALLY_METHOD: Final = _typed(staticmethod(atomically))
 """``atomically`` as a class attribute. With a plain ``staticmethod``, mypy would see only the first overload."""
+
+
+@lru_cache(256)
+def _combined(*handlers: Handler) -> Handler:
+    """Return the handler of the transactions that call these handlers."""
+    kind = TRANSACTION if any(handler.kind.writes for handler in handlers) else SNAPSHOT
+    name = "+".join(dict.fromkeys([handler.name for handler in handlers]))
+    return Handler(kind, _CombinedSignature(name, handlers), name, None)
 
 
 def _discard(call: Coroutine[Any, Any, Any]) -> None:
@@ -162,14 +172,19 @@ def _items_of(calls: Sequence[Of[Any]]) -> tuple[Item, ...]:
         remedy = "Split the work into several transactions, or use a workflow." if calls else "Pass at least one."
         raise ValueError(f"A transaction takes 1 to {CALLS_MAX} calls, not {len(calls)}. {remedy}")
     items: list[Item] = []
+    size_bytes = 0
     for index, call in enumerate(calls):
         if not isinstance(call, Call):
             raise TypeError(f"Argument {index} of the transaction {_describe(call)}")
         if why := _why_unsuitable(call, calls[0]):
             raise TypeError(f"Argument {index} of the transaction, {call.pid}.{call.handler.name}, {why}")
         call.close()
-        items.append(Item(call.pid, call.handler, call.args, call.encoded_args))
-    if (size_bytes := size_of(items)) > SIZE_MAX_BYTES:
+        encoded = call.encoded_args
+        # A character of an id takes up to four bytes.
+        item = Item(call.pid, call.handler, call.args, encoded, len(encoded) + 4 * len(call.pid.id))
+        size_bytes += item.size_bytes
+        items.append(item)
+    if size_bytes > SIZE_MAX_BYTES:
         raise ValueTooLarge(
             f"The arguments of the transaction have {size_bytes:,} bytes, and the limit is {SIZE_MAX_BYTES:,}. Store "
             "large values elsewhere, or split the work into several transactions."
@@ -204,12 +219,6 @@ def _why_unsuitable(call: Call[Any], first: object) -> str:
     return ""
 
 
-def size_of(items: Sequence[Item]) -> int:
-    """Return the bytes that the calls count against ``SIZE_MAX_BYTES``, before any handler has run."""
-    # A character of an id takes up to four bytes.
-    return sum([len(item.encoded_args) + 4 * len(item.pid.id) for item in items])
-
-
 def digest_of(items: Sequence[Item], digests: Sequence[bytes] = ()) -> bytes:
     """Return a hash of the calls' entities and handlers, in order, and of the given digests of their arguments."""
     return blake2b(_encode(([(item.pid, item.handler.name) for item in items], digests)), digest_size=16).digest()
@@ -218,29 +227,25 @@ def digest_of(items: Sequence[Item], digests: Sequence[bytes] = ()) -> bytes:
 class _CombinedReplies(Encoding):
     """Encodes the tuple of a transaction's replies, as a workflow stores it."""
 
-    def __init__(self, items: Sequence[Item]) -> None:
-        self._items = items
+    def __init__(self, handlers: Sequence[Handler]) -> None:
+        self._handlers = handlers
         self.encode, self.decode = self._encode, self._decode
 
     def _encode(self, replies: Sequence[Any]) -> bytes:
-        pairs = zip(self._items, replies, strict=True)
-        return _encode([msgspec.Raw(item.handler.signature.reply.encode(reply)) for item, reply in pairs])
+        pairs = zip(self._handlers, replies, strict=True)
+        return _encode([msgspec.Raw(handler.signature.reply.encode(reply)) for handler, reply in pairs])
 
     def _decode(self, encoded: bytes) -> tuple[Any, ...]:
-        pairs = zip(self._items, _decode_replies(encoded), strict=True)
-        return tuple(item.handler.signature.reply.decode(bytes(reply)) for item, reply in pairs)
+        pairs = zip(self._handlers, _decode_replies(encoded), strict=True)
+        return tuple(handler.signature.reply.decode(bytes(reply)) for handler, reply in pairs)
 
 
 class _CombinedSignature(Signature):
     """The signature of one transaction: it compares the calls and encodes the replies. The call is never sent whole."""
 
-    def __init__(self, name: str, items: Sequence[Item]) -> None:
+    def __init__(self, name: str, handlers: Sequence[Handler]) -> None:
         self.name, self.where = name, f"The transaction {name}"
-        self._items = items
-
-    @property
-    def reply(self) -> Encoding:  # type: ignore[override]  # Only workflows need it.
-        return _CombinedReplies(self._items)
+        self.reply = _CombinedReplies(handlers)
 
     def digest(self, bound: tuple[Item, ...], defaults: Mapping[int, Any] | None = None) -> bytes:
         return digest_of(bound, [item.handler.signature.digest(item.args) for item in bound])

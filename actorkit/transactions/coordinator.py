@@ -30,7 +30,7 @@ from actorkit.persistence.services import EntityServices
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.values import EXACT
 from actorkit.transactions.admission import Admission, Bottleneck
-from actorkit.transactions.api import Item, digest_of, size_of
+from actorkit.transactions.api import Item, digest_of
 from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict
 from actorkit.transactions.order import KnownLevels
 from actorkit.transactions.participant import AWAITED_HOLDERS, FIRST, READ
@@ -114,6 +114,7 @@ class _Transaction:
         "_hold_s",
         "_items",
         "_requests",
+        "_size_bytes",
         "_trace",
         "_unstored",
     )
@@ -128,11 +129,13 @@ class _Transaction:
         """The number of entities whose appends the reply still waits for."""
         self._digest = b"" if call.key is None else digest_of(self._items)
         defaults = EXACT if self._digest else None
+        self._size_bytes = 0
         requests: dict[str, list[Request]] = {}
         for index, item in enumerate(self._items):
             signature = item.handler.signature
             digest = signature.digest(item.args, defaults) if self._digest or signature.has_optional_parts else b""
             requests.setdefault(str(item.pid), []).append(Request(index, item.handler.name, item.encoded_args, digest))
+            self._size_bytes += item.size_bytes
         self._requests = requests
         call.command_id = ID_PREFIX + call.command_id
         span = None if tracing.tracer is None else tracing.tracer.transaction(call)
@@ -162,8 +165,9 @@ class _Transaction:
             self._coordinator.admission.enter(self)
 
     def bottleneck(self) -> Bottleneck:
-        ranks = self._coordinator.levels.ranks(self._requests)
-        return frozenset((ranks[-2][1], ranks[-1][1]) if len(ranks) > 1 and ranks[-2][0] else ())
+        levels = self._coordinator.levels
+        busy = list(filter(levels.of, self._requests))
+        return frozenset([stream for _, stream in levels.ranks(busy)[-2:]] if len(busy) > 1 else ())
 
     def outage(self) -> str:
         return self._coordinator.outages.of_streams(self._requests)
@@ -195,7 +199,7 @@ class _Transaction:
         call, coordinator = self._call, self._coordinator
         ranks = coordinator.unanswered.get((call.key, self._digest)) or coordinator.levels.ranks(self._requests)
         stops = tuple([Stop(level, stream, tuple(self._requests[stream])) for level, stream in ranks])
-        hop = Hop(stops, self._digest, self._attempts < _REORDERINGS_MAX, size_of(self._items), hold_s=self._hold_s)
+        hop = Hop(stops, self._digest, self._attempts < _REORDERINGS_MAX, self._size_bytes, hold_s=self._hold_s)
         self._attempts += 1
         # The hop's deadline takes over, because only the hop knows whether it was executed.
         call.bucket.pop(call, None)
@@ -210,7 +214,7 @@ class _Transaction:
 
     def _remaining_s(self) -> float:
         # Rounded, so that the hops of many transactions share a bucket of deadlines.
-        return max(round(self._call.deadline - self._coordinator.services.loop.time(), 2), 0.0)
+        return max(round((self._call.deadline - self._coordinator.services.loop.time()) * 100) / 100, 0.0)
 
     def _answered(self, turn: Bottleneck, ranks: list[Rank], had_s: float, answer: asyncio.Future[Verdict]) -> None:
         error = answer.exception()

@@ -10,7 +10,7 @@ and the last entity that has events, so it stays while retention has removed onl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Final
 
@@ -87,36 +87,45 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self if self.layout is Layout.FULL else (self.id, self.rejected, self.shares[-1])
 
 
+_FULL: Final = Layout.FULL
+"""In Python 3.11, it is slow to look up an enum's member."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 decode_record: Final[Callable[[bytes], TransactionRecord]] = msgspec.msgpack.Decoder(TransactionRecord).decode
 
 
 def encode_record(record: TransactionRecord) -> bytes:
     """Encode a record. A full one has the bytes that release 0.3.0 wrote."""
-    return _encode(astuple(record)[:-1] if record.layout is Layout.FULL else record)
+    return _encode(astuple(record)[:-1] if record.layout is _FULL else record)
 
 
 def record_for(record: TransactionRecord, index: int) -> TransactionRecord:
     """Return the record that the entity of the share ``index`` stores, given the verdict's record."""
-    if record.layout is Layout.FULL:
+    if record.layout is _FULL:
         return record
     shares, last = record.shares, len(record.shares) - 1
-    writers = [at for at, share in enumerate(shares) if share.events]
     if record.rejected is not None:
         listers = [record.calls[record.rejected].share]
-    elif writers:
-        listers = [writers[0], writers[-1]]
+    elif shares[0].events and shares[last].events:
+        listers = [0, last]
     else:
-        listers = [last]
+        listers = _first_writer(shares, range(last + 1)) + _first_writer(shares, range(last, -1, -1)) or [last]
     if index in listers:
         calls = [each if each.share == index else _without_data(each) for each in record.calls]
         return replace(record, calls=tuple(calls))
-    before, after = [at for at in writers if at < index], [at for at in writers if at > index]
-    kept = sorted({index, (index + 1) % len(shares), *before[-1:], *after[:1], *listers, last})
+    neighbours = _first_writer(shares, range(index - 1, -1, -1)) + _first_writer(shares, range(index + 1, last + 1))
+    kept = sorted({index, (index + 1) % len(shares), *neighbours, *listers, last})
     calls = [replace(each, share=kept.index(index)) for each in record.calls if each.share == index]
     rejection = record.rejection and _encode((b"", None, decode_outcome(record.rejection).code, (), {}))
     kept_shares = tuple([shares[at] for at in kept])
     return TransactionRecord(record.id, kept_shares, tuple(calls), record.rejected, rejection, Layout.EXCERPT)
+
+
+def _first_writer(shares: Sequence[Share], indexes: range) -> list[int]:
+    """Return the first of these indexes whose share has events, or an empty list."""
+    for at in indexes:
+        if shares[at].events:
+            return [at]
+    return []
 
 
 def _without_data(call: CallRecord) -> CallRecord:

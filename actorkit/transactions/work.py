@@ -102,7 +102,7 @@ class Work:
     def run(self) -> Hop:
         """Run the calls, and return the hop for the following entities. Check ``failure`` before you use it."""
         entity, decision, hop = self._entity, self._decision, self._hop
-        stop, calls = hop.stops[0], list(hop.calls)
+        stop, calls, size_bytes = hop.stops[0], hop.calls, hop.size_bytes
         for request in stop.requests:
             reply = b""
             # The calls behave as if they ran in the caller's order, so an error hides only the calls after it.
@@ -119,9 +119,9 @@ class Work:
                     hop = replace(hop, rejected=request.index, rejection=b"", is_remembered=False)
                 else:
                     reply = decision.encoded
-            calls.append((request.index, CallRecord(len(hop.shares), request.handler, reply, request.digest)))
+            calls += ((request.index, CallRecord(len(hop.shares), request.handler, reply, request.digest)),)
+            size_bytes += len(reply)
         stops, promises = hop.stops[1:], hop.promises
-        size_bytes = hop.size_bytes + sum([len(call.reply) for _, call in calls[len(hop.calls) :]])
         if hop.rejected is not None and not hop.digest:
             # Nothing will be stored. Only an earlier call's rejection can still change the result.
             stops, promises = tuple(each for each in stops if each.requests[0].index < hop.rejected), ()
@@ -138,13 +138,7 @@ class Work:
             self.failure = HandlerFailed(entity.stream, why)
         shares = (*hop.shares, Share(entity.stream, self.version, entity.sequence - self.version))
         return replace(
-            hop,
-            stops=stops,
-            size_bytes=size_bytes,
-            held=stop.rank,
-            shares=shares,
-            calls=tuple(calls),
-            promises=promises,
+            hop, stops=stops, size_bytes=size_bytes, held=stop.rank, shares=shares, calls=calls, promises=promises
         )
 
     def _run_handler(self, request: Request) -> CallError | None:

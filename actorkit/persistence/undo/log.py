@@ -13,7 +13,7 @@ from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import partial, reduce
+from functools import lru_cache, partial, reduce
 from types import BuiltinMethodType, FunctionType, MemberDescriptorType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 from uuid import UUID
@@ -132,18 +132,14 @@ class UndoLog:
 
     def attribute(self, target: Any, name: str) -> Any:
         cls: Any = type(target)
-        if changes_implicitly(cls, self._state):
-            self.unknown(None, f"changes a {cls.__qualname__}, whose properties or special methods have side effects")
+        if why := _why_not_settable(cls, name, self._state):
+            self.unknown(None, why)
         elif is_model(cls):
             for slot in _MODEL_SLOTS:
                 part = getattr(target, slot)
                 self._add(object.__setattr__, target, slot, part)
                 if part is not None and id(part) not in self._copied:
                     self._copy(part, is_cheap=True)
-        elif isinstance(cls.__setattr__, FunctionType) or not is_own_module(cls.__module__, self._state):
-            self.unknown(None, f"sets an attribute of a {cls.__qualname__}")
-        elif _has_setter(cls, name):
-            self.unknown(None, f"sets {cls.__qualname__}.{name}, which is a descriptor")
         elif (old := getattr(target, name, _MISSING)) is _MISSING:
             self._add(delattr, target, name)
         else:
@@ -159,7 +155,7 @@ class UndoLog:
 
     def in_place(self, target: Any, name: str, operand: Any) -> Any:
         args = [operand]
-        if hasattr(type(target), name):
+        if type(target) not in _ATOMS and hasattr(type(target), name):
             self.before(target, name, args)
         return getattr(operator, name)(target, *args)
 
@@ -380,9 +376,19 @@ def _has_only_arguments(function: Any) -> bool:
     return isinstance(function, type | BuiltinMethodType) or hasattr(function, "cache_info")
 
 
-def _has_setter(cls: Any, name: str) -> bool:
+@lru_cache(4096)
+def _why_not_settable(cls: Any, name: str, state: Any) -> str:
+    """Return why setting an attribute of an instance of ``cls`` has no inverse, or "" if it has one."""
+    if changes_implicitly(cls, state):
+        return f"changes a {cls.__qualname__}, whose properties or special methods have side effects"
+    if is_model(cls):
+        return ""
+    if isinstance(cls.__setattr__, FunctionType) or not is_own_module(cls.__module__, state):
+        return f"sets an attribute of a {cls.__qualname__}"
     kind = type(getattr(cls, name, None))
-    return kind is not MemberDescriptorType and hasattr(kind, "__set__")
+    if kind is not MemberDescriptorType and hasattr(kind, "__set__"):
+        return f"sets {cls.__qualname__}.{name}, which is a descriptor"
+    return ""
 
 
 def _noting(values: Iterable[Any], note: Callable[[Any], None]) -> Iterator[Any]:
