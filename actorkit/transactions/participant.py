@@ -77,7 +77,7 @@ _RECORD_MAX_BYTES: Final = 256_000
 class Participant:
     """Handles one hop at its entity."""
 
-    __slots__ = ("_call", "_entity", "_holds", "_hop", "_intent", "_levels", "_promised", "_work")
+    __slots__ = ("_call", "_entity", "_holds", "_hop", "_intent", "_levels", "_onward", "_promised", "_work")
 
     def __init__(self, entity: Entity, call: Call[Verdict]) -> None:
         self._entity = entity
@@ -89,6 +89,8 @@ class Participant:
         self._promised: Append | None = None
         """The draft of the entity's append, once it has been sent on as a promise."""
         self._intent: Append | None = None
+        self._onward: Call[Verdict] | None = None
+        """The hop to the next entity, until it has begun."""
 
     def start(self) -> None:
         entity, hop = self._entity, self._hop
@@ -142,7 +144,7 @@ class Participant:
             self._turn_on("transactions")
         elif may_store and not is_last and entity.gate.answers is not None:
             entity.hold(call)
-            entity.gate.on_empty = partial(self._soon, self._run_when_ready)
+            entity.gate.on_empty = partial(entity.services.loop.call_soon, self._resume)
         elif may_store and not is_last and not entity.shard.seems_owned():
             entity.hold(call)
             entity.shard.wait_for_lease(partial(self._soon, self._run_when_ready))
@@ -151,6 +153,15 @@ class Participant:
 
     def _soon(self, step: Callable[[], None]) -> None:
         self._entity.services.loop.call_soon(self.continue_with, step)
+
+    def _resume(self) -> None:
+        """Run after the commit that has emptied the gate, and send the transaction on in the same turn of the loop.
+
+        The verdicts of that commit reach their held entities in this turn. One turn later, the deciding append would
+        miss the commit of those entities' appends, and would wait for it to end.
+        """
+        self.continue_with(self._run_when_ready)
+        self._begin()
 
     def _run(self) -> None:
         self._call.progress = "running"
@@ -233,10 +244,15 @@ class Participant:
         onward: Call[Verdict] = Call(NOWHERE, pid, handler, (hop,), call.key, within_s, call.trace)
         onward.command_id, onward.fence = call.command_id, call.fence
         self._promised = draft
+        self._onward = onward
         # Not at once: routing is not reentrant, and the stack would grow with each entity.
-        entity.services.loop.call_soon(self._begin, onward)
+        entity.services.loop.call_soon(self._begin)
 
-    def _begin(self, onward: Call[Verdict]) -> None:
+    def _begin(self) -> None:
+        onward = self._onward
+        if onward is None:
+            return
+        self._onward = None
         onward.age_s = self._entity.services.loop.time() - self._call.begun_s
         self._holds.begin(onward).add_done_callback(partial(self._answered, onward.deadline))
         if (hold_s := onward.args[0].hold_s) < 0:
