@@ -62,7 +62,7 @@ class Handler:
     is_housekeeping: bool = False
     """True if it is listed in ``PersistentActor.__housekeeping__``."""
     is_gathered: bool = False
-    """True for the application's commands, which a busy node handles together. See ``Entities.take``."""
+    """True for the application's commands and first hops. A busy node handles them together; see ``Entities.take``."""
 
 
 class CallTarget(Protocol):

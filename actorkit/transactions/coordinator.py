@@ -22,7 +22,6 @@ from actorkit.errors import (
     Overloaded,
     Unavailable,
 )
-from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import Outages
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import NOWHERE, Call
@@ -31,7 +30,7 @@ from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.values import EXACT
 from actorkit.transactions.admission import Admission, Bottleneck
 from actorkit.transactions.api import Item, digest_of
-from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict
+from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict, pid_of
 from actorkit.transactions.order import KnownLevels
 from actorkit.transactions.participant import AWAITED_HOLDERS, FIRST, READ
 from actorkit.transactions.records import ID_PREFIX, TransactionRecord, joined
@@ -203,7 +202,7 @@ class _Transaction:
         self._attempts += 1
         # The hop's deadline takes over, because only the hop knows whether it was executed.
         call.bucket.pop(call, None)
-        pid, within_s = PersistenceId.parse(stops[0].stream), self._remaining_s()
+        pid, within_s = pid_of(stops[0].stream), self._remaining_s()
         first: Call[Verdict] = Call(NOWHERE, pid, READ, (hop,), None, within_s, self._trace)
         first.command_id = call.command_id
         first.age_s = coordinator.services.loop.time() - call.begun_s
@@ -218,7 +217,7 @@ class _Transaction:
 
     def _answered(self, turn: Bottleneck, ranks: list[Rank], had_s: float, answer: asyncio.Future[Verdict]) -> None:
         error = answer.exception()
-        if self._digest:
+        if self._digest and (error is not None or self._coordinator.unanswered):
             self._note_order(ranks, error)
         if error is not None:
             assert isinstance(error, CallError)
@@ -310,7 +309,7 @@ class _Transaction:
             self._reply(record)
         for stream, version in versions.items():
             hop = Hop((Stop(0, stream, ()),))
-            query: Call[Verdict] = Call(NOWHERE, PersistenceId.parse(stream), READ, (hop,), None, self._remaining_s())
+            query: Call[Verdict] = Call(NOWHERE, pid_of(stream), READ, (hop,), None, self._remaining_s())
             self._coordinator.begin(query).add_done_callback(partial(self._appended, record, version if is_new else 0))
 
     def _appended(self, record: TransactionRecord, version: int, answer: asyncio.Future[Verdict]) -> None:

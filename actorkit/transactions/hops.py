@@ -9,11 +9,13 @@ Nodes exchange these types. Add fields only at the end, with defaults.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from actorkit.errors import CallError
+from actorkit.ids import PersistenceId
 from actorkit.journal.records import Promise
 from actorkit.persistence.failures import Failure, failure_of
 from actorkit.persistence.records import CommandOutcome
@@ -28,6 +30,8 @@ a hold that times out may raise an epoch.
 
 Rank: TypeAlias = tuple[int, str]
 """An entity's place in a transaction's order: its load level and its stream. See ``order.py``."""
+
+pid_of: Final = lru_cache(4096)(PersistenceId.parse)
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -35,7 +35,6 @@ from actorkit.errors import (
     Overloaded,
     Unavailable,
 )
-from actorkit.ids import PersistenceId
 from actorkit.journal.records import Append, Appended, AppendResult, Feature
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.decision import without_frames
@@ -44,7 +43,7 @@ from actorkit.persistence.kinds import FIRST_HOP, NEXT_HOP, READING_HOP
 from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.records import decode_outcome
 from actorkit.transactions.holds import Holds
-from actorkit.transactions.hops import HOLD_S, HOP_SIGNATURE, Hop, Verdict, stored_verdict
+from actorkit.transactions.hops import HOLD_S, HOP_SIGNATURE, Hop, Verdict, pid_of, stored_verdict
 from actorkit.transactions.promises import committed, completed
 from actorkit.transactions.records import Layout, Share, TransactionRecord, encode_record, record_for
 from actorkit.transactions.work import Work
@@ -133,7 +132,7 @@ class Participant:
         elif not is_last and hop.held is not None and call.deadline - entity.services.loop.time() < hop.hold_s / 2:
             # This keeps the queue short, and leaves the later entities enough time.
             self._abort(_again(entity.stream, "the transaction has waited too long for it"))
-        elif not is_last and not self._holds.is_reachable(PersistenceId.parse(hop.stops[1].stream)):
+        elif not is_last and not self._holds.is_reachable(pid_of(hop.stops[1].stream)):
             # Holding this entity would only spread the failure.
             self._abort(_again(hop.stops[1].stream, "no node that can be reached serves its shard"))
         elif not is_last and self._holds.is_winding_down(entity.shard.number):
@@ -169,7 +168,7 @@ class Participant:
         hop = work.run()
         if work.failure is not None:
             self._abort(Verdict(error=work.failure))
-        elif (feature := work.missing_feature()) is not None:
+        elif work.decision.attachments and (feature := work.missing_feature()) is not None:
             self._turn_on(feature)
         elif hop.stops:
             self._send_on(hop, work.draft)
@@ -240,7 +239,7 @@ class Participant:
             if left_s - margins_s < _HOLD_MIN_S:
                 take_back_s = call.deadline - (1 - _TAKEN_BACK_AT) * (left_s + EXPIRY_MARGIN_S)
                 hop = replace(hop, hold_s=call.begun_s - take_back_s)
-        handler, pid = NEXT if call.handler.kind.writes else READ, PersistenceId.parse(hop.stops[0].stream)
+        handler, pid = NEXT if call.handler.kind.writes else READ, pid_of(hop.stops[0].stream)
         onward: Call[Verdict] = Call(NOWHERE, pid, handler, (hop,), call.key, within_s, call.trace)
         onward.command_id, onward.fence = call.command_id, call.fence
         self._promised = draft
@@ -358,7 +357,9 @@ class Participant:
             answer.if_outdated = _outdated
         is_intact = True
         if verdict.record.rejected is None:
-            answer.attachments, answer.effects, answer.views = work.attachments, work.effects, work.views
+            answer.attachments = work.decision.attachments
+            answer.effects = work.decision.effects
+            answer.views = work.views
         else:
             is_intact = work.roll_back()
         entity.held = None
@@ -417,7 +418,7 @@ def _take_part(entity: Entity, call: Call[Verdict]) -> bool:
     return entity.held is None and not entity.ended
 
 
-FIRST: Final = Handler(FIRST_HOP, HOP_SIGNATURE, "<transaction>", _take_part, recall=stored_verdict)
+FIRST: Final = Handler(FIRST_HOP, HOP_SIGNATURE, "<transaction>", _take_part, recall=stored_verdict, is_gathered=True)
 NEXT: Final = Handler(NEXT_HOP, HOP_SIGNATURE, "<transaction, continued>", _take_part, recall=stored_verdict)
 READ: Final = Handler(READING_HOP, HOP_SIGNATURE, "<snapshot>", _take_part)
 HOPS: Final = {handler.name: handler for handler in (FIRST, NEXT, READ)}

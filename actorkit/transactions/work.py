@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import structlog
@@ -14,7 +14,6 @@ from actorkit.journal.engine.checks import refusals
 from actorkit.journal.records import Append, Feature, Promise
 from actorkit.logs import here
 from actorkit.persistence.appends import append_of
-from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT
@@ -37,12 +36,12 @@ class Work:
 
     __slots__ = (
         "_call",
-        "_decision",
         "_emitters",
         "_entity",
         "_failed",
         "_hop",
         "_rollback",
+        "decision",
         "draft",
         "failure",
         "version",
@@ -57,10 +56,10 @@ class Work:
         self._hop = hop
         handlers = [each.handler for each in hop.stops[0].requests] if call.handler.kind.writes else []
         self._rollback = Rollback(entity, handlers)
-        self._decision = Decision(entity, call, max(entity.services.clock.wall_us(), entity.time_us))
-        self._decision.undo = self._rollback.log
+        self.decision = Decision(entity, call, max(entity.services.clock.wall_us(), entity.time_us))
+        self.decision.undo = self._rollback.log
         self._emitters: list[str] = []
-        """The handlers that have emitted events."""
+        """The handlers that have emitted events, each once."""
         self.version = entity.sequence
         """The entity's version before the calls."""
         self.draft: Append | None = None
@@ -71,17 +70,9 @@ class Work:
         self._failed: tuple[int, CallError] | None = None
         """The index and the error of a call that has failed. An earlier call's rejection may still take precedence."""
 
-    @property
-    def attachments(self) -> Sequence[Attachment]:
-        return self._decision.attachments
-
-    @property
-    def effects(self) -> Sequence[Callable[[], None]]:
-        return self._decision.effects
-
     def missing_feature(self) -> Feature | None:
         """Return a feature of the journal that the append needs, such as deletion, if that is not on yet."""
-        for attachment in self._decision.attachments if self.draft is not None and self.draft.events else ():
+        for attachment in self.decision.attachments if self.draft is not None and self.draft.events else ():
             if attachment.feature is not None and not self._entity.services.features.is_on(attachment.feature):
                 return attachment.feature
         return None
@@ -101,7 +92,7 @@ class Work:
 
     def run(self) -> Hop:
         """Run the calls, and return the hop for the following entities. Check ``failure`` before you use it."""
-        entity, decision, hop = self._entity, self._decision, self._hop
+        entity, decision, hop = self._entity, self.decision, self._hop
         stop, calls, size_bytes = hop.stops[0], hop.calls, hop.size_bytes
         for request in stop.requests:
             reply = b""
@@ -109,7 +100,7 @@ class Work:
             if hop.rejected is None or request.index < hop.rejected:
                 version = entity.sequence
                 error = self._run_handler(request)
-                if entity.sequence > version:
+                if entity.sequence > version and request.handler not in self._emitters:
                     self._emitters.append(request.handler)
                 if isinstance(error, Rejected):
                     is_remembered, rejection = bool(hop.digest) and error.remembered, encode_rejection(b"", error)
@@ -143,7 +134,7 @@ class Work:
 
     def _run_handler(self, request: Request) -> CallError | None:
         """Run one call. Return its error, or leave its serialized reply in the decision."""
-        entity, decision, counters = self._entity, self._decision, self._entity.services.counters
+        entity, decision, counters = self._entity, self.decision, self._entity.services.counters
         try:
             call = decision.call = self._call_of(request)
         except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
@@ -166,7 +157,7 @@ class Work:
 
     def _report(self, failure: HandlerFailed, handler: str) -> None:
         self._entity.services.counters.handler_failures += 1
-        fields = self._decision.log_fields()
+        fields = self.decision.log_fields()
         _log.error("entity.handler_failed", **fields, handler=handler, exc_info=failure.__cause__)
         without_frames(failure.__cause__)
 
@@ -185,7 +176,7 @@ class Work:
 
     def _make_draft(self, *, is_rejected: bool) -> bytes:
         """Build ``draft``, and return it encoded. Set ``failure`` instead if the journal would not accept it."""
-        entity, decision, services = self._entity, self._decision, self._entity.services
+        entity, decision, services = self._entity, self.decision, self._entity.services
         if is_rejected:
             # The events of a failed call may be half applied, and none of them will be stored.
             decision = Decision(entity, decision.call, decision.time_us)
@@ -198,7 +189,7 @@ class Work:
                 self.views = entity.entity_type.published_values(entity.actor, decision.events[-1])
             decision.call, decision.encoded = self._call, decision.encoded or b"\xc0"
             draft = append_of(decision, entity.shard, services)
-            names = "+".join(dict.fromkeys(self._emitters or [each.handler for each in self._hop.stops[0].requests]))
+            names = "+".join(self._emitters or dict.fromkeys([each.handler for each in self._hop.stops[0].requests]))
             metadata = metadata_of(self._call.command_id, names, last.trace, 0)
             draft = replace(draft, expected=self.version, metadata=metadata)
             body = encode_draft(draft)
