@@ -65,10 +65,11 @@ class Plan:
     """The sizes and durations of the measurement."""
 
     accounts: int = len(ACCOUNTS)
-    warm_up_s: float = 6.0
+    warm_up_s: float = 14.0
+    """After each start of the processes. Nearly all accounts load their key filters in this time."""
     trial_s: float = 2.0
     rounds: int = 5
-    round_s: float = 4.0
+    round_s: float = 3.5
     """The whole measurement lasts long enough for several passes of autovacuum and many checkpoints."""
 
 
@@ -139,7 +140,6 @@ def _measure_load(sides: list[_Side], fee: int, plan: Plan) -> dict[str, Any]:
     """Gives each way the number of callers that suits it best, and then interleaves their rounds."""
     results: dict[str, Any] = {}
     for side in sides:
-        side.peak(fee, side.way.callers[1], plan.warm_up_s)
         trials = {callers: side.peak(fee, callers, plan.trial_s)["per_second"] for callers in side.way.callers}
         results[side.way.name] = {"callers": max(trials, key=trials.__getitem__), "rounds": []}
     for _ in range(plan.rounds):
@@ -164,6 +164,7 @@ def measure_transfers(directory: Path, *, quick: bool) -> dict[str, Any]:
                     side.check_balances()  # This also activates every account.
                     if not all(side.ask("misbehave")):
                         raise PeerFailed(f"{side.way.title} did not reject an overdraft")
+                    side.peak(0, side.way.callers[1], plan.warm_up_s)
                 for load, fee in FEE_BY_LOAD.items():
                     cases.append({"processes": processes, "load": load, "ways": _measure_load(sides, fee, plan)})
         with _all_running(sides, 1):

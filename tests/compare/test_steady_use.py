@@ -8,6 +8,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.journal.settings import PostgresSettings
+from actorkit.persistence.key_filter import LOAD_AFTER_LOOK_UPS
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.transactions.verifying import verify_journal
@@ -19,12 +20,14 @@ from bench.compare.processes import PeerFailed
 from bench.compare.programs.actorkit_commands import Stock
 from bench.compare.programs.harness import STOCK
 from bench.compare.schedule import ENTITIES
+from bench.compare.service.measuring import Plan as ServicePlan
 from bench.compare.subject import Rounds, Subject, running
 
 
 def test_the_warm_up_exceeds_the_default_limits():
     assert PersistenceSettings().snapshot_every_events * ENTITIES < WARM_COMMANDS
     assert max(PostgresSettings().streams_cached_max, ShardingSettings().entities_max) < WARM_STREAMS
+    assert ServicePlan().warm_up_each > LOAD_AFTER_LOOK_UPS
 
 
 def test_the_rounds_at_light_load_alternate():

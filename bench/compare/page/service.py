@@ -31,7 +31,8 @@ METHOD = """\
 ## The capacity service
 
 - **Start.** The pools are created with keys, and all processes then restart, so every entity has keys from before its
-  activation. They restart again for each distance. After a start, each pool takes {warm_up_each} reservations.
+  activation. They restart again for each distance. After a start, each pool takes {warm_up_each} reservations,
+  during which it loads its key filter. A pool with fewer calls since its activation looks each key up in the journal.
 - **Rounds.** The four sides alternate for {rounds} rounds of {round_s:g} s per load, on one PostgreSQL server. The
   three nodes are the same with and without the hint. Nodes idle during the rounds of the others, because a frozen node
   would lose its leases. The table below gives the CPU that this takes from the peer's rounds.

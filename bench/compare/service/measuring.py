@@ -39,13 +39,13 @@ class Plan:
 
     pools: int = 3_000
     callers: int = 64
-    warm_up_each: int = 5
-    """The reservations of each pool between a start and the first round."""
+    warm_up_each: int = 10
+    """The reservations of each pool between a start and the first round: enough for it to load its key filter."""
     trial_s: float = 0.4
     """0 skips the peer's trials. Its finalists run again, three times as long."""
     lead_in_s: float = 0.5
     rounds: int = 5
-    round_s: float = 2.2
+    round_s: float = 2.0
     distances: tuple[str, ...] = tuple(DELAYS_MS)
     loads: tuple[str, ...] = tuple(LOADS)
     sides: tuple[str, ...] = tuple(SIDES)
@@ -102,14 +102,17 @@ class Measurement:
             with self._running(way):
                 pids = {side: each.pids for side, each in self._sides.items()}
                 print(f"    {name}: a round trip takes {round_trip_ms} ms; processes: {pids}", flush=True)
-                warm_up = [*range(plan.pools)] * plan.warm_up_each
-                self._on_each(lambda each: each.play(map(reservation, warm_up), follows_hints=True))
+                self._on_each(self._warm_up)
                 self._on_each(lambda each: each.check_deduplication())
                 self._postgres.settle()
                 loads = {load: self._under_load(load, way) for load in plan.loads}
                 if name != plan.distances[-1]:  # The last processes are killed, for the check of durability.
                     self._on_each(lambda each: each.stop())
         return {"round_trip_ms": round_trip_ms, "loads": loads}
+
+    def _warm_up(self, deployment: Deployment) -> None:
+        for _ in range(self._plan.warm_up_each):
+            deployment.play(map(reservation, range(self._plan.pools)), follows_hints=True)
 
     def _under_load(self, load: str, way: Way) -> dict[str, Any]:
         result = self._tune_peer(load) if PEER in self._sides else {}
