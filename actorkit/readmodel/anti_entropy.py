@@ -410,31 +410,35 @@ class AntiEntropy:
         lacking: list[int] = []
         if not message.more:
             self._counters.update_bytes_received += len(peer.incoming)
-            updates = _decode(peer.incoming)
-            lacking = [update.shard for update in updates if not self._take_update(address, update, effects)]
+            lacking = self._apply(address, _decode(peer.incoming), effects)
             peer.incoming.clear()
         known = self._want(address, lacking, now_s)
         return [*effects, Send(address, Want(self._generation(), message.number, known))]
 
-    def _take_update(self, address: str, update: Update, effects: list[Effect]) -> bool:
-        """Apply a peer's update, and append the resulting effects to ``effects``.
+    def _apply(self, address: str, updates: list[Update], effects: list[Effect]) -> list[int]:
+        """Apply a peer's updates, and append the resulting effects to ``effects``.
 
-        Return ``False`` if the update could not be applied, so that the shard must be requested again.
+        Return the shards whose updates could not be applied, and which must be requested again.
         """
-        self._counters.updates_received += 1
-        try:
-            values = self._catalog.take(update)
-        except UpdateRefused as error:
-            effects.append(self._discard(address, str(error)))
-            values = None
-        else:
-            self._counters.gaps += values is None
-        if values is None:
-            return False
-        self._wanted.pop(update.shard, None)
-        if values:
-            effects.append(Changed(values))
-        return True
+        self._counters.updates_received += len(updates)
+        changed: dict[str, bytes] = {}
+        lacking: list[int] = []
+        for update in updates:
+            try:
+                values = self._catalog.take(update)
+            except UpdateRefused as error:
+                effects.append(self._discard(address, str(error)))
+                values = None
+            else:
+                self._counters.gaps += values is None
+            if values is None:
+                lacking.append(update.shard)
+            else:
+                self._wanted.pop(update.shard, None)
+                changed.update(values)
+        if changed:
+            effects.append(Changed(changed))
+        return lacking
 
     def _discard(self, address: str, why: str) -> Discarded:
         self._counters.updates_refused += 1

@@ -24,13 +24,12 @@ pycrdt is slow to import, so the modules that ``import actorkit`` loads must not
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Generator, Iterable, Mapping
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping
 from struct import Struct as Packing
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from pycrdt import Doc, Map, Subscription, merge_updates, write_var_uint
+from pycrdt import Doc, Map, merge_updates, write_var_uint
 
 from actorkit.errors import UpdateRefused
 
@@ -43,6 +42,8 @@ _PARTITION_MARKING: Final = Packing(">Q?")
 _PARTIAL_VIEWS: Final = (1 << 64) - 1
 _REPLACED_MIN: Final = 32
 _REPLACED_PER_KEY: Final = 2
+_SMALL_CLOCK: Final = 64
+"""Up to this clock, a computed difference is nearly as short as a transaction's own update, and takes half the time."""
 _RECENT_WRITES: Final = 16
 _RECENT_MAX_BYTES: Final = 1 << 16
 
@@ -82,6 +83,8 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     """The changes, in the update format of the CRDT library Yjs."""
     base: Version | None = None
     """The version of an earlier tenure's document that this one continues, if the update is meant for such a copy."""
+    keys: tuple[str, ...] | None = None
+    """The keys that the update sets, if it is one transaction that removes none. The copy then needs no observer."""
 
     def fits(self, known: Version) -> bool:
         """Return whether a copy at the version ``known`` can apply this update by adding it to its own content."""
@@ -108,20 +111,13 @@ class Copy:
         """True while the writer is catching up with the shard's log."""
         self._latest: Update | None = None
         """The last update that was computed. It is cached because many peers need the same one."""
-        self._changes: dict[str, Any] = {}
-        self._observer: Subscription | None = None
         self._doc: Doc[Any]
         self._map: Map[Any]
         if before is not None and before.clock:
-            self._doc, self._map = before.surrender()
+            self._doc = before._doc
+            self._map = before._map
             self.rotation = before.rotation
             self.clock = before.clock
-
-    def surrender(self) -> tuple[Doc[Any], Map[Any]]:
-        """Give up the pycrdt objects, to the copy or document that continues this one."""
-        if self._observer is not None:
-            self._map.unobserve(self._observer)
-        return self._doc, self._map
 
     @property
     def unwritten(self) -> Iterable[str]:
@@ -131,7 +127,6 @@ class Copy:
     def _renew(self) -> None:
         self._doc = Doc(client_id=_WRITER)
         self._map = self._doc.get(_ROOT, type=Map)
-        self._observer = None
 
     @property
     def version(self) -> Version:
@@ -150,7 +145,7 @@ class Copy:
     def _update(self, first: int) -> Update:
         update = self._latest
         if update is None or (update.rotation, update.first, update.last) != (self.rotation, first, self.clock):
-            with _converting_failures(self.shard):
+            with _ConvertingFailures(self.shard):
                 data = self._changes_since(first)
             update = Update(self.shard, self.epoch, self.rotation, first, self.clock, data)
             self._latest = update
@@ -166,22 +161,13 @@ class Copy:
         """
         if update.rotation != self.rotation or not self.clock:
             self._renew()
-        if self._observer is None:
-            changes: dict[str, Any] = {}
-            self._changes = changes
-
-            def note(event: Any) -> None:
-                # The callback must not refer to ``self``, so that a discarded copy is freed at once.
-                changes.update(event.keys)
-
-            self._observer = self._map.observe(note)
-        with _converting_failures(self.shard):
-            self._doc.apply_update(update.data)
-            if self._doc.get_state() != _state(update.last):
-                raise UpdateRefused(f"an update of shard {self.shard}", "the update is incomplete")
-            # Sort the keys: pycrdt's order varies, which would make simulations non-deterministic.
-            values = {key: bytes(self._changes[key].get("newValue", REMOVED)) for key in sorted(self._changes)}
-        self._changes.clear()
+        with _ConvertingFailures(self.shard):
+            if update.keys is not None and update.first == self.clock:
+                with self._doc.transaction():
+                    self._integrate(update)
+                    values = {key: bytes(self._map[key]) for key in update.keys}
+            else:
+                values = self._apply_observed(update)
         self._latest = None
         self.rotation, self.clock = update.rotation, update.last
         marker = values.pop(_MARKER, None)
@@ -191,6 +177,25 @@ class Copy:
             if len(marker) > _MARKING.size:
                 self.generation, self.is_partial = _PARTITION_MARKING.unpack_from(marker, _MARKING.size)
         return values
+
+    def _apply_observed(self, update: Update) -> dict[str, bytes]:
+        changes: dict[str, Any] = {}
+
+        def note(event: Any) -> None:
+            changes.update(event.keys)
+
+        observer = self._map.observe(note)
+        try:
+            self._integrate(update)
+        finally:
+            self._map.unobserve(observer)
+        # Sort the keys: pycrdt's order varies, which would make simulations non-deterministic.
+        return {key: bytes(changes[key].get("newValue", REMOVED)) for key in sorted(changes)}
+
+    def _integrate(self, update: Update) -> None:
+        self._doc.apply_update(update.data)
+        if self._doc.get_state() != _state(update.last):
+            raise UpdateRefused(f"an update of shard {self.shard}", "the update is incomplete")
 
 
 class Document(Copy):
@@ -300,29 +305,40 @@ class Document(Copy):
         self._compact()
         if not self._unwritten:
             return
-        written: list[bytes] = []
-        with _converting_failures(self.shard):
-            observer = self._doc.observe(lambda event: written.append(event.update)) if self.clock else None
-            try:
-                self._write_values()
-            finally:
-                if observer is not None:
-                    self._doc.unobserve(observer)
+        values = {key: self._entries.get(key, REMOVED) if key else self._marker() for key in self._unwritten}
         first = self.clock
-        self.clock += len(self._unwritten)
+        with _ConvertingFailures(self.shard):
+            data = self._write_observed(values) if first > _SMALL_CLOCK else self._write_compared(values)
+        self.clock += len(values)
         self._unwritten.clear()
-        self._recent.extend(Update(self.shard, self.epoch, self.rotation, first, self.clock, data) for data in written)
+        keys = tuple(values) if first and REMOVED not in values.values() else None
+        self._latest = Update(self.shard, self.epoch, self.rotation, first, self.clock, data, None, keys)
+        if first > _SMALL_CLOCK:
+            self._recent.append(self._latest)
         while len(self._recent) > 1 and sum(len(each.data) for each in self._recent) > _RECENT_MAX_BYTES:
             self._recent.popleft()
 
-    def _write_values(self) -> None:
+    def _write_compared(self, values: Mapping[str, bytes]) -> bytes:
         with self._doc.transaction():
-            for key in self._unwritten:
-                data = self._entries.get(key, REMOVED) if key else self._marker()
-                # A removal alone would not advance the clock, so it is written first.
-                self._map[key] = data
-                if data == REMOVED:
-                    del self._map[key]
+            self._set(values)
+            return self._doc.get_update(_state(self.clock))
+
+    def _write_observed(self, values: Mapping[str, bytes]) -> bytes:
+        written: list[bytes] = []
+        observer = self._doc.observe(lambda event: written.append(event.update))
+        try:
+            with self._doc.transaction():
+                self._set(values)
+        finally:
+            self._doc.unobserve(observer)
+        return written[0]
+
+    def _set(self, values: Mapping[str, bytes]) -> None:
+        for key, data in values.items():
+            # A removal alone would not advance the clock, so it is written first.
+            self._map[key] = data
+            if data == REMOVED:
+                del self._map[key]
 
 
 def _state(clock: int) -> bytes:
@@ -330,17 +346,20 @@ def _state(clock: int) -> bytes:
     return b"\1" + write_var_uint(_WRITER) + write_var_uint(clock) if clock else b"\0"
 
 
-@contextmanager
-def _converting_failures(shard: int) -> Generator[None]:
-    """Convert any failure inside pycrdt to ``UpdateRefused``. Exceptions such as ``KeyboardInterrupt`` pass through.
+class _ConvertingFailures:
+    """Converts any failure inside pycrdt to ``UpdateRefused``. Exceptions such as ``KeyboardInterrupt`` pass through.
 
     A Rust panic is not an ``Exception``. It is recognized by name, because each extension module has its own class.
     """
-    try:
-        yield
-    except UpdateRefused:
-        raise
-    except BaseException as error:
-        if isinstance(error, Exception) or any(kind.__name__ == "PanicException" for kind in type(error).__mro__):
-            raise UpdateRefused(f"an update of shard {shard}", f"pycrdt failed: {error!r}") from error
-        raise
+
+    def __init__(self, shard: int) -> None:
+        self._shard = shard
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if error is None or isinstance(error, UpdateRefused):
+            return
+        if isinstance(error, Exception) or any(each.__name__ == "PanicException" for each in type(error).__mro__):
+            raise UpdateRefused(f"an update of shard {self._shard}", f"pycrdt failed: {error!r}") from error
