@@ -169,6 +169,9 @@ class AntiEntropy:
 
     def set_peers(self, addresses: Iterable[str], now_s: float) -> list[Effect]:
         """Set the addresses of the other nodes, and ask each new one which version of each shard it has."""
+        if not self._peers:
+            # A node that is alone does not flush. Its first push must not repeat what the new peers will request.
+            self.flush(now_s)
         wanted = set(addresses)
         for address in [address for address in self._peers if address not in wanted]:
             self.lost_contact(address)

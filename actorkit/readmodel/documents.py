@@ -44,6 +44,7 @@ _REPLACED_MIN: Final = 32
 _REPLACED_PER_KEY: Final = 2
 _SMALL_CLOCK: Final = 64
 """Up to this clock, a computed difference is nearly as short as a transaction's own update, and takes half the time."""
+_KEYS_MAX: Final = 16
 _RECENT_WRITES: Final = 16
 _RECENT_MAX_BYTES: Final = 1 << 16
 
@@ -84,7 +85,10 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     base: Version | None = None
     """The version of an earlier tenure's document that this one continues, if the update is meant for such a copy."""
     keys: tuple[str, ...] | None = None
-    """The keys that the update sets, if it is one transaction that removes none. The copy then needs no observer."""
+    """The keys that the update sets, if it is one small transaction that removes none.
+
+    The receiver reads them from its copy. An observer, which finds the keys of any update, would double its work.
+    """
 
     def fits(self, known: Version) -> bool:
         """Return whether a copy at the version ``known`` can apply this update by adding it to its own content."""
@@ -127,6 +131,7 @@ class Copy:
     def _renew(self) -> None:
         self._doc = Doc(client_id=_WRITER)
         self._map = self._doc.get(_ROOT, type=Map)
+        self.clock = 0
 
     @property
     def version(self) -> Version:
@@ -237,7 +242,6 @@ class Document(Copy):
     def _begin(self) -> None:
         self._renew()
         self.rotation += 1
-        self.clock = 0
         self.base = NOTHING
         self._recent.clear()
         self._unwritten = {_MARKER: None, **dict.fromkeys(self._entries)}
@@ -311,7 +315,7 @@ class Document(Copy):
             data = self._write_observed(values) if first > _SMALL_CLOCK else self._write_compared(values)
         self.clock += len(values)
         self._unwritten.clear()
-        keys = tuple(values) if first and REMOVED not in values.values() else None
+        keys = tuple(values) if len(values) <= _KEYS_MAX and REMOVED not in values.values() else None
         self._latest = Update(self.shard, self.epoch, self.rotation, first, self.clock, data, None, keys)
         if first > _SMALL_CLOCK:
             self._recent.append(self._latest)

@@ -219,7 +219,7 @@ class Replicator:
 
     def _flush_later(self, shard: int) -> None:
         self._core.changed(shard)
-        if self._flush_timer is None:
+        if self._flush_timer is None and self._core.peers:
             gather_s = self._settings.flush_s * max(1.0, len(self._core.peers) / _PEERS_AT_ONCE)
             # After a quiet period, flush without delay, but still collect the changes of this loop iteration.
             wait_s = max(0.0, self._flushed_s + gather_s - self._loop.time())

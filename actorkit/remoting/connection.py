@@ -81,7 +81,7 @@ class Connection:
 
     __slots__ = (
         *("_counters", "_ended", "_judged", "_loop", "_met", "_owner", "_stalled_at_s", "_stalled_max_s", "_timer"),
-        *("association", "link", "opened_at_s", "prompt", "writable_now"),
+        *("_sent_several", "association", "link", "opened_at_s", "prompt", "writable_now"),
     )
 
     def __init__(
@@ -104,10 +104,11 @@ class Connection:
         self.prompt = False
         """True if the next message should be sent at once, without batching.
 
-        That is so when the last received frame held a single message and nothing has been sent since, because calls are
-        then going back and forth one at a time. Otherwise messages collect for one turn of the loop, so that busy nodes
-        fill their frames.
+        That is so when the last frame in each direction held a single message, and the peer has sent the later one.
+        Calls are then going back and forth one at a time. Otherwise messages collect for a few turns of the loop, so
+        that busy nodes fill their frames.
         """
+        self._sent_several = False
         self._owner = owner
         self._counters = counters
         self._loop = asyncio.get_running_loop()
@@ -125,7 +126,7 @@ class Connection:
         messages = association.receive(self._loop.time(), frame)
         if messages:
             counters.messages_received += len(messages)
-            self.prompt = len(messages) == 1
+            self.prompt = len(messages) == 1 and not self._sent_several
             self._owner.arrived(self, messages)
         if association.state is not AssociationState.OPEN or self.opened_at_s is None or association.decode_errors:
             self.advance()
@@ -164,6 +165,7 @@ class Connection:
     def send_batch(self, payloads: Sequence[bytes]) -> None:
         """Send these encoded messages in one frame."""
         self.prompt = False
+        self._sent_several = len(payloads) > 1
         self._counters.messages_sent += len(payloads)
         self._put(self.association.seal_batch(self._loop.time(), payloads))
 

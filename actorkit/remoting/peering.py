@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -30,6 +30,9 @@ from actorkit.wire.codec import Codec
 
 _OPEN = AssociationState.OPEN
 _BACKOFF = RouteState.BACKOFF
+_GATHER_TURNS: Final = 6
+_GATHER_MAX_S: Final = 0.01
+_GATHER_MAX_BYTES: Final = 4 << 10
 
 _log = get_logger("actorkit.remoting")
 
@@ -150,7 +153,7 @@ class Peering:
             return False
         if route.send_queue.size_bytes == len(payload):
             if not self._dirty:
-                self._loop.call_soon(self._flush)
+                self._loop.call_soon(self._gather, _GATHER_TURNS, self._loop.time() + _GATHER_MAX_S)
             self._dirty.append(route)
         return True
 
@@ -185,6 +188,18 @@ class Peering:
                 del self.routes[address]
                 return True
         return False
+
+    def _gather(self, turns: int, until_s: float) -> None:
+        """Let a few messages wait for others, for some turns of the loop.
+
+        A frame costs both nodes more than a call does. An idle loop passes these turns in microseconds, whereas a busy
+        one adds messages in most of them.
+        """
+        queued_bytes = sum(route.send_queue.size_bytes for route in self._dirty)
+        if turns and 0 < queued_bytes < _GATHER_MAX_BYTES and self._loop.time() < until_s:
+            self._loop.call_soon(self._gather, turns - 1, until_s)
+        else:
+            self._flush()
 
     def _flush(self) -> None:
         dirty, self._dirty = self._dirty, []

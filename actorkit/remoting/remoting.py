@@ -108,7 +108,7 @@ class Remoting:
         self._subscribers.append(changed)
 
     def send(self, address: str, message: msgspec.Struct, fill: float = 1.0, *, urgent: bool = False) -> bool:
-        """Queues a message. It is written at the end of this loop iteration, or once a connection has been made.
+        """Queues a message. It is written within a few loop iterations, or once a connection has been made.
 
         Args:
             address: The receiving node.

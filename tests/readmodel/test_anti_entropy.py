@@ -35,6 +35,25 @@ def test_a_change_is_shown_by_every_other_of_three_nodes_within_a_flush_and_a_me
         assert village.run(0.05, until=lambda: not village.differences()) < 0.02
 
 
+def test_a_node_that_has_never_flushed_sends_its_first_peer_each_value_once() -> None:
+    village = Village(1, nodes=1, shards=1)
+    (alone,) = village.nodes
+    alone.flushing = True
+    started(village)
+    for number in range(200):
+        village.commit(0, f"pool/availability/p{number}")
+    village.run(1.0)
+    alone.flushing = False
+    village.join()
+    village.run(1.0)
+    assert not village.differences()
+    copied_bytes = alone.sent_bytes
+    village.commit(0, "pool/availability/p0")
+    village.run(1.0)
+    assert not village.differences()
+    assert alone.sent_bytes - copied_bytes < 100
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1))
 def test_a_change_is_shown_by_all_of_fifty_nodes_within_two_seconds(seed: int) -> None:

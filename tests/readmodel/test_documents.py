@@ -124,6 +124,37 @@ def test_updates_travel() -> None:
     assert msgspec.msgpack.decode(message.data, type=list[Update]) == [update]
 
 
+@pytest.mark.parametrize("keys", [1, 200])
+def test_a_small_update_is_applied_without_an_observer(monkeypatch: pytest.MonkeyPatch, keys: int) -> None:
+    written = Written({f"{n}": value(1) for n in range(keys)})
+    reader = Reader()
+    reader.pull(written.document)
+    monkeypatch.setattr(Map, "observe", failing(AssertionError("observed")))
+    for sequence in range(2, 100):
+        written.put({"0": value(sequence)})
+        assert reader.pull(written.document) == {"0": value(sequence)}
+
+
+def test_an_update_brings_the_same_values_with_its_keys_as_without() -> None:
+    """Release 0.3.0 sends none."""
+    rng = random.Random(1)
+    written = Written({f"{n}": value(1) for n in range(40)})
+    with_keys, without = Reader(), Reader()
+    named = 0
+    for sequence in range(2, 300):
+        written.put({f"{rng.randrange(50)}": value(sequence) for _ in range(rng.choice((1, 2, 30)))})
+        if sequence % 5 == 0:
+            removed = rng.choice(sorted(written.entries))
+            del written.entries[removed]
+            written.document.removed([removed])
+        update = written.document.missing(with_keys.copy.version)
+        assert update is not None
+        assert with_keys.take(update) == without.take(msgspec.structs.replace(update, keys=None))
+        assert held(with_keys.copy) == written.entries
+        named += update.keys is not None
+    assert named > 100
+
+
 def test_copies_pass_on_what_they_have() -> None:
     written = Written({f"{n}": value(1) for n in range(5)}, position=3)
     written.put({"2": value(2)})
@@ -279,6 +310,7 @@ def test_updates_that_are_cut_off_or_say_another_clock_or_client_are_refused() -
         *(msgspec.structs.replace(first, data=first.data[:length]) for length in range(len(first.data))),
         msgspec.structs.replace(first, last=first.last + 1),
         msgspec.structs.replace(first, last=1, data=other.get_update()),
+        msgspec.structs.replace(first, keys=("absent",)),
         second,
     ):
         with pytest.raises(UpdateRefused):

@@ -77,6 +77,51 @@ async def test_what_goes_back_and_forth_one_at_a_time_leaves_at_once_and_the_res
     assert a.remoting.counters.frames_sent == frames + 1
 
 
+async def _frames_for_a_message_each_turn(loop: SimulatedLoop, network: Network, turns: int, text: str = "") -> int:
+    a, b = Talker(loop, network, "a"), Talker(loop, network, "b")
+    await asyncio.sleep(0.1)
+    assert a.say(b, 0)
+    await asyncio.sleep(0.1)
+    frames = a.remoting.counters.frames_sent
+    for number in range(1, turns + 1):
+        assert a.say(b, number, text)
+        await asyncio.sleep(0)
+    await asyncio.sleep(0.1)
+    assert b.numbers() == list(range(turns + 1))
+    return a.remoting.counters.frames_sent - frames
+
+
+async def test_small_messages_of_seven_turns_share_a_frame(loop: SimulatedLoop, network: Network) -> None:
+    assert await _frames_for_a_message_each_turn(loop, network, 70) == 10
+
+
+async def test_a_large_message_waits_for_no_later_turn(loop: SimulatedLoop, network: Network) -> None:
+    assert await _frames_for_a_message_each_turn(loop, network, 7, "x" * 5_000) == 7
+
+
+async def test_a_message_does_not_wait_through_slow_turns(
+    loop: SimulatedLoop, network: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("actorkit.remoting.peering._GATHER_MAX_S", 0.0)
+    assert await _frames_for_a_message_each_turn(loop, network, 7) == 7
+
+
+async def test_a_node_that_has_sent_several_messages_does_not_answer_a_single_one_at_once(
+    loop: SimulatedLoop, network: Network
+) -> None:
+    a, b = Talker(loop, network, "a"), Talker(loop, network, "b")
+    await asyncio.sleep(0.1)
+    assert a.say(b, 0)
+    assert a.say(b, 1)
+    await asyncio.sleep(0.1)
+    for number, queued in ((2, 1), (3, 0)):
+        assert b.say(a, number)
+        await asyncio.sleep(0.1)
+        assert a.say(b, number)
+        assert a.remoting.queued_messages == queued
+        await asyncio.sleep(0.1)
+
+
 async def test_a_peer_that_is_not_there_is_told_and_nothing_was_sent(loop: SimulatedLoop, network: Network) -> None:
     a, b = Talker(loop, network, "a"), Talker(loop, network, "b")
     await asyncio.sleep(0.1)
