@@ -167,6 +167,8 @@ def metered():
         if name in {"read_log", "read_logs", "read_starts", "read_events", "read_stream", "load_snapshots"}:
             counts["reads"] += 1
             counts["records"] += _records(result)
+        if name in {"read_log", "read_logs"}:
+            counts["log_records"] += _records(result)
         return result
 
     def send_counted(self, address, message, *args, **options):
