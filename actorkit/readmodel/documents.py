@@ -118,10 +118,13 @@ class Copy:
         self._doc: Doc[Any]
         self._map: Map[Any]
         if before is not None and before.clock:
-            self._doc = before._doc
-            self._map = before._map
+            self._doc, self._map = before.surrender()
             self.rotation = before.rotation
             self.clock = before.clock
+
+    def surrender(self) -> tuple[Doc[Any], Map[Any]]:
+        """Give up the pycrdt objects, to the copy or document that continues this one."""
+        return self._doc, self._map
 
     @property
     def unwritten(self) -> Iterable[str]:
