@@ -4,7 +4,9 @@ The keys are random UUIDs, the worst case for an index. The journal is first fil
 interface for copies. A node then starts on it, and takes keyed commands for 30 s and keyless ones for 30 s. A rate is
 that of the last third, except for the first 10 s after the start.
 
-``python -m bench.commands.keys sqlite 1`` measures one case.
+Another case restarts an entity that has a million keys, half of them archived, and watches it load its key filter.
+
+``python -m bench.commands.keys sqlite 1`` measures one case. For the last one, pass ``load`` instead of ``1``.
 """
 
 from __future__ import annotations
@@ -16,11 +18,14 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from typing import Any, cast
 
 import actorkit
 from actorkit import ActorSystem, CallError
 from actorkit.ids import shard_of
+from actorkit.journal.archive import archive_journal
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.protocols import KeptStore
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.records import encode_outcome
@@ -36,6 +41,11 @@ ROWS_AT_ONCE = 20_000
 TARGET = 0.6
 TARGET_AFTER_START = 0.3
 TARGET_MB_PER_MILLION = 32
+KEYS_SPAN = timedelta(hours=20)
+"""The age of each entity's oldest key."""
+LOAD_CALLERS = 64
+TARGET_LOAD_S = 30
+TARGET_STALL_MS = 50
 
 
 def new_key() -> str:
@@ -47,6 +57,7 @@ async def fill(url: str, entities: int, keys: int) -> None:
     store = cast("KeptStore", journal_from_url(url))
     await store.open(None)
     outcome, now_us = encode_outcome(bytes(16), b"\xa0"), time.time_ns() // 1000
+    step_us = KEYS_SPAN // timedelta(microseconds=1) // (keys // entities)
     heads: dict[int, int] = {}
     for number in range(entities):
         stream = f"Counter/pool-{number}"
@@ -55,9 +66,9 @@ async def fill(url: str, entities: int, keys: int) -> None:
             head = heads.get(shard, 0)
             heads[shard] = head + min(ROWS_AT_ONCE, keys // entities - done)
             rows = [
-                (shard, position, stream.encode(), 0, b"", 0, b"", now_us, 0, b"\x92\xa0\xa0", key.encode(), outcome)
+                (shard, position, stream.encode(), 0, b"", 0, b"", at_us, 0, b"\x92\xa0\xa0", key.encode(), outcome)
                 for position in range(head + 1, heads[shard] + 1)
-                for key in [new_key()]
+                for key, at_us in [(new_key(), now_us - step_us * (keys // entities - done - position + head))]
             ]
             await store.add_rows("record", rows)
     await store.close()
@@ -112,6 +123,50 @@ async def measure(engine: str, url: str, entities: int) -> list[dict[str, Any]]:
     ]
 
 
+async def archive_half(url: str, to: str) -> None:
+    store = journal_from_url(url)
+    await store.open(None)
+    # The archiver takes only old records, so it is given a later time.
+    age = timedelta(days=2)
+    await archive_journal(store, to=to, older_than=age, now=datetime.now(UTC) + age - KEYS_SPAN / 2)
+    await store.close()
+
+
+async def measure_load(engine: str, url: str) -> list[dict[str, Any]]:
+    """Stalls are in the CPU time of the loop's thread, so other processes do not lengthen them."""
+    async with ActorSystem(url) as system:
+        reserve, is_running, stall_s = system.get(Counter, "pool-0").reserve, True, 0.0
+
+        async def caller() -> None:
+            while is_running:
+                await reserve.options(idempotency_key=new_key(), deadline_s=60)(1)
+
+        begun_s = time.monotonic()
+        await reserve.options(idempotency_key=new_key())(1)
+        [entity] = system.region.memory.here.values()
+        assert entity.gate.keys is not None
+        key_filter = entity.gate.keys.filter
+        callers = asyncio.gather(*(caller() for _ in range(LOAD_CALLERS)))
+        while key_filter.since_us == INT64_MAX:
+            before_s = time.thread_time()
+            await asyncio.sleep(0.001)
+            stall_s = max(stall_s, time.thread_time() - before_s)
+        load_s, size_mb = time.monotonic() - begun_s, system.region.services.memory.keys_bytes / 1e6
+        assert size_mb > 4 * KEYS[1] / 1e6, "the filter has the archived keys too"
+        looked_up, commands = key_filter.looked_up, system.region.services.counters.commands
+        await asyncio.sleep(3)
+        is_running = False
+        await callers
+        share = (key_filter.looked_up - looked_up) / (system.region.services.counters.commands - commands)
+    case = f"{KEYS[1]:,} keys on {engine}, half of them archived"
+    return [
+        result(f"time until new keys need no read, {case}", "s", [load_s], [TARGET_LOAD_S], target=1, at_most=True),
+        result("longest stall of the loop meanwhile", "ms", [stall_s * 1e3], [TARGET_STALL_MS], target=1, at_most=True),
+        result("memory of the filter", "MB", [size_mb], [TARGET_MB_PER_MILLION], target=1, at_most=True),
+        result("new keys that are still looked up", "%", [share * 100], [1], target=0.1, at_most=True),
+    ]
+
+
 @contextmanager
 def _journal(engine: str) -> Iterator[str]:
     if engine == "sqlite":
@@ -128,10 +183,24 @@ def run_case(engine: str, entities: int) -> list[dict[str, Any]]:
         return actorkit.run(measure(engine, url, entities))
 
 
+def run_load(engine: str) -> list[dict[str, Any]]:
+    with _journal(engine) as url, scratch() as directory:
+        actorkit.run(fill(url, 1, KEYS[1]))
+        actorkit.run(archive_half(url, str(directory)))
+        return actorkit.run(measure_load(engine, url))
+
+
 def run() -> list[dict[str, Any]]:
-    """All four cases."""
-    return [line for engine in ("sqlite", "postgresql") for entities in KEYS for line in run_case(engine, entities)]
+    """All cases."""
+    lines: list[dict[str, Any]] = []
+    for engine in ("sqlite", "postgresql"):
+        lines += [line for entities in KEYS for line in run_case(engine, entities)]
+        lines += run_load(engine)
+    return lines
 
 
 if __name__ == "__main__":
-    print(json.dumps(run_case(sys.argv[1], int(sys.argv[2])) if sys.argv[1:] else run(), indent=2))
+    if sys.argv[2:] == ["load"]:
+        print(json.dumps(run_load(sys.argv[1]), indent=2))
+    else:
+        print(json.dumps(run_case(sys.argv[1], int(sys.argv[2])) if sys.argv[1:] else run(), indent=2))

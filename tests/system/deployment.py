@@ -51,7 +51,7 @@ def _settings() -> SystemSettings:
     """No load on the machine may end a lease or a call. Only polling notices that the clock has skipped."""
     return SystemSettings(
         cluster=ClusterSettings(lease_s=_LEASE_S, announce_s=_LEASE_S / 10, patience_s=_LEASE_S),
-        persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=7),
+        persistence=PersistenceSettings(deadline_default_s=60, snapshot_every_events=7, keys_in_memory=25),
         sharding=ShardingSettings(
             due_poll_s=POLL_S, acquire_retry_s=0.02, acquire_timeout_s=60, redelivery_first_s=0.05
         ),

@@ -84,6 +84,17 @@ async def retry_deposit(model: Model, real: Deployment) -> None:
     assert reply == model.deposit(shopper, cents, key)
 
 
+@operation(when=lambda model: model.last_keyed and model.now_h < model.last_keyed[3] + 24)
+async def deposit_often(model: Model, real: Deployment) -> None:
+    """Enough keys for an entity to load its key filter, which overflows the third time. Then every key is repeated."""
+    assert model.last_keyed is not None
+    shopper = model.last_keyed[0]
+    for key in [f"{model.request}-{number}" for number in range(10)] * 2:
+        reply = await real.node.shopper(shopper).deposit.options(idempotency_key=key)(1, key)
+        assert reply == model.deposit(shopper, 1, key)
+    await retry_deposit.function(model, real)
+
+
 @operation()
 async def rush(model: Model, real: Deployment) -> None:
     """The first wave of deposits makes a node busy, so that it handles the second one in stages."""

@@ -24,6 +24,10 @@ ON_SQLITE: dict[str, list[Step]] = {
         op.back_up_amid_payment("reminder"), op.pay("cyd", "bob", 1, "deletion", "keyed"), op.restore(),
         op.retry_payment(),
     ],
+    "a key filter loads, expires and overflows": [
+        op.deposit("ann", 10), op.back_up(), op.deposit_often(), op.restore(), op.deposit_often(), op.pass_time(28),
+        op.deposit("ann", 10), op.deposit_often(), op.deposit_often(), op.deposit_often(),
+    ],
     "a deleted entity needs no archive": [
         op.deposit("ann", 10), op.deposit("ann", 10), op.pass_time(61), op.close_account("ann"),
         op.deposit("ann", 300), op.archive(), op.archive_outage("unreadable", "reads"),

@@ -1,0 +1,35 @@
+"""A key filter is loaded from the database and the archive's index."""
+
+import asyncio
+import time
+
+import pytest
+
+from actorkit import ActorSystem
+from actorkit.journal.engine.checks import INT64_MAX
+from tests.archive.kit import SHARDS, ArchiveJar, archive_until, in_database, opened
+from tests.support.waiting import until
+
+
+async def fill(system, numbers):
+    jar = system.get(ArchiveJar, "a")
+    return await asyncio.gather(*(jar.fill.options(idempotency_key=f"k{n}", deadline_s=60)(1) for n in numbers))
+
+
+@pytest.mark.verifies("P3")
+async def test_new_keys_need_no_read_and_archived_ones_are_found(url, cold, small_segments, monkeypatch):
+    monkeypatch.setattr("actorkit.persistence.key_reads._PAGE_KEYS", 32)
+    async with ActorSystem(url, shards=SHARDS) as system:
+        await fill(system, range(40))
+    async with opened(url) as store:
+        await archive_until(store, cold, time.time_ns() // 1_000 + 1_000_000)
+        assert len(await in_database(store)) == 1
+    async with ActorSystem(url) as system:
+        await fill(system, range(40, 140))
+        [entity] = system.region.memory.here.values()
+        key_filter = entity.gate.keys.filter
+        await until(lambda: key_filter.since_us < INT64_MAX)
+        looked_up = key_filter.looked_up
+        await fill(system, range(140, 200))
+        assert key_filter.looked_up == looked_up
+        assert await fill(system, range(200)) == list(range(1, 201))
