@@ -321,7 +321,7 @@ class PoolEntity(
             return []
         state, monitor, now_us = self.state, self._monitor, self.context.now_us
         rules, free, placed = state.rules, self._free_slots(), list[int]()
-        while free and has_room(rules.total, len(state.placed)):
+        while free and state.waiting and has_room(rules.total, len(state.placed)):
             ticket = backlog.next(now_us, lambda need: any(self._can_run(worker, need) for worker in free))
             total_us = token_at_us(rules.total, state.full_us)
             if ticket is None or total_us > now_us or len(placed) == _AT_ONCE:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dis
-import inspect
 import sys
 from bisect import bisect
 from collections import Counter
@@ -21,10 +20,6 @@ _CONSUMING: Final = ("POP_", "STORE_", "RETURN_", "CHECK_E", "WITH_EXCEPT")
 """The instructions after which a jump no longer tests the values that were loaded before."""
 _EXIT: Final = 2
 """The argument of ``GET_AWAITABLE`` after a call of ``__aexit__``."""
-_BOTTOM: Final = DeterministicLoop.run_until_waiting.__code__
-_BRANCHES_MAX: Final = 16_384
-_branches: Final[dict[tuple[int, int, bool], tuple[CodeType, int | None]]] = {}
-"""The results of ``_branch_of``. Hashing code is slow, so a key has its id, which the value keeps from being reused."""
 
 
 def in_finally(error: BaseException | None = None) -> bool:
@@ -39,11 +34,14 @@ def in_finally(error: BaseException | None = None) -> bool:
     return any(map(_in_cleanup, user_frames()))
 
 
-def user_frames() -> list[FrameType]:
-    """Return the frames of the user's code on the stack of the workflow function's current task."""
+def user_frames(skipped: int = 1) -> list[FrameType]:
+    """Return the frames of the user's code on the stack of the workflow function's current task.
+
+    The first ``skipped`` frames must be actorkit's. Skipping a frame saves creating its object.
+    """
     frames: list[FrameType] = []
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_code is not _BOTTOM:
+    frame: FrameType | None = sys._getframe(skipped)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+    while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
         if not frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
             frames.append(frame)
         frame = frame.f_back
@@ -55,39 +53,19 @@ def current_branch(function: object, main: Any) -> int:
 
     ``main`` is the coroutine of the workflow ``function``. In another task, the place at which it waits counts too.
     """
-    frames: list[FrameType] = []
-    # ``begin_step`` and its caller are actorkit's. Skipping them saves creating their frame objects.
-    frame: FrameType | None = sys._getframe(3)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
-    while frame is not None and frame.f_code is not _BOTTOM:
-        frames.append(frame)
-        frame = frame.f_back
+    frames = user_frames(4)  # up to the caller of ``begin_step``
     while getattr(main, "cr_frame", None) and not main.cr_running:
-        frames.append(main.cr_frame)
+        if not main.cr_frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
+            frames.append(main.cr_frame)
         main = main.cr_await
     branch = 0
-    workflow = getattr(function, "__code__", None)
     for each in frames:
         code = each.f_code
-        place = id(code), each.f_lasti, code is workflow
-        known = _branches.get(place)
-        if known is None:
-            if len(_branches) >= _BRANCHES_MAX:
-                _branches.clear()
-            known = _branches[place] = code, _branch_of(each, is_workflow=code is workflow)
-        if known[1] is None:
+        if code.co_exceptiontable and each.f_lineno in _cleanup_lines(code, exits=True):
             return CLEANUP
-        branch += known[1]
+        if count := bisect(_conditions(code, code is getattr(function, "__code__", None)), each.f_lasti):
+            branch += crc32(code.co_name.encode(), count)
     return branch & 0xFFFF
-
-
-def _branch_of(frame: FrameType, *, is_workflow: bool) -> int | None:
-    """Return one frame's share of ``current_branch``, or ``None`` if the frame cleans up."""
-    if frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
-        return 0
-    if frame.f_code.co_exceptiontable and _in_cleanup(frame):
-        return None
-    count = bisect(_conditions(frame.f_code, is_workflow), frame.f_lasti)
-    return count and crc32(frame.f_code.co_name.encode(), count)
 
 
 @lru_cache(maxsize=4096)

@@ -194,7 +194,8 @@ class PooledStep(OpenStep):
             self._failed(end)
         if self.step in dispatcher.open:
             self._renew_ticket()
-        dispatcher.changed()
+        # Reports arrive in bursts, so their runs share a cohort.
+        dispatcher.proceed_after(lambda: True)
 
     async def _wait_for_end(self) -> AttemptEnd:
         """Follow one attempt to its end. Cancelling this only detaches from it; ``is_stopped`` stops it."""
@@ -364,7 +365,7 @@ class PooledStep(OpenStep):
     async def _wait_in_queue(self) -> None:
         if not self._must_ask:
             self._queued[self] = None
-            self._links.loop.call_soon(self.dispatcher.changed)
+            self.dispatcher.proceed_after(lambda: True)
             try:
                 await self._wait(ASK_AGAIN_S if self.place.kind == "absent" else None)
             finally:
