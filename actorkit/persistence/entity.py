@@ -326,7 +326,7 @@ class Entity:
         assert append is not None
         self.time_us = append.time_us
         if append.events:
-            if any(attachment.discards_snapshots for attachment in answer.attachments):
+            if answer.attachments and any(attachment.discards_snapshots for attachment in answer.attachments):
                 self._discard_snapshots()
             self._resize(self.size_bytes + sum([len(event.payload) for event in append.events]))
             if self.sequence >= self.snapshot_at:
