@@ -220,6 +220,8 @@ def _of_attention(attention: Attention) -> Iterator[Metric]:
 
 def _of_entities(node: Measured) -> Iterator[Metric]:
     yield _gauge("entities", "Active entities on this node.", node.region.entities)
+    filters = "Memory of the filters that recognize new idempotency keys without a journal read."
+    yield _gauge("key_filter_bytes", filters, node.region.services.memory.keys_bytes)
     yield from _counters("entity", node.counters, {name: (name, help) for name, help in _ENTITIES.items()})
 
 

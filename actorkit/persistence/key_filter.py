@@ -32,6 +32,7 @@ _pack: Final = Struct("I").pack
 
 class _Memory(Protocol):
     keys_bytes: int
+    keys_max_bytes: int
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -70,7 +71,7 @@ class KeyFilter:
 
     def add(self, keys: str | bytes, time_us: int = 0) -> None:
         """Add the key of a command that is committed at ``time_us``, or the fingerprints of a ``KeyPage``."""
-        buckets, settings = self._buckets, self._settings
+        buckets, memory = self._buckets, self._memory
         if buckets is None:
             return
         if time_us >= self._expires_us:
@@ -85,10 +86,10 @@ class KeyFilter:
         size_bytes = FINGERPRINT_BYTES * len(marks)
         self._count += len(marks)
         self.size_bytes += size_bytes
-        self._memory.keys_bytes += size_bytes
+        memory.keys_bytes += size_bytes
         while self._count > len(buckets) * _BUCKET_KEYS:
             self._split(buckets)
-        if self._count > settings.keys_in_memory or self._memory.keys_bytes > settings.keys_of_all_max_bytes:
+        if self._count > self._settings.keys_in_memory or memory.keys_bytes > memory.keys_max_bytes:
             self.give_up()
             return
         mask, size = self._mask, len(buckets)

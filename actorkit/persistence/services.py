@@ -73,6 +73,7 @@ class MemoryUse:
     answers_bytes_by_shard: Counter[int] = field(default_factory=Counter[int])
     keys_bytes: int = 0
     """The size of the entities' key fingerprints: short hashes of idempotency keys, which save journal reads."""
+    keys_max_bytes: int = 0
 
 
 class Publisher(Protocol):
@@ -110,7 +111,7 @@ class EntityServices:
     """The ``ActorSystem``, only for the deprecated ``self.context.system``."""
     stamps: Stamps = field(default_factory=Stamps)
     undo: UndoPolicy = field(default_factory=UndoPolicy)
-    memory: MemoryUse = field(default_factory=MemoryUse)
+    memory: MemoryUse
     on_commit: list[OnCommit] = field(default_factory=list[OnCommit])
     """The functions to call when an append with messages, reminders or attachments is stored."""
     channel_checks: list[ChannelCheck] = field(default_factory=list[ChannelCheck])

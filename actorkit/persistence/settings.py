@@ -76,7 +76,9 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
     """
 
     keys_of_all_max_bytes: int = 128 << 20
-    """The maximum memory that all entities use for `keys_in_memory`. Beyond it, keys are looked up in the journal."""
+    """The maximum memory that all entities use for `keys_in_memory`. Beyond it, keys are looked up in the journal.
+    That also happens beyond a quarter of `ShardingSettings.entities_max_bytes`, so that keys do not displace entities.
+    """
 
     compact_transactions: bool = False
     """Whether a journal that has transactions of release 0.3.0 stores new ones compactly, with each reply only at its

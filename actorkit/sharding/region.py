@@ -34,7 +34,7 @@ from actorkit.persistence.fencing import Fences
 from actorkit.persistence.key_reads import KeyReads
 from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.messages import DELIVERY
-from actorkit.persistence.services import Counters, EntityServices, Publisher, id_source
+from actorkit.persistence.services import Counters, EntityServices, MemoryUse, Publisher, id_source
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.remoting.remoting import Remoting
@@ -147,6 +147,7 @@ class Region:
             fences=Fences(self._numbered_shard),
             settings=persistence,
             counters=counters,
+            memory=MemoryUse(keys_max_bytes=min(persistence.keys_of_all_max_bytes, settings.entities_max_bytes // 4)),
             begin_task=self.tasks.begin,
             fatal=fatal,
             system=system,

@@ -48,7 +48,7 @@ async def put_new(account, name, count=LOAD_AFTER_LOOK_UPS):
 @given(st.lists(st.text() | st.lists(st.text(), max_size=5) | st.integers(0, 700), max_size=12), st.integers(0, 3_000))
 def test_a_filter_agrees_with_a_set(steps, keys_max):
     """A step is one key, a page of keys, or the size of a page. Only a dropped filter may know less than the set."""
-    memory = SimpleNamespace(keys_bytes=0)
+    memory = SimpleNamespace(keys_bytes=0, keys_max_bytes=1 << 20)
     key_filter = KeyFilter(PersistenceSettings(keys_in_memory=keys_max), memory)
     key_filter.begin(0)
     added = []
@@ -172,7 +172,7 @@ async def test_fingerprints_expire_with_their_keys(nodes):
     assert journal.calls["read_fingerprints"] == 9
 
 
-@pytest.mark.parametrize("limit", [{"keys_in_memory": 100}, {"keys_of_all_max_bytes": 400}])
+@pytest.mark.parametrize("limit", [{"keys_in_memory": 100}, {"keys_of_all_max_bytes": 400}, {"entities_max_bytes": 1_600}])
 async def test_an_entity_without_room_looks_keys_up_and_tries_ever_less_often(nodes, limit):
     system, journal, [account] = await restarted(nodes, 150, **limit)
     for number in range(1_000):
