@@ -172,7 +172,9 @@ async def test_fingerprints_expire_with_their_keys(nodes):
     assert journal.calls["read_fingerprints"] == 9
 
 
-@pytest.mark.parametrize("limit", [{"keys_in_memory": 100}, {"keys_of_all_max_bytes": 400}, {"entities_max_bytes": 1_600}])
+@pytest.mark.parametrize(
+    "limit", [{"keys_in_memory": 100}, {"keys_of_all_max_bytes": 400}, {"entities_max_bytes": 1_600}]
+)
 async def test_an_entity_without_room_looks_keys_up_and_tries_ever_less_often(nodes, limit):
     system, journal, [account] = await restarted(nodes, 150, **limit)
     for number in range(1_000):
@@ -234,6 +236,19 @@ async def test_a_failing_handler_costs_no_load_but_a_commit_in_doubt_does(nodes)
     await put_new(account, "newest")
     assert journal.calls["read_fingerprints"] == 1
     assert [await put(account, "doubt"), await put(account, "k0")] == [reply, 1]
+
+
+@pytest.mark.pure
+async def test_an_entity_that_fails_while_it_is_held_leaves_no_filter(nodes):
+    """The key of its transaction may be stored from a promise, which passes no output gate."""
+    system, _, [account] = await restarted(nodes, 5)
+    await put_new(account, "new")
+    assert filter_of(system).lacks("promised")
+    [entity] = system.region.memory.here.values()
+    entity.hold(SimpleNamespace(progress="ended", queue_again=lambda executed_perhaps: False))
+    entity.fail()
+    await put(account, "next")
+    assert not filter_of(system).lacks("promised")
 
 
 def test_pages_of_keys_do_not_bypass_a_subclass_or_need_a_method_that_a_store_lacks():
