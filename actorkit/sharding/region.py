@@ -309,7 +309,9 @@ class Region:
     def owner_of(self, pid: PersistenceId) -> NodeId | None:
         """Return the node that owns the entity's shard, as far as this node knows."""
         entity = self.memory.here.get(pid)
-        shard = entity.shard if entity is not None else self._cached_shards.get(pid) or self._find_shard(pid)
+        if entity is not None and entity.shard.direct:
+            return self._cluster.myself.node
+        shard = self._cached_shards.get(pid) or self._find_shard(pid)
         if shard.epoch:
             return self._cluster.myself.node
         return None if shard.owner is None else self._cluster.node_at(shard.owner)
