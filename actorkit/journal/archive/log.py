@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from itertools import groupby
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from typing import Final, Protocol, TypeAlias
 
 from actorkit.journal.archive.index import Block
@@ -173,7 +173,8 @@ class ArchivedLog:
             return pages
         asked = [(cursors[n].stream, cursors[n].since_us, cursors[n].segment) for n in ended]
         segments_max = 1 + limit // _KEYS_PER_SEGMENT
-        for place, group in groupby(sorted(await self._index.fingerprints(asked, limit=segments_max)), itemgetter(0)):
+        entries = sorted(await self._index.fingerprints(asked, limit=segments_max))
+        for place, group in groupby(entries, lambda entry: entry[0]):
             n = ended[place]
             _, segments, archived = zip(*group, strict=True)
             rest = cursors[n]._replace(time_us=cursors[n].since_us, row=0, segment=segments[-1])
