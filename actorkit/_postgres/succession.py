@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Final
 
 EPOCH_STEP: Final = 1 << 16
@@ -54,7 +55,7 @@ class Sighting:
         }
         return {name: value for name, value in rows.items() if value}
 
-    @property
+    @cached_property
     def is_recorded(self) -> bool:
         """True if ``meta`` already records this server as the journal's location."""
         return self.home.items() <= self.meta.items()
@@ -80,7 +81,7 @@ class Sighting:
         """True if the journal was restored or its server promoted, so that it may have lost writes."""
         return self.is_restored or self.timeline > self.meta.get("home_timeline", self.timeline)
 
-    @property
+    @cached_property
     def generation(self) -> int:
         """The journal's ``Store.generation``: the value in ``meta`` plus the number of standby promotions.
 

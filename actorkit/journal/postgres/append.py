@@ -63,8 +63,10 @@ _PARAMETERS: Final = """
     forms batch_form[], runs batch_note[]"""
 _CHECK: Final = """
     -- Locks, checks and advances the shards in one pass. Both sides of the join are in the order for locking.
+    -- The limit omits nothing. It makes the planner expect one row, so that it looks shards up and does not scan all.
     WITH updated AS (
-        UPDATE shard SET head = planned.head FROM (SELECT * FROM unnest(heads) ORDER BY shard) AS planned
+        UPDATE shard SET head = planned.head
+        FROM (SELECT * FROM unnest(heads) ORDER BY shard LIMIT cardinality(heads)) AS planned
         WHERE shard.shard = planned.shard AND NOT (epoch <> was_epoch OR shard.head <> was_head)
         RETURNING shard.shard)
     SELECT ARRAY(SELECT shard FROM updated) INTO advanced;

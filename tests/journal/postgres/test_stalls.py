@@ -12,7 +12,7 @@ from actorkit.journal.records import Appended
 from actorkit.journal.settings import PostgresSettings, WriterSettings
 from actorkit.journal.writer import GroupCommit
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.postgres.test_store import asking, opened
+from tests.journal.postgres.test_store import asking, opened, until_waiting
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.waiting import until
 
@@ -65,6 +65,57 @@ async def test_the_next_batch_is_sent_before_the_results_of_the_last_are_deliver
             writer.submit(some_append(n), order.append)
         await writer.close()
         assert order == ["sent", "sent", Appended(2), Appended(3)]
+
+
+async def test_a_commit_takes_one_statement_and_no_further_task(postgres, monkeypatch):
+    async with opened(postgres, postgres.new_schema(), PostgresSettings(idle_timeout_s=1_000)) as journal:
+        await take_shards(journal, [0])
+        await journal.append([some_append(0)])
+        run, tasks = Session.run, []
+
+        def recorded(session, statement, arguments):
+            tasks.append(asyncio.current_task())
+            return run(session, statement, arguments)
+
+        monkeypatch.setattr(Session, "run", recorded)
+        assert await journal.append([some_append(1)]) == [Appended(2)]
+        assert await journal.append([some_append(2), some_append(3)]) == [Appended(3), Appended(4)]
+        assert tasks == [asyncio.current_task()] * 2
+
+
+async def test_a_cancelled_append_is_not_cancelled_on_the_server(postgres):
+    """That would end a commit's wait for its standby. Here a lock stands in for the standby."""
+    schema, settings = postgres.new_schema(), PostgresSettings(lock_timeout_s=100, answer_timeout_s=200)
+    async with opened(postgres, schema, settings) as journal, asking(postgres, schema) as beside:
+        await take_shards(journal, [0])
+        await journal.append([some_append(0)])
+        async with beside.transaction():
+            await beside.execute("SELECT FROM shard FOR UPDATE")
+            before = asyncio.all_tasks()
+            appending = asyncio.ensure_future(journal.append([some_append(1)]))
+            await until_waiting(beside, "Lock")
+            appending.cancel()
+            await until(lambda: asyncio.all_tasks() <= before)
+        await until(lambda: beside.fetchval("SELECT head = 2 FROM shard WHERE shard = 0"))
+        assert await journal.append([some_append(2)]) == [Appended(3)]
+
+
+async def test_a_small_batch_reads_only_its_own_shards(postgres):
+    schema = postgres.new_schema()
+    journal = PostgresJournal(postgres.url, schema=schema, settings=PostgresSettings(idle_timeout_s=1_000))
+    await journal.open(256)
+    try:
+        await journal._database.general.write("ANALYZE shard")
+        await take_shards(journal, [255])
+        await journal.append([some_append(0, shard=255)])
+        session = journal._database.pool._reserved.raw
+        read = "SELECT pg_stat_get_xact_tuples_returned('shard_pkey'::regclass)"
+        async with session.transaction():
+            before = await session.fetchval(read)
+            await journal.append([some_append(1, shard=255), some_append(2, shard=255)])
+            assert 0 < await session.fetchval(read) - before < 10
+    finally:
+        await journal.close()
 
 
 async def test_the_idle_connection_is_checked_and_kept(journal):
