@@ -292,10 +292,11 @@ class GroupCommit:
         if not self._in_flight or self._in_flight[-1].has_begun:
             self._deliver(batch, outcome)
         else:
-            # The next batch reaches the store in the next turn, when its task begins.
+            # The next batch needs two turns to reach PostgreSQL: its task plans it, and a shielded task sends it.
             self._deliver_deferred()
             self._deferred = (batch, outcome)
-            asyncio.get_running_loop().call_soon(self._deliver_deferred)
+            call_soon = asyncio.get_running_loop().call_soon
+            call_soon(call_soon, self._deliver_deferred)
 
     @staticmethod
     def _outcome(batch: _Batch, task: asyncio.Future[Any]) -> Sequence[AppendResult] | JournalError:

@@ -188,10 +188,6 @@ class Connections:
     def _shielded(self, statement: str, arguments: tuple[object, ...], *, writes: bool) -> Awaitable[list[Any]]:
         # When its caller is cancelled, asyncpg asks the server to cancel the statement. That would also end a commit's
         # wait for the standby, and make a write visible that may still be lost. So the statement runs in its own task.
-        if self._reserve:
-            # A task would add three turns of the loop to each commit, and a node cancels appends only when it stops.
-            # ``_execute`` then closes the connection, which withdraws asyncpg's request before it is sent.
-            return self._run(statement, arguments, writes)
         task = asyncio.ensure_future(self._run(statement, arguments, writes))
         task.add_done_callback(_retrieve)
         return asyncio.shield(task)

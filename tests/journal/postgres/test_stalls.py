@@ -67,22 +67,6 @@ async def test_the_next_batch_is_sent_before_the_results_of_the_last_are_deliver
         assert order == ["sent", "sent", Appended(2), Appended(3)]
 
 
-async def test_a_commit_takes_one_statement_and_no_further_task(postgres, monkeypatch):
-    async with opened(postgres, postgres.new_schema(), PostgresSettings(idle_timeout_s=1_000)) as journal:
-        await take_shards(journal, [0])
-        await journal.append([some_append(0)])
-        run, tasks = Session.run, []
-
-        def recorded(session, statement, arguments):
-            tasks.append(asyncio.current_task())
-            return run(session, statement, arguments)
-
-        monkeypatch.setattr(Session, "run", recorded)
-        assert await journal.append([some_append(1)]) == [Appended(2)]
-        assert await journal.append([some_append(2), some_append(3)]) == [Appended(3), Appended(4)]
-        assert tasks == [asyncio.current_task()] * 2
-
-
 async def test_a_cancelled_append_is_not_cancelled_on_the_server(postgres):
     """That would end a commit's wait for its standby. Here a lock stands in for the standby."""
     schema, settings = postgres.new_schema(), PostgresSettings(lock_timeout_s=100, answer_timeout_s=200)
@@ -91,11 +75,11 @@ async def test_a_cancelled_append_is_not_cancelled_on_the_server(postgres):
         await journal.append([some_append(0)])
         async with beside.transaction():
             await beside.execute("SELECT FROM shard FOR UPDATE")
-            before = asyncio.all_tasks()
             appending = asyncio.ensure_future(journal.append([some_append(1)]))
             await until_waiting(beside, "Lock")
             appending.cancel()
-            await until(lambda: asyncio.all_tasks() <= before)
+            await asyncio.wait([appending])
+            await until_waiting(beside, "Lock")
         await until(lambda: beside.fetchval("SELECT head = 2 FROM shard WHERE shard = 0"))
         assert await journal.append([some_append(2)]) == [Appended(3)]
 
