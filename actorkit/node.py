@@ -237,7 +237,7 @@ class ActorSystem:
             transport=transport,
             fatal=self._fail,
         )
-        self.node = _identity(name, randomness.token(8))
+        self._node = _identity(name, randomness.token(8))
         self.counters = Counters()
         self.standby = StandbyWatch()
         """Tracks whether the journal requires a synchronous standby and has one. For advanced use."""
@@ -319,10 +319,10 @@ class ActorSystem:
         self.started_s = self.loop.time()
         if self._process is not this_process():
             # The system was created before a fork. Its siblings have the same identity, and perhaps the same seed.
-            self._process, self.node = this_process(), _identity(self._name, os.urandom(8))
+            self._process, self._node = this_process(), _identity(self._name, os.urandom(8))
         elif self._state is not _State.NEW:
             # A new incarnation, so that no peer mistakes this node for the one that has left.
-            self.node = NodeId(self.node.name, self._options.randomness.token(8).hex())
+            self._node = NodeId(self._node.name, self._options.randomness.token(8).hex())
         self._leaving = self._has_served = False
         self._excused = set()
         async with AsyncExitStack() as opened:
@@ -409,6 +409,12 @@ class ActorSystem:
         self._leaving = True
         await asyncio.sleep(after_s)
         await self.clustering.leave()
+
+    @property
+    def node(self) -> NodeId:
+        """This node's name and incarnation, as in `Member.node`. A node that joins again has a new incarnation."""
+        is_member = self._state in (_State.RUNNING, _State.STOPPING) and not self._read_only
+        return self.clustering.cluster.myself.node if is_member else self._node
 
     @property
     def members(self) -> tuple[Member, ...]:

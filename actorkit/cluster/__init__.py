@@ -15,8 +15,9 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
 from actorkit.cluster.retired import DEPRECATED_EVENTS, MEMBERSHIP_ADVICE
 from actorkit.cluster.settings import ClusterSettings
+from actorkit.ids import NodeId
 
-__all__ = ["Cluster", "ClusterSettings", "Member", "Status"]
+__all__ = ["Cluster", "ClusterSettings", "Member", "NodeId", "Status"]
 
 if not TYPE_CHECKING:
     __getattr__ = deprecated_names(

@@ -13,7 +13,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, Generic, TypeVar
 
-from actorkit.ids import NodeId
+from actorkit.cluster import NodeId
 
 __all__ = ["NODE_TOKEN_PATTERN", "OWNER_HEADER", "SERVED_BY_HEADER", "OwnerHints", "node_token"]
 

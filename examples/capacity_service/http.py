@@ -122,11 +122,10 @@ def application(
             problem_name, response = _failed(request, error)
         finally:
             traffic.in_progress -= 1
-        now = stage()
-        if now is Stage.ENDING:
+        if stage() is Stage.ENDING:
             response.force_close()
         if not response.prepared:
-            response.headers[SERVED_BY_HEADER] = _own_token(system, now)
+            response.headers[SERVED_BY_HEADER] = node_token(system.node)
             pool_id = match_info.get(_POOL_ID)
             if pool_id is not None and (owner := system.owner_of(Pool, pool_id)) is not None:
                 response.headers[OWNER_HEADER] = node_token(owner)
@@ -154,11 +153,6 @@ def application(
     app[TRAFFIC] = traffic
     app.on_shutdown.append(end_streams)
     return app
-
-
-def _own_token(system: ActorSystem, stage: Stage) -> str:
-    """Return this node's token. A node that has lost its membership joins again as a new incarnation."""
-    return node_token(system.node if stage is Stage.STARTING else system.clustering.cluster.myself.node)
 
 
 def _admit(request: web.Request, tokens: BearerTokens | None) -> None:
@@ -326,7 +320,7 @@ class Calls:
 
     async def changes(self, request: web.Request) -> web.StreamResponse:
         self._check_read_model()
-        return await changes(request, self._system, {SERVED_BY_HEADER: _own_token(self._system, Stage.RUNNING)})
+        return await changes(request, self._system, {SERVED_BY_HEADER: node_token(self._system.node)})
 
     def _check_read_model(self) -> None:
         if (reason := self._system.read_model.not_ready) is not None:

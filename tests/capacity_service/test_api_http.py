@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,17 @@ async def test_bodies(service: Client, call: str, body: bytes, headers: dict[str
 async def test_a_body_of_64_kib_is_taken(service: Client) -> None:
     body = b"{}" + b" " * 65_534
     assert (await service.request("POST", "/rpc/availability", data=body, headers=JSON)).status == 200
+
+
+@pytest.mark.parametrize("chunked", [True, None])
+@pytest.mark.parametrize(("size", "status"), [(65_536, 200), (65_537, 413)])
+async def test_the_limit_of_a_body_holds_for_its_decompressed_size(
+    service: Client, chunked: bool | None, size: int, status: int
+) -> None:
+    body = gzip.compress(b"{" + b" " * (size - 2) + b"}")
+    headers = JSON | {"Content-Encoding": "gzip"}
+    reply = await service.request("POST", "/rpc/availability", data=body, headers=headers, chunked=chunked)
+    assert reply.status == status
 
 
 async def test_unknown_query_parameters_are_ignored(service: Client) -> None:

@@ -10,7 +10,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from actorkit.ids import NodeId, shard_of
+from actorkit.cluster import NodeId
+from actorkit.ids import shard_of
 from bench.http.sale_client import Backend, Balancer, post
 from examples.capacity_service import replay_client
 from examples.capacity_service.entity import Pool
@@ -68,6 +69,22 @@ async def test_both_nodes_name_the_owner_and_the_hint_follows_a_hand_off(tmp_pat
                 assert systems["n1"].owner_of(Pool, pool) == systems[name].node
         for pool in pools:
             assert (await first.reserve(pool)).headers["Pool-Owner"] == tokens["n1"]
+
+
+async def test_a_node_that_joins_again_knows_itself_as_the_owner(service: Client) -> None:
+    system = service.node.system
+    created = await service.pool()
+    assert await service.pool_ids(min_remaining=10) == ["p"]
+    before = system.node
+    system.clustering.cluster._rejoin("a test")
+    system.clustering.cluster.look()
+    await until(lambda: system.ready is None and system.owner_of(Pool, "p") is not None)
+    assert system.node != before
+    assert system.owner_of(Pool, "p") == system.node
+    reserved = await service.reserve()
+    assert reserved.headers["Pool-Owner"] == reserved.headers["Served-By"] != created.headers["Served-By"]
+    available = await service.post("availability", {}, token=reserved.token)
+    assert [pool["remaining"] for pool in available.body["pools"]] == [9]
 
 
 def test_a_token_depends_on_the_incarnation_and_not_on_the_name() -> None:

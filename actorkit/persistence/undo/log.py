@@ -100,9 +100,7 @@ class UndoLog:
         """Run an ``@applies`` method, and record its changes."""
         outer, current.log = current.log, self
         try:
-            is_usual = type(method) is FunctionType and not self.why_incomplete
-            reporting = _reporting(method, method.__code__, self._state) if is_usual else None
-            return (reporting or self.call(method))(state, event)
+            return self.call(method)(state, event)
         finally:
             # A lambda or a generator of the method may outlive it, and needs a log then too.
             current.log = outer or _IDLE
@@ -364,12 +362,6 @@ class _Probe:
     def __eq__(self, other: object) -> bool:
         self._found = other
         return bool(other == self._value)
-
-
-@lru_cache(4096)
-def _reporting(method: FunctionType, code: object, state: Any) -> FunctionType | None:
-    """Return the reporting form of an ``@applies`` method, if it has one. A reloader may replace its ``code``."""
-    return instrumented(method) if is_own_module(str(method.__globals__.get("__name__")), state) else None
 
 
 def _receiver(function: Any) -> Any:
