@@ -135,6 +135,12 @@ def test_each_load_has_its_share_of_writes_and_a_new_key_for_each(load, writes, 
     assert (len({each.pool for each in reservations}) > 1) is is_spread
 
 
+def test_reads_do_not_repeat_a_question_that_the_service_could_have_cached():
+    reads = [each.data for each in itertools.islice(requests_of("reads", 3000), 1000) if not each.is_reservation]
+    assert len(reads) == 900
+    assert len(set(reads)) > 890
+
+
 def test_a_hint_is_followed_once_the_owner_has_answered_under_its_token():
     owners = Owners()
     assert not owners.learn(7, 8001, b"HTTP/1.1 200 OK\r\nPool-Owner: b\r\nServed-By: a")

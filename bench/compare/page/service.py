@@ -22,6 +22,7 @@ availability. The peer runs with the numbers of processes and connections that w
 {callers} callers each send a request as soon as they have the last answer, and every reservation has an idempotency
 key. They reserve in any of {pools:,} pools, or all in one hot pool, or read the availability of {region} pools nine
 times for each reservation. With the owner hint, a caller sends each reservation to the node that owns the pool.
+actorkit answers reads from memory, which can lag behind the writes of other nodes. The peer reads the database.
 
 Each cell divides actorkit's requests per second by the peer's, in the median pair of {rounds} alternating rounds. Above
 one, actorkit is faster. All nodes, the database and the callers share {cores} cores, so three nodes show the cost of a
@@ -40,8 +41,10 @@ METHOD = """\
   fastest three run again for longer, and the winner runs the rounds. It validates requests, and answers with the same
   fields. A unique index finds a repeated key, which gets the first answer. It keeps no history, remembers no
   rejections, and has no metrics, access checks or consistency tokens.
-- **Reads** ask for the pools of a random region that have capacity left. actorkit answers from its replicated view,
-  which can lag behind the writes of other nodes. The peer reads the table, so it is never stale.
+- **Reads** ask for the pools of a random region that have a random number of units left. All of them do. Questions
+  hardly ever repeat, so the service's cache of whole answers does not help. actorkit searches its replicated view,
+  which can lag behind the writes of other nodes, and keeps each pool's JSON until the pool changes. The peer reads the
+  table, so it is never stale.
 - **The callers** share one process with a minimal HTTP client. They are spread evenly over the nodes or processes, with
   one connection each. With the hint, each has a connection to every node, but still one request in flight. After
   status 429, 503 or 504, a caller repeats its request with the same key.

@@ -11,6 +11,8 @@ from typing import NamedTuple
 CAPACITY = 10**9
 POOLS_PER_REGION = 20
 READS_PER_WRITE = 9
+WANTED_MAX = 10**6
+"""Each read asks for a random number of units. The service would answer a repeated question from a cache."""
 LOADS = {"many": "many pools", "reads": "nine reads per write", "hot": "one hot pool"}
 """In the order of their measurement. The hot pool comes last, because the other pools are passivated meanwhile."""
 _POST = b"POST /rpc/%b HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Type: application/json\r\n%bContent-Length: %d\r\n\r\n%b"
@@ -41,8 +43,8 @@ def reservation(pool: int, key: bytes | None = None) -> Request:
     return Request(post(b"reserve", b'{"pool_id":"p%d","quantity":1}' % pool, key or new_key()), pool, True)
 
 
-def availability(region: int) -> Request:
-    return Request(post(b"availability", b'{"region":"r%d","min_remaining":1}' % region))
+def availability(region: int, wanted: int) -> Request:
+    return Request(post(b"availability", b'{"region":"r%d","min_remaining":%d}' % (region, wanted)))
 
 
 def description(pool: int) -> Request:
@@ -53,7 +55,7 @@ def requests_of(load: str, pools: int) -> Iterator[Request]:
     """An endless series. Every reservation has a new key."""
     for number in itertools.count():
         if load == "reads" and number % (READS_PER_WRITE + 1):
-            yield availability(random.randrange(pools // POOLS_PER_REGION))
+            yield availability(random.randrange(pools // POOLS_PER_REGION), random.randint(1, WANTED_MAX))
         else:
             yield reservation(0 if load == "hot" else random.randrange(pools))
 
