@@ -176,11 +176,8 @@ class Cluster:
 
     def node_at(self, address: str) -> NodeId | None:
         """Return the member that listens at `address`: the newest, if a restarted node is still listed twice."""
-        found: Member | None = None
-        for member in self._members:
-            if member.address == address and (found is None or member.number > found.number):
-                found = member
-        return None if found is None else found.node
+        found = [member for member in self._members if member.address == address]
+        return max(found, key=lambda member: member.number).node if found else None
 
     def valid(self) -> bool:
         """Return whether this node's lease is valid, so that no other node can own its shards."""

@@ -18,9 +18,11 @@ from actorkit.persistence.declaration import EntityType
 class Node(Client, Protocol):
     """The parts of a started ``ActorSystem`` that its console needs."""
 
-    node: NodeId
     store: Store
     projection_engines: list[Any]
+
+    @property
+    def node(self) -> NodeId: ...
 
     @property
     def members(self) -> tuple[Member, ...]: ...

@@ -48,8 +48,10 @@ _TYPE: Final = "/entities/{type:[^/]+}"
 class Operated(Measured, Protocol):
     """The parts of an ``ActorSystem`` that the port needs."""
 
-    node: NodeId
     store: Store
+
+    @property
+    def node(self) -> NodeId: ...
 
     @property
     def ready(self) -> str | None: ...

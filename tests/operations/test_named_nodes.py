@@ -71,6 +71,20 @@ async def test_a_restarted_node_is_not_taken_for_the_one_before(tmp_path, drains
         assert drains == ["a"]
 
 
+async def test_a_node_that_has_joined_again_is_measured_and_drained(tmp_path, drains):
+    async with node(tmp_path, name="a") as a:
+        before = await member(a.system, "a")
+        a.system.clustering.cluster._rejoin("a test")
+        a.system.clustering.cluster.look()
+        await until(lambda: all(each.node.incarnation != before.incarnation for each in a.system.members))
+        after = await member(a.system, "a")
+        activity = ClusterActivity(a.system.store)
+        await activity.refresh([after])
+        assert not activity.nodes[after.incarnation].problem
+        await drain_node(a.system.store, after)
+        assert drains == ["a"]
+
+
 async def test_a_node_of_another_journal_is_not_drained(tmp_path, drains):
     (tmp_path / "other").mkdir()
     async with (
