@@ -30,6 +30,11 @@ _BUCKET_OVERHEAD_BYTES: Final = 128
 _pack: Final = Struct("I").pack
 
 
+def keys_window_us(settings: PersistenceSettings) -> int:
+    """Return ``keys_window_s`` in microseconds. Even an infinite window begins at a time that a store can compare."""
+    return int(min(settings.keys_window_s * 1e6, INT64_MAX // 2))
+
+
 class _Memory(Protocol):
     keys_bytes: int
     keys_max_bytes: int
@@ -52,6 +57,7 @@ class KeyFilter:
     """The concatenated fingerprints, by their lowest bits, or ``None`` while no keys are recorded."""
     _mask: int = 0
     _count: int = 0
+    _capacity: int = 0
     _expires_us: int = 0
     _load_at: int = LOAD_AFTER_LOOK_UPS
 
@@ -67,40 +73,58 @@ class KeyFilter:
     def begin(self, now_us: int) -> None:
         """Begin to record keys."""
         self._buckets = [bytearray()]
-        self._expires_us = now_us + int(self._settings.keys_window_s * 1e6)
+        self._capacity = min(_BUCKET_KEYS, self._settings.keys_in_memory)
+        self._expires_us = now_us + keys_window_us(self._settings)
 
-    def add(self, keys: str | bytes, time_us: int = 0) -> None:
-        """Add the key of a command that is committed at ``time_us``, or the fingerprints of a ``KeyPage``."""
-        buckets, memory = self._buckets, self._memory
+    def add(self, key: str, time_us: int = 0) -> None:
+        """Add the key of a command that is committed at ``time_us``."""
+        buckets = self._buckets
         if buckets is None:
             return
         if time_us >= self._expires_us:
             # The filter spans up to two windows by now. A new load leaves the expired keys out.
             self.drop()
             return
-        marks: tuple[int, ...]
-        if isinstance(keys, str):
-            marks = (crc32(keys.encode("utf-8", "surrogatepass")),)
-        else:
-            marks = unpack(f">{len(keys) // FINGERPRINT_BYTES}I", keys)
-        size_bytes = FINGERPRINT_BYTES * len(marks)
-        self._count += len(marks)
-        self.size_bytes += size_bytes
-        memory.keys_bytes += size_bytes
+        mark = crc32(key.encode("utf-8", "surrogatepass"))
+        number = mark & self._mask
+        buckets[number if number < len(buckets) else number & (self._mask >> 1)] += _pack(mark)
+        memory = self._memory
+        self._count += 1
+        self.size_bytes += FINGERPRINT_BYTES
+        memory.keys_bytes += FINGERPRINT_BYTES
+        if self._count > self._capacity or memory.keys_bytes > memory.keys_max_bytes:
+            self._grow(buckets)
+
+    def add_page(self, fingerprints: bytes) -> None:
+        """Add the fingerprints of a ``KeyPage`` to a filter that is being loaded."""
+        buckets = self._buckets
+        if buckets is None:
+            return
+        count = len(fingerprints) // FINGERPRINT_BYTES
+        self._count += count
+        self.size_bytes += len(fingerprints)
+        self._memory.keys_bytes += len(fingerprints)
+        if self._grow(buckets):
+            mask, size = self._mask, len(buckets)
+            for mark in unpack(f">{count}I", fingerprints):
+                number = mark & mask
+                buckets[number if number < size else number & (mask >> 1)] += _pack(mark)
+
+    def _grow(self, buckets: list[bytearray]) -> bool:
+        """Add the buckets that the counted fingerprints need. If they exceed a limit, give up and return False."""
         while self._count > len(buckets) * _BUCKET_KEYS:
             self._split(buckets)
-        if self._count > self._settings.keys_in_memory or memory.keys_bytes > memory.keys_max_bytes:
+        self._capacity = min(len(buckets) * _BUCKET_KEYS, self._settings.keys_in_memory)
+        if self._count > self._capacity or self._memory.keys_bytes > self._memory.keys_max_bytes:
             self.give_up()
-            return
-        mask, size = self._mask, len(buckets)
-        for mark in marks:
-            number = mark & mask
-            buckets[number if number < size else number & (mask >> 1)] += _pack(mark)
+            return False
+        return True
 
     def _split(self, buckets: list[bytearray]) -> None:
         """Add a bucket, and move about half of one older bucket's fingerprints into it."""
         new = len(buckets)
-        self._mask = mask = (1 << new.bit_length()) - 1
+        mask = (1 << new.bit_length()) - 1
+        self._mask = mask
         old = new & (mask >> 1)
         marks = array("I", buckets[old])
         buckets[old] = bytearray(array("I", [mark for mark in marks if mark & mask == old]))
@@ -115,7 +139,7 @@ class KeyFilter:
             # The clock has been set back since the load.
             self.drop()
         if self._buckets is None and self.looked_up >= self._load_at and self._settings.keys_in_memory:
-            self.begin(window_start_us + int(self._settings.keys_window_s * 1e6))
+            self.begin(window_start_us + keys_window_us(self._settings))
             self.cursor = KeyCursor(stream, window_start_us, INT64_MAX, INT64_MAX)
             for key in pending:
                 self.add(key)
@@ -129,6 +153,8 @@ class KeyFilter:
         self._memory.keys_bytes -= self.size_bytes
         self._load_at = max(self._load_at, self.looked_up + LOAD_AFTER_LOOK_UPS)
         self._buckets = None
-        self._mask = self._count = self.size_bytes = 0
+        self._mask = 0
+        self._count = 0
+        self.size_bytes = 0
         self.since_us = INT64_MAX
         self.cursor = None

@@ -18,6 +18,7 @@ from typing import Any, Final, Protocol
 import structlog
 
 from actorkit.errors import JournalError
+from actorkit.journal.engine.checks import INT64_MAX
 from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.parts import KeyPages, parts_of
 from actorkit.journal.protocols import Store
@@ -30,7 +31,7 @@ _LOADS_AT_ONCE: Final = 32
 _PAGE_KEYS: Final = 8_192
 """The limit of one read, for all of its loads together. Other work runs between slices of this many fingerprints."""
 _BUSY_LOOK_UPS: Final = 64
-"""From this many look-ups on, a load runs to its end. Before, each look-up pays for one small page."""
+"""From this many look-ups on, a load runs to its end. Before, it reads one small page, which is all that most need."""
 _RETRY_S: Final = 1.0
 _log = structlog.get_logger("actorkit.persistence")
 
@@ -122,6 +123,9 @@ class KeyLoader:
         self._is_running = False
 
     def load(self, key_filter: KeyFilter, cursor: KeyCursor) -> None:
+        """Begin a load, or continue it if the entity is busy."""
+        if cursor.time_us < INT64_MAX and key_filter.looked_up < _BUSY_LOOK_UPS:
+            return
         self.queue[key_filter] = cursor
         if not self._is_running:
             self._is_running = True
@@ -159,7 +163,7 @@ class KeyLoader:
         for start in range(0, len(marks), slice_bytes):
             if key_filter not in self.queue or key_filter.cursor is not cursor:
                 break
-            key_filter.add(marks[start : start + slice_bytes])
+            key_filter.add_page(marks[start : start + slice_bytes])
             if len(marks) > slice_bytes // _LOADS_AT_ONCE:
                 await asyncio.sleep(0)
         if self.queue.pop(key_filter, None) is None or key_filter.cursor is not cursor:

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, Protocol, TypeAlias
 from actorkit.errors import JournalError, Overloaded, Unavailable
 from actorkit.journal.records import UNDECIDED, AskedKey
 from actorkit.persistence.calls import Call
-from actorkit.persistence.key_filter import KeyFilter
+from actorkit.persistence.key_filter import KeyFilter, keys_window_us
 from actorkit.persistence.services import EntityServices
 
 Recalled: TypeAlias = bytes | Literal["new"] | Overloaded
@@ -58,7 +58,7 @@ class Keys:
         """Start tracking. ``has_keys`` is False if the entity is known to have no stored idempotency key."""
         self._services = services
         self._entity: KeyedEntity | None = entity
-        self._window_us = int(services.settings.keys_window_s * 1e6)
+        self._window_us = keys_window_us(services.settings)
         self.pending: dict[str, bytes] = {}
         """The encoded outcomes of the commands that are being committed, by idempotency key."""
         self.known: dict[str, bytes | Literal["new"]] = {}

@@ -55,7 +55,7 @@ class PersistenceSettings(RetiredPersistenceSettings, frozen=True, kw_only=True)
 
     keys_window_s: float = 26 * 3600
     """How long an idempotency key is remembered, by event time. The default is the guaranteed 24 hours plus a margin of
-    2 hours.
+    2 hours. With `math.inf`, keys never expire.
     """
 
     keys_max: int = 0

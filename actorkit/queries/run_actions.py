@@ -16,6 +16,7 @@ from actorkit.call_context import capture
 from actorkit.errors import IdempotencyKeyReused, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import HandlerDeclaration
+from actorkit.persistence.key_filter import keys_window_us
 from actorkit.workflow.model.failures import EXHAUSTED
 from actorkit.workflow.model.messages import RunStatus
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
@@ -62,7 +63,7 @@ class Target(NamedTuple):
 
     async def is_repeated(self) -> bool:
         store, settings = self.runner.region.services.store, self.runner.region.services.settings
-        since_us = self.runner.services.clock.wall_us() - int(settings.keys_window_s * 1e6)
+        since_us = self.runner.services.clock.wall_us() - keys_window_us(settings)
         return self.key is not None and await store.find_key(str(self.pid), self.key, since_us=since_us) is not None
 
 

@@ -299,7 +299,19 @@ class Entities:
     def _sweep(self) -> None:
         self._sweeps += 1
         self._shrink(_CHECKS_OF_A_SWEEP)
+        if self._services.memory.keys_bytes > self._services.memory.keys_max_bytes * 7 // 8:
+            self._drop_idle_filters()
         self._sweeper = self._services.loop.call_later(self._sweep_s, self._sweep) if self.here else None
+
+    def _drop_idle_filters(self) -> None:
+        """Free key filters, the least recently used first. At the limit, a busy entity would lose its own."""
+        memory = self._services.memory
+        for entity in self.here.values():
+            if entity.used >= self._sweeps - 1 or memory.keys_bytes <= memory.keys_max_bytes * 3 // 4:
+                return
+            keys = entity.gate.keys
+            if keys is not None and keys.filter.size_bytes:
+                keys.filter.give_up()
 
     def _shrink(self, checks: int) -> None:
         """Passivate the least recently used entities if a limit is exceeded, and any that have been idle for too long.

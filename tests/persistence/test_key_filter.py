@@ -58,7 +58,7 @@ def test_a_filter_agrees_with_a_set(steps, keys_max):
             added.append(step)
         else:
             page = step if isinstance(step, list) else [f"k{len(added) + n}" for n in range(step)]
-            key_filter.add(b"".join(map(fingerprint, page)))
+            key_filter.add_page(b"".join(map(fingerprint, page)))
             added += page
         assert not any(map(key_filter.lacks, added))
         assert memory.keys_bytes == key_filter.size_bytes
@@ -91,6 +91,12 @@ async def test_an_entity_with_few_calls_loads_nothing_and_one_with_some_loads_li
     await put_new(account, "some", 1)
     assert journal.calls["read_fingerprints"] == 1
     assert system.region.services.memory.keys_bytes < 5 * 300
+    await put_new(account, "more", 55)
+    assert journal.calls["read_fingerprints"] == 1
+    await put_new(account, "busy", 1)
+    assert journal.calls["read_fingerprints"] == 2
+    assert filter_of(system).lacks("new")
+    assert filter_of(system).cursor is None
 
 
 async def test_small_entities_share_one_read_at_a_time_and_commands_do_not_wait_for_it(nodes):
@@ -184,6 +190,20 @@ async def test_an_entity_without_room_looks_keys_up_and_tries_ever_less_often(no
     assert await put(account, "k0") == 1
 
 
+async def test_idle_entities_lose_their_filters_before_a_busy_one(nodes):
+    journal = SlowJournal()
+    system = await nodes.start(journal, keys_of_all_max_bytes=4_000)
+    idle = [system.get(Account, f"idle{number}") for number in range(8)]
+    await put_all(idle, range(800))
+    for second in range(12):
+        await put_new(system.get(Account, "busy"), f"{second}.", 50)
+        await asyncio.sleep(1)
+    assert journal.calls["find_keys"] == 0
+    assert system.region.entities == 9
+    await put_all(idle, range(800))
+    assert [await account.balance() for account in idle] == [100] * 8
+
+
 async def test_a_failed_load_fails_no_call_and_is_tried_again(nodes):
     _, journal, [account] = await restarted(nodes, 5)
 
@@ -203,7 +223,7 @@ async def test_a_failed_load_fails_no_call_and_is_tried_again(nodes):
 
 async def test_passivation_stops_a_load_and_frees_its_memory(nodes):
     system, journal, accounts = await restarted(nodes, 300, passivate_after_s=1.0)
-    await put_new(accounts[0], "new")
+    await put_new(accounts[0], "new", 63)
     assert system.region.services.memory.keys_bytes > 0
     read = journal.inner.read_fingerprints
 
@@ -213,6 +233,7 @@ async def test_passivation_stops_a_load_and_frees_its_memory(nodes):
 
     journal.inner.read_fingerprints = slow
     await put(accounts[0], "last")
+    assert system.region.services.key_reads.loaders.all[0].queue
     await asyncio.sleep(10)
     assert not system.region.services.key_reads.loaders.all[0].queue
     await asyncio.sleep(30)

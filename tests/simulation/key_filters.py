@@ -201,23 +201,23 @@ def _a_full_filter_is_kept() -> Any:
 def _fingerprints_never_expire() -> Any:
     add = KeyFilter.add
 
-    def added(self: KeyFilter, keys: str | bytes, time_us: int = 0) -> None:
+    def added(self: KeyFilter, key: str, time_us: int = 0) -> None:
         """Only a loaded filter is kept, because ``_look`` cannot tell the age of another one."""
-        add(self, keys, 0 if self.since_us else time_us)
+        add(self, key, 0 if self.since_us else time_us)
 
     return patch.object(KeyFilter, "add", added)
 
 
 def _loads_are_not_counted() -> Any:
-    add = KeyFilter.add
+    add_page = KeyFilter.add_page
 
-    def added(self: KeyFilter, keys: str | bytes, time_us: int = 0) -> None:
-        add(self, keys, time_us)
-        if isinstance(keys, bytes) and self.size_bytes:
-            self.size_bytes -= len(keys)
-            self._memory.keys_bytes -= len(keys)
+    def added(self: KeyFilter, fingerprints: bytes) -> None:
+        add_page(self, fingerprints)
+        if self.size_bytes:
+            self.size_bytes -= len(fingerprints)
+            self._memory.keys_bytes -= len(fingerprints)
 
-    return patch.object(KeyFilter, "add", added)
+    return patch.object(KeyFilter, "add_page", added)
 
 
 MUTATIONS: dict[str, tuple[Callable[[], Any], str]] = {

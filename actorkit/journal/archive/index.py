@@ -12,9 +12,12 @@ a gap. Four kinds of archived records also stay in the database:
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from actorkit.journal.records import Recorded
+
+AskedHashes: TypeAlias = tuple[str, int, int, bytes]
+"""A stream, ``since_us``, ``after`` and ``fingerprint``, as in ``ArchiveIndex.keyed_blocks``."""
 
 
 class Segment(NamedTuple):
@@ -104,11 +107,11 @@ class ArchiveIndex(Protocol):
         """
         ...
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
-        """Return the hashes of the archived idempotency keys for each ``(stream, since_us, after)`` in ``asked``.
+    async def fingerprints(self, asked: Sequence[AskedHashes], *, limit: int) -> list[tuple[int, int, bytes]]:
+        """Return the hashes of the archived idempotency keys for each item of ``asked``.
 
-        They come from the stream's first ``limit`` such segments that end after position ``after``. Each result is an
-        index into ``asked``, the last position of one segment, and the concatenated hashes from that segment.
+        They come from the first ``limit`` segments that match the item. Each result is an index into ``asked``, the
+        last position of one segment, and the concatenated hashes from that segment.
         """
         ...
 

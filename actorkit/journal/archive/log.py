@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
+from struct import pack
 from typing import Final, Protocol, TypeAlias
 
 from actorkit.journal.archive.index import Block
@@ -150,12 +151,15 @@ class ArchivedLog:
         found, has_archive = await self._database.find_keys(asked)
         if not has_archive:
             return found
-        by_stream: dict[tuple[str, int, int], dict[int, list[int]]] = {}
+        by_stream: dict[tuple[str, int], dict[int, list[int]]] = {}
         for n, (stream, key, since_us) in enumerate(asked):
-            wanted = by_stream.setdefault((stream, since_us, 0), {})
+            wanted = by_stream.setdefault((stream, since_us), {})
             wanted.setdefault(memoryview(fingerprint(key)).cast("I")[0], []).append(n)
         groups = list(by_stream.values())
-        for group, _, fingerprints in await self._index.fingerprints(list(by_stream), limit=POSITION_MASK):
+        # The database searches for a stream's only key itself, and returns no other segment's hashes.
+        lone = [pack("I", *wanted) if len(wanted) == 1 else b"" for wanted in groups]
+        searches = [(stream, since_us, 0, mark) for (stream, since_us), mark in zip(by_stream, lone, strict=True)]
+        for group, _, fingerprints in await self._index.fingerprints(searches, limit=POSITION_MASK):
             for match in set(groups[group]).intersection(memoryview(fingerprints).cast("I")):
                 for n in groups[group][match]:
                     found[n] = UNDECIDED
@@ -171,7 +175,7 @@ class ArchivedLog:
         ended = [n for n, page in enumerate(pages) if page.next is None]
         if not has_archive or not ended:
             return pages
-        asked = [(cursors[n].stream, cursors[n].since_us, cursors[n].segment) for n in ended]
+        asked = [(cursors[n].stream, cursors[n].since_us, cursors[n].segment, b"") for n in ended]
         segments_max = 1 + limit // _KEYS_PER_SEGMENT
         entries = sorted(await self._index.fingerprints(asked, limit=segments_max))
         for place, group in groupby(entries, lambda entry: entry[0]):

@@ -13,7 +13,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, TypeVar
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.archive.index import ArchiveIndex, Block, Segment, StreamEntry, TableSize
+from actorkit.journal.archive.index import ArchiveIndex, AskedHashes, Block, Segment, StreamEntry, TableSize
 from actorkit.journal.archive.reader import find_archive
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.partitioned.partition import Partition, required
@@ -78,9 +78,9 @@ class PartitionedArchiveIndex:
             lambda index: index.keyed_blocks(stream, since_us=since_us, after=after, fingerprint=fingerprint),
         )
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
+    async def fingerprints(self, asked: Sequence[AskedHashes], *, limit: int) -> list[tuple[int, int, bytes]]:
         found: list[tuple[int, int, bytes]] = []
-        for partition in dict.fromkeys(self._partitions.of_stream(stream) for stream, _, _ in asked):
+        for partition in dict.fromkeys(self._partitions.of_stream(stream) for stream, *_ in asked):
             found += await _ask(partition, lambda index: index.fingerprints(asked, limit=limit))
         return found
 

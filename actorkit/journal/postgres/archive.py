@@ -8,7 +8,7 @@ from itertools import starmap
 from typing import Final
 
 from actorkit._postgres.driver import Connection
-from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
+from actorkit.journal.archive.index import AskedHashes, Block, Segment, StreamEntry, TableSize
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.log import FROM_ARCHIVE_MARK, PostgresLog
@@ -23,10 +23,12 @@ _BLOCKS: Final = f"""
     FROM archived WHERE stream = {_STREAM}"""  # noqa: S608
 _FINGERPRINTS: Final = """
     SELECT n - 1, segment, keys
-    FROM unnest($1::bytea[], $2::bigint[], $3::bigint[]) WITH ORDINALITY AS asked(name, since_us, after, n)
+    FROM unnest($1::bytea[], $2::bigint[], $3::bigint[], $4::bytea[])
+        WITH ORDINALITY AS asked(name, since_us, after, fingerprint, n)
     CROSS JOIN LATERAL (
         SELECT segment, keys FROM archived WHERE stream = (SELECT id FROM stream WHERE name = asked.name)
-            AND keyed_us >= since_us AND segment > after ORDER BY segment LIMIT $4) AS found"""
+            AND keyed_us >= since_us AND segment > after AND position(fingerprint IN keys) > 0
+        ORDER BY segment LIMIT $5) AS found"""
 _BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = $1::integer), 0)"
 _START: Final = f"($1::integer::bigint << {POSITION_BITS})"
 _ADD: Final = f"""
@@ -147,9 +149,9 @@ class PostgresArchiveIndex:
         name = stored_name(stream)
         return list(starmap(Block, await self._read(statement, name, since_us, after, fingerprint)))
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
-        streams, since_us, after = zip(*asked, strict=True)
-        return await self._read(_FINGERPRINTS, stored_names(streams), since_us, after, limit)
+    async def fingerprints(self, asked: Sequence[AskedHashes], *, limit: int) -> list[tuple[int, int, bytes]]:
+        streams, *conditions = zip(*asked, strict=True)
+        return await self._read(_FINGERPRINTS, stored_names(streams), *conditions, limit)
 
     async def keyed_positions(self, stream: str, *, since_us: int) -> list[int]:
         statement = f"SELECT log FROM record WHERE stream = {_STREAM} AND key IS NOT NULL AND time_us >= $2"  # noqa: S608

@@ -10,7 +10,7 @@ from itertools import starmap
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.archive.index import Block, Segment, StreamEntry, TableSize
+from actorkit.journal.archive.index import AskedHashes, Block, Segment, StreamEntry, TableSize
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.records import DELETED_TYPE, Recorded
 from actorkit.journal.sqlite.database import SqliteDatabase
@@ -23,10 +23,10 @@ _BLOCKS: Final = f"""
     FROM archived CROSS JOIN segment ON segment.shard = archived.shard AND segment.last = archived.segment
     WHERE stream = {_STREAM}"""  # noqa: S608
 _FINGERPRINTS: Final = """
-    WITH wanted(n, name, since_us, after) AS (VALUES {wanted})
+    WITH wanted(n, name, since_us, after, fingerprint) AS (VALUES {wanted})
     SELECT n, segment, keys FROM wanted CROSS JOIN stream USING (name) CROSS JOIN archived ON stream = id AND segment IN
         (SELECT segment FROM archived WHERE stream = id AND keyed_us >= since_us AND segment > after
-        ORDER BY segment LIMIT ?)"""
+            AND instr(keys, fingerprint) ORDER BY segment LIMIT ?)"""
 _BOUNDARY: Final = "coalesce((SELECT max(last) FROM segment WHERE shard = ?1), 0)"
 _START: Final = f"(?1 << {POSITION_BITS})"
 _MAY_ADD: Final = f"""
@@ -98,7 +98,7 @@ class SqliteArchiveIndex:
         statement = f"{_BLOCKS} AND keyed_us >= ?2 AND segment > ?3 AND instr(keys, ?4) ORDER BY segment DESC"
         return list(starmap(Block, await self._database.read(statement, (stream, since_us, after, fingerprint))))
 
-    async def fingerprints(self, asked: Sequence[tuple[str, int, int]], *, limit: int) -> list[tuple[int, int, bytes]]:
+    async def fingerprints(self, asked: Sequence[AskedHashes], *, limit: int) -> list[tuple[int, int, bytes]]:
         found: list[tuple[int, int, bytes]] = []
         for first, statement, parameters in look_up(_FINGERPRINTS, asked):
             rows = await self._database.read(statement, (*parameters, limit))

@@ -15,6 +15,7 @@ from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import Removal, gaps_of
+from actorkit.persistence.key_filter import keys_window_us
 from actorkit.persistence.keys import RESENT_WINDOW_MIN_US
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
@@ -47,7 +48,7 @@ class Trimmer:
     def __init__(self, store: Store, removing: Removals, settings: PersistenceSettings, now_us: int) -> None:
         self._store = store
         self._removing = removing
-        self._keys_since_us = now_us - int(settings.keys_window_s * 1e6)
+        self._keys_since_us = now_us - keys_window_us(settings)
         self._resent_since_us = now_us - RESENT_WINDOW_MIN_US
         self._skew_us = int(settings.clocks_differ_max_s * 1e6)
         self._runs: dict[str, _Run | None] = {}
