@@ -101,6 +101,8 @@ class _PeerProgress:
         """The versions of this node's own shards, as of that digest."""
         self.pending: dict[int, Version] = {}
         """The shards for which the peer needs an update, each with the version that the peer has."""
+        self.sent: dict[int, Version] = {}
+        """The version that the peer was sent of each shard since its last flush. It may be ahead of that flush."""
         self.bulk: dict[int, None] = {}
         """The shards that the peer has requested in full. They wait, so that its other shards stay fresh."""
         self.number = 0
@@ -248,7 +250,7 @@ class AntiEntropy:
             self._flushed[shard] = document.version
             for peer in self._peers.values():
                 if shard not in peer.bulk:
-                    peer.pending.setdefault(shard, before)
+                    peer.pending.setdefault(shard, max(before, peer.sent.pop(shard, before)))
         self._changed.clear()
         return [effect for address, peer in self._peers.items() for effect in self._send_to(address, peer, now_s)]
 
@@ -283,6 +285,7 @@ class AntiEntropy:
             if update is None:
                 return 0
             updates.append(update)
+            peer.sent[shard] = Version(update.epoch, update.rotation, update.last)
             return len(update.data) + _OVERHEAD_BYTES
 
         while peer.pending and size < size_max:

@@ -9,6 +9,7 @@ import pytest
 
 from actorkit.readmodel import documents
 from actorkit.readmodel.anti_entropy import Send
+from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import NOTHING, Document, Update
 from actorkit.readmodel.messages import Digest, DigestRequest, DocumentVersion, Updates, Want
 from actorkit.readmodel.settings import ReadModelSettings
@@ -52,6 +53,29 @@ def test_a_node_that_has_never_flushed_sends_its_first_peer_each_value_once() ->
     village.run(1.0)
     assert not village.differences()
     assert alone.sent_bytes - copied_bytes < 100
+
+
+@pytest.mark.parametrize("delay_s", [0.001, 0.03], ids=["near", "far"])
+def test_a_peer_is_sent_no_change_twice(monkeypatch: pytest.MonkeyPatch, delay_s: float) -> None:
+    """A document can be ahead of its last flush when it is sent: it has started again, or the peer was not ready."""
+    village = started(Village(1, nodes=3, shards=1))
+    village.delay_s = (delay_s, 2 * delay_s)
+    rotations: set[int] = set()
+    take = Catalog.take
+
+    def take_checked(catalog: Catalog, update: Update) -> object:
+        known = catalog.version(update.shard)
+        assert update.first == (known.clock if known.rotation == update.rotation else 0)
+        rotations.add(update.rotation)
+        return take(catalog, update)
+
+    monkeypatch.setattr(Catalog, "take", take_checked)
+    for number in range(400):
+        village.commit(0, f"pool/availability/p{number % 30}")
+        village.run(0.004)
+    village.run(1.0)
+    assert not village.differences()
+    assert len(rotations) > 3
 
 
 @pytest.mark.slow
