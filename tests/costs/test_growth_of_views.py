@@ -96,7 +96,7 @@ def test_a_change_of_owner_costs_no_more_after_a_longer_load(change):
 
     _, large = at_two_sizes(scenario, 1)
     last_two_intervals = 2 * 2 * 400
-    # Not all records: each call that is in flight at the change activates its entity, which reads its own events.
+    # Not all records: an entity that is activated or replayed reads its own events, back to its last snapshot.
     assert 0 < large["log_records"] < last_two_intervals
     assert large["replayed"] <= 20
 
