@@ -65,9 +65,11 @@ def job_pairs(result: Result, ours: str, peer: str) -> list[Pair]:
     return _pairs(result["systems"][ours], result["systems"][peer])
 
 
-def backlog_pairs(backlog: Result) -> list[Pair]:
+def backlog_pairs(backlog: Result, rounds: str = "rounds") -> list[Pair]:
     """The jobs a second with a backlog and without. Empty if their rounds did not alternate."""
-    return _pairs(backlog, {"rounds": backlog["rounds_without"]}) if "rounds_without" in backlog else []
+    if "rounds_without" not in backlog:
+        return []
+    return _pairs({"rounds": backlog[rounds]}, {"rounds": backlog["rounds_without"]})
 
 
 def _pairs(ours: Result, theirs: Result) -> list[Pair]:

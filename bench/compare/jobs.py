@@ -36,6 +36,7 @@ class Plan:
     latency_jobs: int = 200
     idle_s: float = 2.0
     backlog: int = 100_000
+    drain_s: float = 1.5
     pool_age_s: float = 11.0
     """A pool that has just been activated waits longer for a silent worker."""
     kills: int = 3
@@ -50,6 +51,7 @@ QUICK = Plan(
     latency_jobs=20,
     idle_s=0.5,
     backlog=3_000,
+    drain_s=0.5,
     kills=1,
     idle_workers=8,
 )
@@ -78,8 +80,11 @@ class Measurement:
         return side.cpu_s() | {"server": self.postgres.cpu_s()}
 
     def _round(self, side: Deployment, seconds: float, backlog: int = 0) -> dict[str, float]:
+        return self._rate(side, "peak", side.settings["callers"], int(seconds * 1000), backlog)
+
+    def _rate(self, side: Deployment, request: str, *arguments: int) -> dict[str, float]:
         before = self._cpu_s(side)
-        answer = side.producer.ask("peak", side.settings["callers"], int(seconds * 1000), backlog)
+        answer = side.producer.ask(request, *arguments)
         jobs = max(answer["jobs"], 1)  # A stall can outlast a round.
         used = {f"{name}_cpu_us": round((now - before[name]) / jobs * 1e6) for name, now in self._cpu_s(side).items()}
         return {"per_second": round(answer["jobs"] / answer["seconds"], 1), "waiting": answer["waiting"], **used}
@@ -132,7 +137,7 @@ class Measurement:
     def backlog(self, system: JobSystem, settings: Settings) -> dict[str, Any]:
         """Fills actorkit's pool while it has no worker, and then keeps the backlog at that depth under load.
 
-        The rounds alternate with those of a second node, which has no backlog.
+        Each round is followed by a drain, without new jobs, and by a round of a second node, which has no backlog.
         """
         plan = self.plan
         with self._deployed(system, settings) as side, self._deployed(system, settings) as short:
@@ -144,23 +149,23 @@ class Measurement:
             side.wait_for_pool(lambda pool: pool["waiting"] == plan.backlog)
             result = {"fill_s": round(time.monotonic() - begin_s, 1), "before_mb": round(before_mb, 1)}
             result["filled_mb"] = round(side.producer_mb(), 1)
-            rounds, without = [], []
+            rounds, drains, without = [], [], []
             for _ in range(plan.rounds):
                 rounds.append(self._round_with_new_workers(side, plan.backlog))
+                drains.append(self._rate(side, "drain", int(plan.drain_s * 1000)))
+                side.stop_workers()  # A worker that stayed would drain the backlog during the other node's round.
                 without.append(self._round_with_new_workers(short, 0))
+                short.stop_workers()
             result["loaded_mb"] = round(side.producer_mb(), 1)
             verified = side.verify(has_backlog=True) + short.verify()
-            return {**result, "rounds": rounds, "rounds_without": without, "verified": verified}
+            return {**result, "rounds": rounds, "drains": drains, "rounds_without": without, "verified": verified}
 
     def _round_with_new_workers(self, side: Deployment, backlog: int) -> dict[str, float]:
-        """A worker that stayed would drain the backlog during the other node's round."""
-        # The last worker took some jobs as it left. Replacing them during the round would slow the round down.
+        # Replacing the drained jobs during the round would slow the round down.
         side.producer.ask("fill", side.settings["callers"], max(0, backlog - side.producer.ask("waiting")))
         side.add_workers()
         self._round(side, self.plan.warm_up_s, backlog)
-        figures = self._round(side, self.plan.round_s, backlog)
-        side.stop_workers()
-        return figures
+        return self._round(side, self.plan.round_s, backlog)
 
     def reruns_s(self, system: JobSystem, settings: Settings) -> list[float]:
         """The times from the kill of actorkit's worker to the start of its step on a worker that stood by."""

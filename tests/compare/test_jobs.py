@@ -45,13 +45,14 @@ def test_a_real_worker_runs_jobs_while_the_backlog_is_kept(postgres, tmp_path):
         return postgres.url.replace("/postgres?", f"/{name}?")
 
     server = SimpleNamespace(new_database=new_database, cpu_s=lambda: 0)
-    plan = replace(QUICK, backlog=30, warm_up_s=0.05, round_s=0.1)
+    plan = replace(QUICK, backlog=30, warm_up_s=0.05, round_s=0.1, drain_s=30)
     measurement = Measurement(server, tmp_path, plan, lambda _: Path(sys.executable))
 
     result = measurement.backlog(SHARED, SHARED.settings | {"callers": 4, "slots": 2})
 
     assert result["verified"] >= 3
     assert result["rounds"][0]["waiting"] <= 30 + 4
+    assert result["drains"][0]["waiting"] == 0
     assert result["rounds_without"][0]["waiting"] == 0
     assert result["filled_mb"] > 0
 
@@ -93,5 +94,8 @@ def test_the_page_divides_both_rates_of_actorkit_by_each_peers(tmp_path):
     jobs["backlog"]["rounds_without"] = rounds(1000)
     alternating = write_page({"jobs": jobs}, tmp_path).read_text()
     assert "| 99,000 jobs | 700 | 300 + 200 + 100 | 700 ÷ 1,000 = **0.70** |" in alternating
+    jobs["backlog"]["drains"] = rounds(1200)
+    drained = write_page({"jobs": jobs}, tmp_path).read_text()
+    assert "| draining, no new jobs | 1,200 | 300 + 200 + 100 | 1,200 ÷ 1,000 = **1.20** |" in drained
     assert all(figure in text for figure in ("by 120 MB", "by 150 MB", "4.00 (3.00 to 6.00) s", "began: jobs."))
     assert "**The comparison of job queues** has not been measured." in write_page({}, tmp_path).read_text()

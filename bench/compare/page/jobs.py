@@ -100,6 +100,11 @@ def _job_backlog(result: Result) -> Iterator[str]:
             "",
         ]
     depth = f"{min(each['waiting'] for each in own['rounds']):,} jobs"
-    yield table(
-        ["backlog", *JOB_RATE, "÷ none"], [without, [depth, *_job_rate(own["rounds"]), division_and_range(pairs)]]
-    )
+    rows = [without, [depth, *_job_rate(own["rounds"]), division_and_range(pairs)]]
+    if drains := own.get("drains"):
+        yield (
+            f"After each round, the worker drains the backlog for {result['plan']['drain_s']:g} s, with no new jobs. "
+            "That row counts starts. Unlike the other rows, it leaves out the cost of enqueuing."
+        )
+        rows.append(["draining, no new jobs", *_job_rate(drains), division_and_range(backlog_pairs(own, "drains"))])
+    yield table(["backlog", *JOB_RATE, "÷ none"], rows)

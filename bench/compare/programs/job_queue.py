@@ -14,6 +14,7 @@ import random
 import struct
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -85,7 +86,7 @@ class JobControl:
         while self._started < count:
             await self._room.acquire()
 
-    async def _drain(self) -> None:
+    async def _until_finished(self) -> None:
         await self._until_started(len(self._starts))
         while await self._queue.has_unfinished():
             await asyncio.sleep(0.005)
@@ -108,12 +109,20 @@ class JobControl:
 
         await asyncio.gather(*(caller() for _ in range(callers)))
         if not backlog:
-            await self._drain()
+            await self._until_finished()
         return {
             "jobs": min(len(self._starts) - enqueued, self._started - started),
             "seconds": time.monotonic() - begin_s,
             "waiting": await self.waiting(),
         }
+
+    async def drain(self, for_ms: int) -> dict[str, float]:
+        """Counts the starts of waiting jobs, and enqueues none. The time ends early if no job is left."""
+        started, begin_s = self._started, time.monotonic()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(for_ms / 1000):
+                await self._until_started(len(self._starts))
+        return {"jobs": self._started - started, "seconds": time.monotonic() - begin_s, "waiting": await self.waiting()}
 
     async def fill(self, callers: int, jobs: int) -> None:
         """Enqueues jobs without waiting for their starts."""
@@ -138,7 +147,7 @@ class JobControl:
             await self._queue.enqueue(self._new_number())
             await self._until_started(len(self._starts))
             found.append((self._last_start_s - called_s) * 1e3)
-        await self._drain()
+        await self._until_finished()
         return found
 
     async def audit(self) -> dict[str, int]:
