@@ -211,9 +211,9 @@ class _Builder:
         if isinstance(event, run_events.Answered):
             self._add_answer(event, time)
             return
-        if isinstance(event, run_events.Waits):
-            self._end_wait(time_of(event.ended_us or record.time_us))
-        elif isinstance(event, run_events.RunHeld | run_events.Paused | run_events.Resumed | run_events.Ended):
+        if isinstance(
+            event, run_events.Waits | run_events.RunHeld | run_events.Paused | run_events.Resumed | run_events.Ended
+        ):
             self._end_wait(time)
         if isinstance(event, run_events.Rewound):
             self._rewind(event)

@@ -231,8 +231,6 @@ class Waits(_SparseEvent):
     """If the run is waiting, the pool and the ticket of each of its queued steps."""
     failure: tuple[int, str] | None = None
     """The number and the error of the attempt of ``step``, if one has failed."""
-    ended_us: int = 0
-    """The time at which the wait ended, if that was before this event."""
 
 
 class PartsPublished(_SparseEvent, name="Published"):

@@ -71,6 +71,6 @@ def test_a_job_costs_the_same_in_a_backlog_of_any_size(monkeypatch):
     calls, operations, records = costs_of_jobs(700)
     assert calls[ENTER] == JOBS
     assert calls[LEAVE] == JOBS // SLOTS
-    assert records == ["Began", "Waits", "Told", "Ended"]
+    assert records == ["Began", "Waits", "Waits", "Told", "Ended"]
     assert operations == small_operations
     assert calls.total() <= 1.02 * small_calls.total()

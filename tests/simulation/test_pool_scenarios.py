@@ -152,13 +152,12 @@ async def a_node_crashes_before_it_returns_a_ticket(world):
     await world.until(is_returned, "leak", within_s=15)
 
 
-async def a_node_crashes_before_it_stores_a_wake_up(world):
+async def a_node_crashes_just_after_a_wake_up(world):
     for n in range(3):
         await world.start(f"plain-{n}", 8)
     await world.reaches("plain-2", "waiting")
     while not seen.of("plain-2"):
         await asyncio.sleep(0.05)
-    await world.reaches("plain-2", "waiting", within_s=0)
     world.owner("sp_run/plain-2").crash("by the scenario")
     await world.finish("plain-2", within_s=20)
 
@@ -192,7 +191,6 @@ MUTATIONS = {
     "unconfirmed stop": (a_running_step_is_cancelled, "overlap", PooledStep, "_ask", stop_without_asking),
     "one wake-up": (a_wake_up_is_lost, "stall", PoolMonitor, "due", nothing),
     "no repair": (a_node_crashes_before_it_returns_a_ticket, "leak", PoolMonitor, "_told", nothing),
-    "unstored wake-up": (a_node_crashes_before_it_stores_a_wake_up, "stall", PoolMonitor, "due", nothing),
     "members only": (the_database_is_down_for_long, "(once|stall)", PoolMonitor, "lost_workers", trust_the_membership),
     "no suspects": (a_step_kills_its_workers, "stall", backlog, "_SUSPECT_LOSSES", 1_000),
 }

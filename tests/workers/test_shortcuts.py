@@ -1,4 +1,4 @@
-"""A finished run returns its ticket without a message, and a queued one wakes without a commit. Both may be lost."""
+"""A finished run returns its ticket without a message, and a queued one wakes without reading its history."""
 
 import asyncio
 from datetime import timedelta
@@ -7,8 +7,13 @@ import pytest
 
 from actorkit import HoldRun, Rule, Run, Worker, Workers, step, workflow
 from actorkit.errors import RunCancelled, RunTerminated
+from actorkit.ids import PersistenceId
+from actorkit.journal.memory import MemoryJournal
+from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.workers import read_pool
+from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.per_node.worker_links import WorkerLinks
+from actorkit.workflow.runner import coordinator
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.workflow.kit import effects, no_effects, settings  # noqa: F401
 
@@ -150,6 +155,41 @@ async def test_a_restarted_run_that_is_held_keeps_its_own_attempt(actor_system):
     assert effects == ["a", "a"]
 
 
+async def test_a_restarted_run_that_is_held_allows_for_the_clock_of_its_earlier_owner(actor_system):
+    system = await start_node(actor_system)
+    run, memory = system.get(short_run, "a"), system.region.memory
+    async with Worker(system, {pool.name: 1}):
+        await run()
+    broken.add("start")
+    await run.replace()
+    await asyncio.sleep(1)
+    memory.remove(memory.here[PersistenceId("short_run", "a")])
+    entity = system.get(short_run.runs, "a")
+    assert await entity.placed(1, Place("placed", token=1, age_us=30_000_000))
+    assert not await entity.placed(1, Place("placed", token=1, age_us=90_000_000))
+
+
+async def test_a_stopping_node_returns_the_tickets_of_its_last_commit(actor_system):
+    journal = FaultyJournal(MemoryJournal())
+    system = await actor_system(journal=journal, settings=settings(pools="workers"))
+    worker = Worker(system, {pool.name: 1})
+    journal.on_append = lambda batch: BatchFault.HANG if any(map(ends_a_run, batch)) else None
+    await worker.__aenter__()
+    await system.get(short_run, "a").start()
+    await asyncio.sleep(0.1)
+    assert journal.hung == 1
+    stopping = asyncio.create_task(system.stop())
+    await asyncio.sleep(0.5)
+    await journal.release_hung()
+    await stopping
+    await worker.__aexit__(None, None, None)
+    assert "Released" in [event.type for batch in journal.batches for append in batch for event in append.events]
+
+
+def ends_a_run(append):
+    return any(event.type == "Ended" for event in append.events)
+
+
 async def test_a_fork_runs_its_own_attempt_after_a_lost_return(actor_system, lost_returns):
     system = await start_node(actor_system)
     run = system.get(short_run, "a")
@@ -189,21 +229,19 @@ async def start_queued(system):
     return system.get(short_run, "a")
 
 
-async def test_a_woken_run_shows_as_running_at_once_and_is_listed_so_after_a_second(actor_system):
+async def test_a_woken_run_is_listed_as_running_when_its_step_starts(actor_system):
     system = await start_node(actor_system)
     queued = await start_queued(system)
     async with Worker(system, {pool.name: 1}):
         await asyncio.sleep(0.1)
         assert effects == ["a"]
         assert (await queued.status()).phase == "running"
-        assert await stored_phase(system, "a") == "waiting"
-        await asyncio.sleep(1.5)
         assert [each.id async for each in system.runs(short_run, phase="running")] == ["a"]
         assert await queued.result() == "a"
 
 
 @pytest.mark.parametrize("is_moved", [False, True])
-async def test_a_run_outlasts_the_loss_of_its_unstored_wake_up(actor_system, is_moved):
+async def test_a_run_outlasts_the_loss_of_its_coordinator_after_a_wake_up(actor_system, is_moved):
     system = await start_node(actor_system)
     queued = await start_queued(system)
     if is_moved:
@@ -211,10 +249,8 @@ async def test_a_run_outlasts_the_loss_of_its_unstored_wake_up(actor_system, is_
     async with Worker(system, {pool.name: 1}):
         # A step that has left the pool has lost its ticket by then.
         await asyncio.sleep(5 if is_moved else 0.1)
-        assert await stored_phase(system, "a") == ("running" if is_moved else "waiting")
-        system.runner.live_run("short_run/a").close()
-        if is_moved:
-            await system.get(short_run.runs, "a").resume()
+        assert await stored_phase(system, "a") == "running"
+        system.runner.live_run("short_run/a").start_over()
         async with asyncio.timeout(21):
             assert await queued.result() == ("local" if is_moved else "a")
     assert effects == (["local", "local"] if is_moved else ["a"])
@@ -222,7 +258,7 @@ async def test_a_run_outlasts_the_loss_of_its_unstored_wake_up(actor_system, is_
 
 @pytest.mark.parametrize("action", ["cancel", "terminate"])
 @pytest.mark.parametrize("is_lost", [False, True])
-async def test_a_run_with_an_unstored_wake_up_can_be_stopped(actor_system, action, is_lost):
+async def test_a_run_that_has_just_woken_can_be_stopped(actor_system, action, is_lost):
     system = await start_node(actor_system)
     queued = await start_queued(system)
     async with Worker(system, {pool.name: 1}):
@@ -234,6 +270,29 @@ async def test_a_run_with_an_unstored_wake_up_can_be_stopped(actor_system, actio
             await queued.result()
         await assert_repaired(system)
     assert effects == ["a", "next"]
+
+
+async def test_a_woken_run_replays_its_beginning(actor_system, monkeypatch):
+    """Otherwise its spans would be exported twice."""
+    replays, original = [], coordinator.prepare
+
+    def prepare(*args):
+        replays.append(args[-1]())
+        return original(*args)
+
+    monkeypatch.setattr(coordinator, "prepare", prepare)
+    system = await start_node(actor_system)
+    queued = await start_queued(system)
+    async with Worker(system, {pool.name: 1}):
+        await queued.result()
+    assert replays == [False, True]
+
+
+async def test_the_waiting_runs_of_one_commit_do_not_exceed_their_limit(actor_system):
+    system = await actor_system(settings=settings(pools="workers", waiting_in_memory_max=3))
+    await asyncio.gather(*(system.get(short_run, str(id)).start() for id in range(20)))
+    await asyncio.sleep(0.5)
+    assert sum(pid.type == "short_run" for pid in system.region.memory.here) == 3
 
 
 async def test_a_job_with_large_arguments_wakes_from_the_journal(actor_system):

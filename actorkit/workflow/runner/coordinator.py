@@ -135,31 +135,34 @@ class RunCoordinator:
     def begin(self, began: Began | None, signals_after: int) -> None:
         """Start the workflow function from the event ``began``. Without that event, replay it from the journal."""
         entity = self._services.region.memory.here.get(self._pid)
+        state = None if entity is None else entity.state
+        is_replay = began is None
+        if is_replay and entity is not None and state is not None and entity.sequence == 3:
+            # A history of ``Began``, a wait for a pool and its wake-up needs no read.
+            began = state.first_event if state.tickets and state.phase == Phase.RUNNING and not state.resumes else None
         # A signal may have been accepted while the beginning was being stored.
-        if (
-            began is None
-            or began.segments
-            or entity is None
-            or entity.state is None
-            or entity.state.signals
-            or entity.state.pause is not None
-        ):
+        if began is None or began.segments or state is None or state.signals or state.pause is not None:
             self._delivery.signals_after = signals_after
             self._services.begin_task(self._recover())
         else:
             # The entity is still handling its commit, and the user's code must not run inside that.
-            self._proceed_after(self._begin, began)
+            self._proceed_after(self._begin, began, is_replay)
 
-    def _begin(self, began: Began) -> bool:
+    def _begin(self, began: Began, is_replay: bool) -> bool:
         if self._closed:
             return False
-        self._services.seen_alive.pop(self._stream, None)
         self._saver.began_at = began.at
+        self._replayed.is_replaying = is_replay
         try:
-            self._run(began.rules, began, False)
+            execution = self._run(began.rules, began, False)
         except NonDeterminismError as error:
             self._hold(str(error))
             return False
+        if is_replay:
+            self._replayed.is_replaying = False
+            self._steps.resume(execution.asked(), 0, {}, {})
+        else:
+            self._services.seen_alive.pop(self._stream, None)
         self.is_live = True
         return True
 
@@ -207,7 +210,7 @@ class RunCoordinator:
     async def _recover(self) -> None:
         """Restore the workflow function from the cache of waiting runs, or else by replay, and continue the run."""
         try:
-            summary = await self._read_summary()
+            summary = await self.read_summary()
             self._has_own_pause, self._resumes = summary.has_own_pause, summary.resumes
             self.apply_pauses()
             stays_paused = summary.is_stored_as_paused and self._steps.is_paused
@@ -338,7 +341,7 @@ class RunCoordinator:
         execution.on_workflow = self._services.ends.keep
         self.channels.outcome_count = lambda: execution.outcome_count
 
-    def _read_summary(self) -> asyncio.Future[HistorySummary]:
+    def read_summary(self) -> asyncio.Future[HistorySummary]:
         region = self._services.region
         return region.begin(run_call(region, self._pid, RunEntity.summary))
 
@@ -405,7 +408,7 @@ class RunCoordinator:
         """Replay the run if this node may have missed a commit that ended, restarted, paused or resumed it."""
         self._is_woken = True
         if self.is_live:
-            self._read_summary().add_done_callback(self._compare_history)
+            self.read_summary().add_done_callback(self._compare_history)
         elif self._last_saved == Phase.RUNNING:
             self.start_over(self._delivery.signals_after)
 
@@ -614,7 +617,7 @@ class RunCoordinator:
 
     async def _check(self, rules: int) -> None:
         try:
-            read = partial(HistoryReader, self._services.store, self._stream, await self._read_summary())
+            read = partial(HistoryReader, self._services.store, self._stream, await self.read_summary())
             defect = await self._delivery.suspects.check(read, partial(self._run, rules, is_trial=True))
         except (CallError, JournalError, EventError):
             self.start_over()

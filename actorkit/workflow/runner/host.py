@@ -28,7 +28,6 @@ from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.attempt.dependencies import Dependencies, Dependency
-from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.attempt.step_region import step_region
 from actorkit.workflow.attempt.threads import StepThreads
 from actorkit.workflow.cleanup.descendants import Sweeper
@@ -64,6 +63,7 @@ _POLL_S: Final = 1.0
 _OUTAGE_POLL_S: Final = 0.05
 _THREADS_END_S: Final = 2.0
 """How long a stopping node waits for the threads of cancelled steps, before it closes the dependencies."""
+_STORE_ENDS_S: Final = 2.0
 
 
 class _Unread:
@@ -158,7 +158,6 @@ class RunHost:
                 self.services.stopping.defer,
                 self.services.stopping.add_tickets,
                 workers.return_tickets,
-                self._execute_placed,
                 settings.requests_max,
                 Sweeper(region, self._tasks.begin, settings.call_deadline_s).begin,
                 journal_id(store),
@@ -216,8 +215,13 @@ class RunHost:
         try:
             await self.services.grace.finish()
         finally:
+            ending = [each for each in self._coordinators.values() if each.last_phase == Phase.DONE]
             self.drop()
             self._tasks.cancel()
+        if ending:
+            # These runs return their tickets when their ends are stored, and a stopping region would reject the calls.
+            stored = asyncio.gather(*(each.read_summary() for each in ending), return_exceptions=True)
+            await asyncio.wait([stored], timeout=_STORE_ENDS_S)
         threads, timeout_s = self.services.threads, self.settings.stop_timeout_s
         await threads.drain(min(timeout_s, _THREADS_END_S))
         if left := await self._tasks.wait(max(timeout_s, AGAIN_S)):
@@ -322,10 +326,19 @@ class RunHost:
         """Add a run to the waiting or the ended ``runs``. If they have reached ``most``, passivate the oldest."""
         if runs and len(runs) >= most:
             oldest, _ = runs.popitem(last=False)
-            entity = self.region.memory.here.get(PersistenceId.parse(oldest))
-            if entity is not None and entity.idle and oldest not in self._coordinators:
-                self.region.memory.remove(entity)
+            if not self._passivate(oldest):
+                # The run may be part of the same commit, whose answers are not sent yet.
+                self.loop.call_later(AGAIN_S, self._passivate, oldest)
         runs[stream] = None
+
+    def _passivate(self, stream: str) -> bool:
+        """Remove a run's entity from memory. Return False if it is in use."""
+        entity = self.region.memory.here.get(PersistenceId.parse(stream))
+        if entity is not None and not self._closed:
+            if not entity.idle or stream in self._coordinators:
+                return False
+            self.region.memory.remove(entity)
+        return True
 
     def _execute(
         self, stream: str, began: Began | None = None, signals_after: int = 1 << 62, shard: Shard | None = None
@@ -361,14 +374,6 @@ class RunHost:
             self._is_polling = True
             self.loop.call_later(_POLL_S, self._poll)
         coordinator.begin(began, signals_after)
-
-    def _execute_placed(self, stream: str, id: int, place: Place) -> None:
-        """Execute a waiting run whose ticket a pool has placed. If that is not possible now, the pool calls again."""
-        entity = self.region.memory.here.get(PersistenceId.parse(stream))
-        # A history of only ``Began`` and ``Waits`` has nothing to replay.
-        self._execute(stream, entity.state.first_event if entity is not None and entity.sequence == 2 else None)
-        if (coordinator := self._coordinators.get(stream)) is not None:
-            coordinator.expect(id, place)
 
     def _execute_later(self, stream: str, after_s: float, signals_after: int) -> None:
         """Replay a run from the journal, after a short delay."""

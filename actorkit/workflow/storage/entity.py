@@ -92,7 +92,6 @@ P = ParamSpec("P")
 
 _NOT_RETRIED: Final = (KEEPS_INTERRUPTING, KEEPS_DYING, EXHAUSTED)
 _LISTED_MAX: Final = 1_000
-_NEW_PLACE_US: Final = 500_000
 _SWEEP_AGAIN: Final = timedelta(seconds=20)
 _STEP_MAX_CHARS: Final = 256
 
@@ -459,24 +458,26 @@ class RunEntity(
         """Take a pool's news about a ticket, which may be late or repeated. Return False if the run lacks it."""
         if not place.token:
             return self._notify_step(id, None, wakes=False)
-        state = self.state
-        is_resting = self._coordinator() is None
-        if is_resting and state.phase == Phase.WAITING and state.has_ticket(id):
-            current_decision().effects = (partial(self._environment.execute_placed, self._entity.stream, id, place),)
-            if place.age_us < _NEW_PLACE_US and not state.outcome_count:
-                # The pool repeats this call after a second, so only a longer attempt pays for storing the wake-up.
-                # A run with outcomes may have a permit, which ``terminate`` keeps only for a run that is running.
-                return True
-        elif is_resting and self._predates_history(place) and not state.has_ticket(id):
-            return False
+        if self._coordinator() is None:
+            if self.state.has_ticket(id):
+                current_decision().effects = (partial(self._expect, id, place),)
+            elif self._predates_history(place):
+                return False
         return self._notify_step(id, place, wakes=True)
+
+    def _expect(self, id: int, place: Place) -> None:
+        if (coordinator := self._coordinator()) is not None:
+            coordinator.expect(id, place)
 
     def _predates_history(self, place: Place) -> bool:
         """Return True if a held or paused run, which may not know all its tickets, has restarted since a placement."""
         state = self.state
         if state.phase not in (Phase.HELD, Phase.PAUSED) or (state.began_at == 1 and state.removals == 0):
             return False
-        return self.context.now_us - place.age_us < state.began_us
+        # An error would stop an attempt, but a paused run has none.
+        is_safe = self._has_begun_here or state.phase == Phase.PAUSED
+        skew_s = 0 if is_safe else self._entity.services.settings.clocks_differ_max_s
+        return self.context.now_us - place.age_us + skew_s * 1e6 < state.began_us
 
     @command
     def ticket_dropped(self, id: int) -> None:

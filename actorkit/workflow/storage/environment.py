@@ -61,6 +61,8 @@ class LiveRun(Protocol):
         """Pass a pool's news to the step with this ticket. Return False if the run certainly has no such step."""
         ...
 
+    def expect(self, id: int, place: Place) -> None: ...
+
     def tickets(self) -> tuple[tuple[str, int], ...]:
         """Return the pool and the id of each ticket that the run may have."""
         ...
@@ -106,8 +108,6 @@ class RunEnvironment:
     """As ``Stopping.add_tickets``."""
     return_tickets: Callable[[tuple[tuple[str, int], ...]], None]
     """As ``WorkerLinks.return_tickets``."""
-    execute_placed: Callable[[str, int, Place], None]
-    """Makes the node execute a waiting run. Takes the run's stream, and the id and the place of its placed ticket."""
     requests_max: int
     sweep: Callable[[PersistenceId, str, int], None]
     """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""

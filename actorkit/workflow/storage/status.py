@@ -15,14 +15,12 @@ def paused_text(subject: str, reason: str) -> str:
 
 
 def status_of(state: RunState, live: LiveRun | None, environment: RunEnvironment, workflow: str) -> RunStatus:
-    # A pool may have woken the run without a commit.
-    phase = Phase.RUNNING if live is not None and state.phase == Phase.WAITING and state.tickets else state.phase
-    if live is not None and phase == Phase.RUNNING:
+    if live is not None and state.phase == Phase.RUNNING:
         now = live.activity()
     else:
         now = Activity(state.step, state.attempt, state.error, state.why, state.waiting_for)
     reasons = [now.why or (environment.pool_problem(now.waiting_for) if now.waiting_for else "")]
-    if phase == Phase.WAITING and state.is_queued and (pause := environment.workflow_pause(workflow)) is not None:
+    if state.phase == Phase.WAITING and state.is_queued and (pause := environment.workflow_pause(workflow)) is not None:
         reasons = [paused_text(f"workflow {workflow}", pause)]
     if state.pause is not None and state.phase != Phase.PAUSED:
         reasons.append(paused_text("the run", state.pause))
@@ -30,7 +28,7 @@ def status_of(state: RunState, live: LiveRun | None, environment: RunEnvironment
         reasons.append(f"the run was cancelled, which takes effect once it is no longer {state.phase}")
     attributes = state.attributes
     return RunStatus(
-        phase,
+        state.phase,
         "; ".join(filter(None, reasons)),
         {name: about.hex() for name, about in state.waits},
         now.step,

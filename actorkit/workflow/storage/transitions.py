@@ -81,6 +81,8 @@ class RunTransitions(PersistentActor[S, Any]):
 
     It is only valid until the run has begun.
     """
+    _has_begun_here = False
+    """True if this activation began the current history, so that ``began_us`` is a time of this node's clock."""
 
     def __needs_preload__(self, state: RunState) -> bool:
         """Return True if the run has not begun, and retention may have removed an earlier run with the same id."""
@@ -190,6 +192,7 @@ class RunTransitions(PersistentActor[S, Any]):
         if restarts:
             began = msgspec.structs.replace(began, restarts=restarts)
         self.emit(began)
+        self._has_begun_here = True
         self._wake()
 
     def _index(self, failing_us: int) -> None:
@@ -225,11 +228,8 @@ class RunTransitions(PersistentActor[S, Any]):
             has_ticket = coordinator.placed(id, place)
         else:
             has_ticket = state.phase != Phase.WAITING or state.has_ticket(id)
-        # The run may have woken without a commit, and changed code may lack the ticket that a crash would rely on.
-        is_awaited = has_ticket or (state.phase == Phase.WAITING and state.has_ticket(id))
-        if is_awaited and wakes and (state.phase == Phase.WAITING or self._rests_with_workflow):
-            ended_us = 0 if place is None or coordinator is None else current_decision().time_us - place.age_us
-            self.emit(Waits(state.waits, False, ended_us=ended_us))
+        if has_ticket and wakes and (state.phase == Phase.WAITING or self._rests_with_workflow):
+            self.emit(Waits(state.waits, False))
             current_decision().attach(RunRow(RunNote(Phase.RUNNING, True, step, int(state.failing_us > 0))))
         return has_ticket
 
