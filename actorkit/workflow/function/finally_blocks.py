@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dis
-import sys
+import inspect
 from bisect import bisect
 from collections import Counter
 from functools import lru_cache
@@ -34,13 +34,10 @@ def in_finally(error: BaseException | None = None) -> bool:
     return any(map(_in_cleanup, user_frames()))
 
 
-def user_frames(skipped: int = 1) -> list[FrameType]:
-    """Return the frames of the user's code on the stack of the workflow function's current task.
-
-    The first ``skipped`` frames must be actorkit's. Skipping a frame saves creating its object.
-    """
+def user_frames() -> list[FrameType]:
+    """Return the frames of the user's code on the stack of the workflow function's current task."""
     frames: list[FrameType] = []
-    frame: FrameType | None = sys._getframe(skipped)  # noqa: SLF001 # pyright: ignore[reportPrivateUsage]
+    frame = inspect.currentframe()
     while frame is not None and frame.f_code is not DeterministicLoop.run_until_waiting.__code__:
         if not frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
             frames.append(frame)
@@ -53,7 +50,7 @@ def current_branch(function: object, main: Any) -> int:
 
     ``main`` is the coroutine of the workflow ``function``. In another task, the place at which it waits counts too.
     """
-    frames = user_frames(4)  # up to the caller of ``begin_step``
+    frames = user_frames()
     while getattr(main, "cr_frame", None) and not main.cr_running:
         if not main.cr_frame.f_globals.get("__name__", "").startswith(_LIBRARIES):
             frames.append(main.cr_frame)

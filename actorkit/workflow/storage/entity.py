@@ -456,14 +456,12 @@ class RunEntity(
     @command
     def placed(self, id: int, place: Place) -> bool:
         """Take a pool's news about a ticket, which may be late or repeated. Return False if the run lacks it."""
-        if not place.token:
-            return self._notify_step(id, None, wakes=False)
-        if self._coordinator() is None:
+        if place.token and self._coordinator() is None:
             if self.state.has_ticket(id):
                 current_decision().effects = (partial(self._expect, id, place),)
             elif self._predates_history(place):
                 return False
-        return self._notify_step(id, place, wakes=True)
+        return self._notify_step(id, place if place.token else None, wakes=bool(place.token))
 
     def _expect(self, id: int, place: Place) -> None:
         if (coordinator := self._coordinator()) is not None:
