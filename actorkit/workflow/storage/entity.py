@@ -474,7 +474,7 @@ class RunEntity(
             return False
         # An error would stop an attempt, but a paused run has none.
         is_safe = self._has_begun_here or state.phase == Phase.PAUSED
-        skew_s = 0 if is_safe else self._entity.services.settings.clocks_differ_max_s
+        skew_s = 0 if is_safe else entity_of(self).services.settings.clocks_differ_max_s
         return self.context.now_us - place.age_us + skew_s * 1e6 < state.began_us
 
     @command
