@@ -1,6 +1,7 @@
 """Runs programs on an unpacked release, beside a store of the working tree."""
 
 import asyncio
+import os
 import sys
 from contextlib import asynccontextmanager
 
@@ -26,6 +27,8 @@ async def old(released, program, *arguments):
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-c", program, *arguments),
         cwd=released,
+        # Unbuffered, ``print`` writes a line in pieces, and a line of the log could come between them.
+        env=os.environ | {"PYTHONUNBUFFERED": ""},
         stdin=pipe,
         stdout=pipe,
         stderr=asyncio.subprocess.STDOUT,
