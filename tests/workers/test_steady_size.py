@@ -4,9 +4,12 @@ import asyncio
 from collections.abc import Collection
 
 import pytest
+from msgspec.structs import replace
 
 from actorkit import Rule, Run, Worker, Workers, step, workflow
 from actorkit.ids import PersistenceId
+from actorkit.sharding.settings import ShardingSettings
+from actorkit.testing.systems import ALONE
 from actorkit.workers import entity
 from actorkit.workers.monitor import monitor_of
 
@@ -32,7 +35,9 @@ def sizes(*objects):
 @pytest.mark.slow
 async def test_steady_work_reaches_a_steady_size(actor_system, monkeypatch):
     monkeypatch.setattr(entity, "_CHECKPOINT_EVENTS", 100)
-    system, measured = await actor_system(), []
+    # With the default interval of polls, as in production, reminders follow each jump of the clock within 10 s.
+    system = await actor_system(settings=replace(ALONE, sharding=ShardingSettings()))
+    measured = []
     links = system.runner.services.workers
     async with Worker(system, {NAME: 2}) as lasting:
         for n in range(20):
