@@ -338,6 +338,25 @@ def test_a_call_whose_effect_is_unknown_makes_the_log_incomplete(change):
     assert "source" not in log.why_incomplete
 
 
+class Plaque:
+    pass
+
+
+def engrave(_, plaque):
+    plaque.text = "new"
+
+
+def test_a_setter_that_a_class_gains_later_makes_the_log_incomplete(monkeypatch):
+    state = Hall()
+    log = UndoLog(state, copies_large=True)
+    log.apply(engrave, state, Plaque())
+    assert log.undo(), log.why_incomplete
+    monkeypatch.setattr(Plaque, "text", property(lambda _: "old", lambda *_: None), raising=False)
+    log = UndoLog(state, copies_large=True)
+    log.apply(engrave, state, Plaque())
+    assert not log.undo()
+
+
 def test_source_that_has_changed_since_its_import_is_never_run(tmp_path):
     path = tmp_path / "deployed.py"
     path.write_text("def apply(state, event):\n    state.total += 1\n")

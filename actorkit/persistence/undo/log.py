@@ -13,7 +13,7 @@ from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache, partial, reduce
+from functools import partial, reduce
 from types import BuiltinMethodType, FunctionType, MemberDescriptorType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 from uuid import UUID
@@ -132,14 +132,18 @@ class UndoLog:
 
     def attribute(self, target: Any, name: str) -> Any:
         cls: Any = type(target)
-        if why := _why_not_settable(cls, name, self._state):
-            self.unknown(None, why)
+        if changes_implicitly(cls, self._state):
+            self.unknown(None, f"changes a {cls.__qualname__}, whose properties or special methods have side effects")
         elif is_model(cls):
             for slot in _MODEL_SLOTS:
                 part = getattr(target, slot)
                 self._add(object.__setattr__, target, slot, part)
                 if part is not None and id(part) not in self._copied:
                     self._copy(part, is_cheap=True)
+        elif isinstance(cls.__setattr__, FunctionType) or not is_own_module(cls.__module__, self._state):
+            self.unknown(None, f"sets an attribute of a {cls.__qualname__}")
+        elif _has_setter(cls, name):
+            self.unknown(None, f"sets {cls.__qualname__}.{name}, which is a descriptor")
         elif (old := getattr(target, name, _MISSING)) is _MISSING:
             self._add(delattr, target, name)
         else:
@@ -376,19 +380,9 @@ def _has_only_arguments(function: Any) -> bool:
     return isinstance(function, type | BuiltinMethodType) or hasattr(function, "cache_info")
 
 
-@lru_cache(4096)
-def _why_not_settable(cls: Any, name: str, state: Any) -> str:
-    """Return why setting an attribute of an instance of ``cls`` has no inverse, or "" if it has one."""
-    if changes_implicitly(cls, state):
-        return f"changes a {cls.__qualname__}, whose properties or special methods have side effects"
-    if is_model(cls):
-        return ""
-    if isinstance(cls.__setattr__, FunctionType) or not is_own_module(cls.__module__, state):
-        return f"sets an attribute of a {cls.__qualname__}"
+def _has_setter(cls: Any, name: str) -> bool:
     kind = type(getattr(cls, name, None))
-    if kind is not MemberDescriptorType and hasattr(kind, "__set__"):
-        return f"sets {cls.__qualname__}.{name}, which is a descriptor"
-    return ""
+    return kind is not MemberDescriptorType and hasattr(kind, "__set__")
 
 
 def _noting(values: Iterable[Any], note: Callable[[Any], None]) -> Iterator[Any]:
