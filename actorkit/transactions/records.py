@@ -87,20 +87,18 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self if self.layout is Layout.FULL else (self.id, self.rejected, self.shares[-1])
 
 
-_FULL: Final = Layout.FULL
-"""In Python 3.11, it is slow to look up an enum's member."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 decode_record: Final[Callable[[bytes], TransactionRecord]] = msgspec.msgpack.Decoder(TransactionRecord).decode
 
 
 def encode_record(record: TransactionRecord) -> bytes:
     """Encode a record. A full one has the bytes that release 0.3.0 wrote."""
-    return _encode(astuple(record)[:-1] if record.layout is _FULL else record)
+    return _encode(astuple(record)[:-1] if record.layout is Layout.FULL else record)
 
 
 def record_for(record: TransactionRecord, index: int) -> TransactionRecord:
     """Return the record that the entity of the share ``index`` stores, given the verdict's record."""
-    if record.layout is _FULL:
+    if record.layout is Layout.FULL:
         return record
     shares, last = record.shares, len(record.shares) - 1
     if record.rejected is not None:
