@@ -76,6 +76,7 @@ __all__ = [
     "HandshakeFailed",
     "HoldRun",
     "IdempotencyKeyReused",
+    "InvalidCursor",
     "InvalidId",
     "JournalCorrupt",
     "JournalError",
@@ -392,6 +393,10 @@ class ConfigurationError(ActorkitError, ValueError):
 
 class InvalidId(ConfigurationError):
     """An entity id or run id is invalid. `Problem.of` turns this error into HTTP status 400."""
+
+
+class InvalidCursor(ActorkitError, ValueError):
+    """A page's cursor is damaged, or belongs to another view or order. `Problem.of` turns this into HTTP status 400."""
 
 
 class ValueTooLarge(ActorkitError, TypeError):

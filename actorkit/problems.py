@@ -20,6 +20,7 @@ import msgspec
 from actorkit.errors import (
     HandlerFailed,
     IdempotencyKeyReused,
+    InvalidCursor,
     InvalidId,
     JournalUnavailable,
     OutcomeUnknown,
@@ -91,6 +92,8 @@ class Problem(Exception):
                 )
             case InvalidId():
                 return cls(400, "invalid-request", str(error))
+            case InvalidCursor():
+                return cls(400, "invalid-cursor", str(error))
             case StepFailed():
                 # Its text quotes the step's last exception, which may contain an internal address or a key.
                 status = (statuses or {}).get(error.code, 502)

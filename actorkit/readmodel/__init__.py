@@ -5,10 +5,11 @@ Contributors should start reading at ``read_model``, which connects the other mo
 
 Reading on one node:
 
-- ``view``, ``changes`` and ``conditions``: the public API.
+- ``view``, ``query``, ``changes`` and ``conditions``: the public API.
 - ``tables``: one map for each ``@published`` method, and the decoding of values from other nodes.
 - ``lww_map``: the last-writer-wins map behind a view. ``value_versions`` decides which value is the last.
 - ``index`` and ``ordered``: the indexes behind ``View.find``.
+- ``search``, ``pages`` and ``live_pages``: the plans, cursors and followers behind ``View.select``.
 - ``change_log``: the order of changes behind ``View.changes``.
 
 Replication between nodes:
@@ -31,8 +32,11 @@ Recovery:
 """
 
 from actorkit.readmodel.changes import Change, Changes
-from actorkit.readmodel.conditions import Range, after, at_least, at_most, before, between
+from actorkit.readmodel.conditions import OneOf, Range, after, at_least, at_most, before, between, one_of
 from actorkit.readmodel.index import Entry, Found
+from actorkit.readmodel.live_pages import LivePage
+from actorkit.readmodel.pages import Page
+from actorkit.readmodel.query import Query
 from actorkit.readmodel.view import Derived, View
 
 __all__ = [
@@ -41,6 +45,10 @@ __all__ = [
     "Derived",
     "Entry",
     "Found",
+    "LivePage",
+    "OneOf",
+    "Page",
+    "Query",
     "Range",
     "View",
     "after",
@@ -48,4 +56,5 @@ __all__ = [
     "at_most",
     "before",
     "between",
+    "one_of",
 ]

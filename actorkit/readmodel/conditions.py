@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import warnings
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from actorkit.persistence.indexes import Declared
 
 
 class Range(NamedTuple):
-    """A range condition for `View.find`. Create it with `before`, `at_most`, `after`, `at_least` or `between`.
+    """A range condition for a view. Create it with `before`, `at_most`, `after`, `at_least` or `between`.
 
     Attributes:
         low: The lower bound, or `None` for none.
@@ -22,6 +24,24 @@ class Range(NamedTuple):
     high: Any = None
     low_included: bool = False
     high_included: bool = False
+
+
+class _WithoutHigh(Range):
+    """The result of ``between(low, None)``, which ``select`` must tell from ``at_least(low)``."""
+
+
+@dataclass(frozen=True)
+class OneOf:
+    """A condition for `View.select` that matches any of its `values`. Create it with `one_of`."""
+
+    values: tuple[Any, ...]
+
+
+def one_of(values: Iterable[Any]) -> OneOf:
+    """Return a condition for `View.select` that matches any of `values`. Without values, it matches nothing."""
+    if isinstance(values, str | bytes | bytearray | Mapping | Range):
+        raise TypeError(f"one_of takes a collection of values, not a {type(values).__name__}. Write one_of([a, b]).")
+    return OneOf(tuple(values))
 
 
 def before(high: Any) -> Range:
@@ -46,7 +66,14 @@ def at_least(low: Any) -> Range:
 
 def between(low: Any, high: Any) -> Range:
     """Return a condition that matches values from `low`, inclusive, to `high`, exclusive."""
-    return Range(low, high, low_included=True)
+    return (_WithoutHigh if high is None else Range)(low, high, low_included=True)
+
+
+def lacks_bound(range: Range) -> bool:
+    """Return whether ``None`` was passed as a bound to the function that created the range."""
+    if range.low is None:
+        return range.low_included or range.high is None
+    return range.high is None and (range.high_included or isinstance(range, _WithoutHigh))
 
 
 def is_condition(name: str, value: object, indexed: Declared) -> bool:

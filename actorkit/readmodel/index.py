@@ -4,28 +4,31 @@ An index by value keeps the sorted keys of each value. An index by range keeps s
 picks its most selective condition, goes through the matching keys in order, checks the other conditions for each key,
 and stops at its limit. Changing an entry costs one comparison unless an indexed field has changed.
 
-A field whose value is ``None``, or not of the declared type, meets no condition. A naive datetime in a published value
-counts as UTC. A query with a naive datetime for an aware field is rejected, because the caller may mean local time.
+A field whose value is not of the declared type meets no condition. ``None`` meets only the condition ``None`` of
+``View.select``, whose queries ``search`` runs on these indexes. A naive datetime in a published value counts as UTC. A
+query with a naive datetime for an aware field is rejected, because the caller may mean local time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from itertools import dropwhile, islice
 from operator import attrgetter
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar, cast
 
 from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
-from actorkit.readmodel.conditions import Range
+from actorkit.readmodel.conditions import OneOf, Range, lacks_bound
 from actorkit.readmodel.ordered import Pairs, SortedKeys, Span, keys_in_order, keys_of
 
 V = TypeVar("V")
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
+_ABSENT: Final = object()
+"""Stands for the fields of an entry that does not exist."""
 _SORTING: Final = 3
 """The approximate cost of sorting one key, relative to checking one key."""
 _SORTED_PER_RESULT_MAX: Final = 8
@@ -60,6 +63,13 @@ class Found(NamedTuple, Generic[V]):
 
     entries: dict[str, Entry[V]]
     truncated: bool
+
+
+class Condition(NamedTuple):
+    """A validated condition of ``View.select``: the field must have one of the terms, or lie in one of the ranges."""
+
+    field: str
+    terms: frozenset[Any]
 
 
 class _Selection(Protocol):
@@ -108,6 +118,19 @@ class _Keys:
         """Return the members that are among ``keys``, in ascending order."""
         return sorted(self._members.intersection(keys))
 
+    @property
+    def size(self) -> int:
+        return len(self._members)
+
+    def unordered(self) -> Collection[str]:
+        return self._members
+
+    def keep(self, keys: set[str]) -> set[str]:
+        return self._members & keys
+
+    def after(self, key: str | None) -> Iterator[str]:
+        return self._order.after(key)
+
 
 class _KeysInSpans:
     """The keys in some spans of pairs."""
@@ -126,6 +149,10 @@ class _KeysInSpans:
 
     def unordered(self) -> list[str]:
         return keys_of(self._spans)
+
+    def keep(self, keys: set[str]) -> set[str]:
+        """Keep all keys: plain spans are only candidates, which other conditions narrow down."""
+        return keys
 
 
 class _KeysInRange(_KeysInSpans):
@@ -148,15 +175,12 @@ class _KeysInRange(_KeysInSpans):
             return False
         return high is None or value < high or (high_included and value == high)
 
+    def keep(self, keys: set[str]) -> set[str]:
+        return keys.intersection(self.unordered()) if self.size < len(keys) else set(filter(self.has, keys))
 
-class _FieldIndex(Protocol):
-    def put(self, key: str, before: Any, after: Any) -> None:
-        """Update the index for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
-        ...
 
-    def select(self, wanted: Any) -> list[_Selection]:
-        """Return the selections that a key must all be in. Raises ``TypeError`` if ``wanted`` does not suit."""
-        ...
+Part: TypeAlias = _Keys | _KeysInSpans
+"""The keys that have one term of a ``Condition``."""
 
 
 class _ByValue:
@@ -169,11 +193,11 @@ class _ByValue:
         """A term of only one entry has the bare key, so that an index of distinct values stays small."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
-        old, new = getattr(before, self._name, None), getattr(after, self._name, None)
+        old, new = getattr(before, self._name, _ABSENT), getattr(after, self._name, _ABSENT)
         if old is new or (type(old) is type(new) and old == new):
             return
-        had: set[Any] = set() if old is None else self._terms(old)
-        has = self._terms(new)
+        had: set[Any] = set() if old is _ABSENT else self.terms_of(old)
+        has = self.terms_of(new)
         for term in had - has:
             keys = self._keys.get(term)
             if isinstance(keys, _Keys):
@@ -190,13 +214,23 @@ class _ByValue:
                 self._keys[term] = _Keys((keys, key))
 
     def select(self, wanted: Any) -> list[_Selection]:
-        found = [self._keys.get(term) for term in self._wanted_terms(wanted)]
-        return [keys if isinstance(keys, _Keys) else _Keys(() if keys is None else (keys,)) for keys in found]
+        """Return the selections that a key must all be in. Raises ``TypeError`` if ``wanted`` does not suit."""
+        return [self.part(term) for term in self.wanted_terms(wanted)]
+
+    def part(self, term: Any) -> _Keys:
+        keys = self._keys.get(term)
+        return keys if isinstance(keys, _Keys) else _Keys(() if keys is None else (keys,))
+
+    def groups(self) -> Iterator[tuple[Any, Collection[str]]]:
+        return ((term, keys.unordered() if isinstance(keys, _Keys) else (keys,)) for term, keys in self._keys.items())
+
+    def terms_of(self, value: Any) -> set[Any]:
+        return {None} if value is None else self._terms(value)
 
     def _terms(self, value: Any) -> set[Any]:
         return {_term(self._field, value)} - {None}
 
-    def _wanted_terms(self, wanted: Any) -> list[Any]:
+    def wanted_terms(self, wanted: Any) -> list[Any]:
         if isinstance(wanted, Range):
             raise TypeError(f"The index on {self._name} does not support ranges. Declare by_range({self._name!r}).")
         return [_wanted_term(self._field, wanted)]
@@ -214,7 +248,7 @@ class _ByItem(_ByValue):
             return set()
         return {_term(self._item, item) for item in cast("Iterable[Any]", value)} - {None}
 
-    def _wanted_terms(self, wanted: Any) -> list[Any]:
+    def wanted_terms(self, wanted: Any) -> list[Any]:
         if isinstance(wanted, (*_COLLECTIONS, Mapping)):
             raise TypeError(
                 f"The index on {self._name} finds the entries that have one item, and cannot search for {wanted!r}. "
@@ -238,7 +272,7 @@ class _ByPair(_ByValue):
         pairs = [(_term(self._key, name), _term(self._value, item)) for name, item in items]
         return {pair for pair in pairs if None not in pair}
 
-    def _wanted_terms(self, wanted: Any) -> list[Any]:
+    def wanted_terms(self, wanted: Any) -> list[Any]:
         if not isinstance(wanted, Mapping):
             raise TypeError(
                 f"{self._name} is a mapping, and its index cannot search for {wanted!r}. Pass the pairs that an entry "
@@ -248,34 +282,48 @@ class _ByPair(_ByValue):
         return [(_wanted_term(self._key, name), _wanted_term(self._value, item)) for name, item in items]
 
 
-class _ByRange:
+class ByRange:
     """A range index: the keys, sorted by the value of one field."""
 
     def __init__(self, field: IndexedField) -> None:
         self.field = field
         self._name = field.name
         self.values: dict[str, Any] = {}
-        self._pairs = Pairs()
+        self.pairs = Pairs()
+        self.unset = _Keys()
+        """The keys whose field is ``None``."""
+        self.invalid = _Keys()
+        """The keys whose field is NaN or not of the declared type."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
-        old, new = getattr(before, self._name, None), getattr(after, self._name, None)
+        old, new = getattr(before, self._name, _ABSENT), getattr(after, self._name, _ABSENT)
         if old is new or (type(old) is type(new) and old == new):
             return
         value = _comparable(self.field, new)
         known = self.values.pop(key, None)
         if known is not None:
-            self._pairs.remove(known, key)
+            self.pairs.remove(known, key)
+        elif old is not _ABSENT:
+            (self.unset if old is None else self.invalid).discard(key)
         if value is not None:
             self.values[key] = value
-            self._pairs.add(value, key)
+            self.pairs.add(value, key)
+        elif new is not _ABSENT:
+            (self.unset if new is None else self.invalid).add(key)
 
-    def _range_of(self, wanted: Any) -> Range:
+    def wanted_terms(self, wanted: Any) -> list[Range]:
         """Convert a condition to a range of comparable values. Raises ``TypeError`` if it does not suit the field."""
         range = wanted if isinstance(wanted, Range) else Range(wanted, wanted, low_included=True, high_included=True)
-        return Range(self._bound(range.low), self._bound(range.high), range.low_included, range.high_included)
+        return [Range(self._bound(range.low), self._bound(range.high), range.low_included, range.high_included)]
 
     def select(self, wanted: Any) -> list[_Selection]:
-        return [_KeysInRange(self._name, self._pairs, self.values, self._range_of(wanted))]
+        return [self.part(*self.wanted_terms(wanted))]
+
+    def part(self, term: Range | None) -> _Keys | _KeysInRange:
+        return self.unset if term is None else _KeysInRange(self._name, self.pairs, self.values, term)
+
+    def terms_of(self, value: Any) -> set[Any]:
+        return {None} if value is None else {_term(self.field, value)} - {None}
 
     def _bound(self, value: Any) -> Any:
         if value is None:
@@ -294,7 +342,7 @@ class _ByWindow:
     after ``low`` starts after ``low`` less the greatest length in its group. So a query needs one span of each group.
     """
 
-    def __init__(self, start: _ByRange, end: _ByRange) -> None:
+    def __init__(self, start: ByRange, end: ByRange) -> None:
         self.start = start.field.name
         self.end = end.field.name
         self._starts = start.values
@@ -372,7 +420,8 @@ def _wanted_term(field: IndexedField, wanted: Any) -> Any:
     if not _has_field_type(field, wanted):
         raise TypeError(_describe_wrong_type(field, wanted))
     _check_zone(field, wanted)
-    return _term(field, wanted)
+    term = _term(field, wanted)
+    return _ABSENT if term is None else term
 
 
 def _comparable(field: IndexedField, value: Any) -> Any:
@@ -423,9 +472,9 @@ class Indexes(Generic[V]):
         self._entries = entries
         self._order = SortedKeys(entries)
         values = {field.name: _equality_index(field) for field in declared.fields if not field.ordered}
-        ranges = {field.name: _ByRange(field) for field in declared.fields if field.ordered}
-        self._by_field: Mapping[str, _FieldIndex] = {**values, **ranges}
-        self._indexes: tuple[_FieldIndex, ...] = (*values.values(), *ranges.values())
+        ranges = {field.name: ByRange(field) for field in declared.fields if field.ordered}
+        self._by_field: Mapping[str, _ByValue | ByRange] = {**values, **ranges}
+        self._indexes: tuple[_ByValue | ByRange, ...] = (*values.values(), *ranges.values())
         self._fields_of: Callable[[Any], Any] = attrgetter(*self._by_field) if self._by_field else id
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
 
@@ -466,7 +515,7 @@ class Indexes(Generic[V]):
         selections: list[_Selection] = []
         for name, wanted in conditions.items():
             if wanted is not None:
-                selections += self._index(name).select(wanted)
+                selections += self.index(name).select(wanted)
         if ids is not None:
             selections.append(_Keys(key for key in ids if key in self._entries))
         most = len(self._entries) if limit is None else min(limit, len(self._entries))
@@ -490,7 +539,34 @@ class Indexes(Generic[V]):
             keys = _switching(keys, spans.size // _LISTED_PER_CHECK, lambda: best.among(spans.unordered()))
         return self._check(keys, [each for each in selections if each is not best], where, most)
 
-    def _overlapping(self, selections: list[_Selection]) -> _KeysInSpans | None:
+    def conditions(self, field: str, wanted: Any) -> list[Condition]:
+        """Validate an argument of ``View.select``. No argument yields an empty list, which would match everything."""
+        index = self.index(field)
+        if isinstance(wanted, OneOf):
+            if any(isinstance(value, Range | Mapping) for value in wanted.values):
+                raise TypeError(f"one_of for {field} has a range or a mapping. Pass only single values.")
+            terms = [None if value is None else index.wanted_terms(value)[0] for value in wanted.values]
+            return [Condition(field, frozenset(terms))]
+        terms = [None] if wanted is None else index.wanted_terms(wanted)
+        if not terms or (isinstance(wanted, Range) and lacks_bound(wanted)):
+            raise TypeError(
+                f"The condition on {field} is an empty mapping, or a range with None as a bound. select never takes "
+                "that to mean everything. Leave the condition out, or use a range with one bound, such as at_least."
+            )
+        return [Condition(field, frozenset([term])) for term in terms]
+
+    def parts(self, conditions: Iterable[Condition]) -> list[list[Part]]:
+        """Return lists of parts. A key meets the conditions if it is in some part of each list, until a change."""
+        parts = [list(map(self.index(field).part, terms)) for field, terms in conditions]
+        candidates = self._overlapping([each[0] for each in parts if len(each) == 1])
+        return [*map(list[Part], parts), *([] if candidates is None else [[candidates]])]
+
+    def keys_after(self, key: str | None, parts: list[list[Part]]) -> Iterator[str]:
+        """Iterate in order over the keys above ``key``. Some that are not in the ``parts`` may be left out."""
+        sets = [each[0] for each in parts if len(each) == 1 and isinstance(each[0], _Keys)]
+        return min(sets, key=_Keys.steps, default=self._order).after(key)
+
+    def _overlapping(self, selections: Iterable[_Selection]) -> _KeysInSpans | None:
         ranges = {each.field: each.range for each in selections if isinstance(each, _KeysInRange)}
         for window in self._windows:
             if window.start in ranges and window.end in ranges:
@@ -514,7 +590,8 @@ class Indexes(Generic[V]):
                 found[key] = entry
         return Found(found, truncated=False)
 
-    def _index(self, field: str) -> _FieldIndex:
+    def index(self, field: str) -> _ByValue | ByRange:
+        """Return the index on a field. Raises ``DeclarationError`` if it has none."""
         index = self._by_field.get(field)
         if index is None:
             known = ", ".join(self._by_field) or "none"

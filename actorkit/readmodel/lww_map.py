@@ -18,6 +18,7 @@ from actorkit.errors import Overloaded
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
 from actorkit.readmodel.index import Entry, Found, Indexes
+from actorkit.readmodel.live_pages import Feeds
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.value_versions import sequence_of, value_version_of
 
@@ -55,7 +56,8 @@ class LwwMap(Generic[V]):
         self.revision = 0
         """A counter that increases with each change of the entries."""
         self.indexed = indexed
-        self._indexes: Indexes[V] = Indexes(self._entries, indexed)
+        self.indexes: Indexes[V] = Indexes(self._entries, indexed)
+        self.feeds = Feeds(lambda: self.revision, queries_max=subscribers_max, followers_max=waiting_max)
         self._watchers: tuple[Callable[[str], None], ...] = ()
         self._log: ChangeLog | None = None
         self._subscribers = 0
@@ -120,12 +122,14 @@ class LwwMap(Generic[V]):
         before = self._entries.get(key)
         if entry is not None:
             self._entries[key] = entry
-            self._indexes.put(key, None if before is None else before.value, entry.value)
+            self.indexes.put(key, None if before is None else before.value, entry.value)
         elif before is not None:
             del self._entries[key]
-            self._indexes.put(key, before.value, None)
+            self.indexes.put(key, before.value, None)
         if self._log is not None:
             self._log.note(key, is_new=before is None)
+        if self.feeds.awaits_change:
+            self.feeds.wake()
         for watcher in self._watchers:
             watcher(key)
 
@@ -149,7 +153,7 @@ class LwwMap(Generic[V]):
         limit: int | None = None,
     ) -> Found[V]:
         """Return the entries that meet all conditions, sorted by key. ``View.find`` describes the arguments."""
-        return self._indexes.find(conditions, where=where, ids=ids, limit=limit)
+        return self.indexes.find(conditions, where=where, ids=ids, limit=limit)
 
     def watch(self, watcher: Callable[[str], None]) -> None:
         """Call ``watcher`` synchronously with the key of each future change. It must be quick and must not raise."""
@@ -181,8 +185,9 @@ class LwwMap(Generic[V]):
             self._log.sweep()
 
     def close(self) -> None:
-        """Close the change log, which ends the iteration of all subscribers."""
+        """End the iteration of all subscribers and followers."""
         self._closed = True
+        self.feeds.close()
         if self._log is not None:
             self._log.close()
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
-from itertools import chain, repeat
+from itertools import accumulate, chain, islice, repeat
 from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
@@ -16,6 +16,7 @@ _CHUNK_MAX: Final = 512
 _NODE_MAX: Final = 64
 
 _first: Final = itemgetter(0)
+_second: Final = itemgetter(1)
 
 _Pair: TypeAlias = tuple[Any, str]
 _Node: TypeAlias = "_Leaf | _Branch"
@@ -35,6 +36,14 @@ class SortedKeys:
 
     def __iter__(self) -> Iterator[str]:
         return chain.from_iterable(self._chunks)
+
+    def after(self, key: str | None) -> Iterator[str]:
+        """Iterate over the keys above ``key``, which need not be a member. ``None`` starts at the first."""
+        if key is None:
+            return iter(self)
+        at = bisect_right(self._bounds, key)
+        keys = chain.from_iterable(islice(self._chunks, at, None))
+        return islice(keys, bisect_right(self._chunks[at], key), None)
 
     def add(self, key: str) -> None:
         """Add a key that is not yet a member."""
@@ -90,6 +99,15 @@ class Pairs:
         first = 0 if low is None else root.rank(low, after_equal=not low_included)
         last = root.size if high is None else root.rank(high, after_equal=high_included)
         return Span(root, first, max(first, last))
+
+    def walk(self, first: int, last: int, after: _Pair | None, *, descending: bool) -> Iterator[str]:
+        """Iterate over the keys from position ``first`` up to ``last``, or back. Start beyond the pair ``after``."""
+        if after is not None and descending:
+            last = min(last, self._root.rank(after, after_equal=False, key=None))
+        elif after is not None:
+            first = max(first, self._root.rank(after, after_equal=True, key=None))
+        runs = self._root.runs(first, last, -1 if descending else 1) if first < last else ()
+        return map(_second, chain.from_iterable(runs))
 
 
 class Span:
@@ -182,9 +200,13 @@ class _Leaf:
         self._summarize()
         return upper[0], _Leaf(upper)
 
-    def rank(self, value: Any, *, after_equal: bool) -> int:
-        """Count the pairs with a lower value, and with ``after_equal`` also those with an equal one."""
-        return (bisect_right if after_equal else bisect_left)(self._pairs, value, key=_first)
+    def rank(self, value: Any, *, after_equal: bool, key: Any = _first) -> int:
+        """Count the pairs whose ``key`` is below ``value``, and with ``after_equal`` also those where it is equal."""
+        return (bisect_right if after_equal else bisect_left)(self._pairs, value, key=key)
+
+    def runs(self, first: int, last: int, step: int) -> Iterator[list[_Pair]]:
+        """Yield the pairs at these positions, leaf by leaf. A ``step`` of -1 reverses the order."""
+        yield self._pairs[max(0, first) : last][::step]
 
     def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
         """Collect the keys at these positions: as whole ``nodes`` where possible, and otherwise in ``loose``."""
@@ -258,9 +280,14 @@ class _Branch:
         self._summarize()
         return bound, _Branch(children, bounds)
 
-    def rank(self, value: Any, *, after_equal: bool) -> int:
-        at = (bisect_right if after_equal else bisect_left)(self._bounds, value, key=_first)
-        return sum(self._sizes[:at]) + self.children[at].rank(value, after_equal=after_equal)
+    def rank(self, value: Any, *, after_equal: bool, key: Any = _first) -> int:
+        at = (bisect_right if after_equal else bisect_left)(self._bounds, value, key=key)
+        return sum(self._sizes[:at]) + self.children[at].rank(value, after_equal=after_equal, key=key)
+
+    def runs(self, first: int, last: int, step: int) -> Iterator[list[_Pair]]:
+        starts = list(accumulate(self._sizes[:-1], initial=0))
+        for at in range(max(0, bisect_right(starts, first) - 1), bisect_left(starts, last))[::step]:
+            yield from self.children[at].runs(first - starts[at], last - starts[at], step)
 
     def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
         start = 0

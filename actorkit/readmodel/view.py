@@ -12,6 +12,7 @@ from actorkit.readmodel.changes import Changes
 from actorkit.readmodel.conditions import is_condition
 from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.query import Query
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -141,6 +142,20 @@ class View(Generic[V]):
         self._check(self._name)
         self._require(ids if ids is not None and isinstance(ids, Collection) else None)
         return self._values.find(conditions, where=where, ids=ids, limit=limit)
+
+    def select(self, /, **conditions: Any) -> Query[V]:
+        """Create a query for ordered pages, counts and sums: `view.select(tags="python", author=one_of(names))`.
+
+        Args:
+            **conditions: As for `find`, or `one_of`. But no condition is ever ignored: `None` matches the entries
+                whose field is `None`.
+
+        Raises:
+            DeclarationError: A field has no index.
+            TypeError: A condition does not suit its field, is `{}`, or is a range with `None` as a bound.
+        """
+        query = Query(self._values, self._name, lambda: self._check(self._name), lambda: self._require(None))
+        return query.select(**conditions)
 
     def changes(
         self,

@@ -102,8 +102,8 @@ def test_find_and_changes_equal_a_scan_and_removed_entries_leave_nothing(history
         assert list(view.find(**conditions).entries) == list(expected)
         followed.update(changes.ready(9))
         assert {key: entry for key, entry in followed.items() if entry} == expected
-    assert values._indexes._by_field["tags"]._keys == {}
-    assert values._indexes._by_field["labels"]._keys == {}
+    assert values.indexes._by_field["tags"]._keys == {}
+    assert values.indexes._by_field["labels"]._keys == {}
 
 
 def test_every_query_plan_equals_a_scan_on_a_view_with_deep_trees(monkeypatch, sim_seed):

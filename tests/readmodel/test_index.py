@@ -125,7 +125,7 @@ def test_nothing_is_left_of_what_has_gone(changes: list[tuple[str, Slot | None]]
         values.publish(key, number, slot)
     for key in KEYS:
         values.publish(key, len(changes) + 1, None)
-    indexes: Any = values._indexes
+    indexes: Any = values.indexes
     assert indexes._by_field["region"]._keys == {}
     assert indexes._by_field["price"].values == {}
     assert indexes._windows[0]._windows == indexes._windows[0]._starts_by_class == indexes._windows[0]._longest == {}
@@ -170,7 +170,7 @@ def test_only_what_an_index_names_is_looked_at(conditions: dict[str, Any], found
             looked_at.append(key)
             return super().__getitem__(key)
 
-    indexes: Any = view._values._indexes
+    indexes: Any = view._values.indexes
     indexes._entries = Looking(view.items())
     assert len(view.find(where=counted, **conditions).entries) == found
     assert counted.asked == found
@@ -179,9 +179,9 @@ def test_only_what_an_index_names_is_looked_at(conditions: dict[str, Any], found
 
 def test_a_window_finds_what_overlaps_without_going_through_the_past_and_the_future() -> None:
     view = filled(10_000)
-    index: Any = view._values._indexes
+    index: Any = view._values.indexes
     starts, ends = before(NOON + timedelta(hours=5_050)), after(NOON + timedelta(hours=5_002))
-    candidates = index._overlapping([*index._index("starts_at").select(starts), *index._index("ends_at").select(ends)])
+    candidates = index._overlapping([*index.index("starts_at").select(starts), *index.index("ends_at").select(ends)])
     assert candidates.size == 49
 
 

@@ -1,0 +1,139 @@
+"""The public API for lists: ``Query``, which ``View.select`` returns."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, Generic, TypeVar, overload
+
+from actorkit.errors import DeclarationError
+from actorkit.readmodel.index import ByRange, Condition
+from actorkit.readmodel.live_pages import LivePage
+from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.pages import Order, Page, ReadOnlyEntries
+from actorkit.readmodel.search import Search
+
+V = TypeVar("V")
+
+_PAGE_S: Final = 30e-6
+_STEP_S: Final = 0.2e-6
+"""The approximate costs of a page and of one step of its search, by which live pages are paced."""
+
+
+class Query(Generic[V]):
+    """The entries of a view that meet some conditions. Create it with `View.select`.
+
+    A query is immutable and holds no entries: each method reads the view as it is then. Like `View.find`, the methods
+    raise `JournalUnavailable` if the view lacks a partition.
+    """
+
+    def __init__(
+        self,
+        values: LwwMap[V],
+        name: str,
+        check: Callable[[], None],
+        require: Callable[[], None],
+        conditions: tuple[Condition, ...] = (),
+    ) -> None:
+        self._values = values
+        self._name = name
+        self._check = check
+        self._require = require
+        self._conditions = conditions
+
+    def select(self, /, **conditions: Any) -> Query[V]:
+        """Return a query for the entries that also meet these conditions, even on the same field. See `View.select`."""
+        more = [each for name, wanted in conditions.items() for each in self._values.indexes.conditions(name, wanted)]
+        return Query(self._values, self._name, self._check, self._require, (*self._conditions, *more))
+
+    def page(self, order_by: str | None = None, *, limit: int = 20, cursor: str | None = None) -> Page[V]:
+        """Return one page of the entries: `query.page("-created", cursor=previous.next)`.
+
+        Args:
+            order_by: A field with a range index, with a leading `-` for descending order, or `None` to sort by id.
+                Ties are sorted by id, in the same direction. Entries without a value come last, by ascending id.
+            limit: The maximum number of entries, at least 1.
+            cursor: The `next` of the previous page, from any node, or `None` for the first page.
+
+        Raises:
+            DeclarationError: The field has no range index.
+            InvalidCursor: The cursor is damaged, or belongs to another view or order.
+            ValueError: `limit` is below 1.
+        """
+        self._check_readable()
+        return self._page(self._order(order_by, limit), limit, cursor)[0]
+
+    def follow(self, order_by: str | None = None, *, limit: int = 20) -> LivePage[V]:
+        """Follow the first page: `async for page in query.follow("-created")`. The arguments are those of `page`.
+
+        The iterator yields the current page, and then each page that differs from the last one. A slow reader skips
+        pages. The followers of equal queries get the same `Page` object, which is computed once.
+
+        Raises:
+            Overloaded: The view has `ReadModelSettings.waiting_max` followers, or `subscribers_max` distinct queries.
+        """
+        self._check_readable()
+        compute = partial(self._page, self._order(order_by, limit), limit, None)
+        return self._values.feeds.follow((frozenset(self._conditions), order_by, limit), compute, self._require)
+
+    @overload
+    def count(self, by: None = None) -> int: ...
+    @overload
+    def count(self, by: str) -> dict[Any, int]: ...
+    def count(self, by: str | None = None) -> int | dict[Any, int]:
+        """Count the entries, or the entries of each group.
+
+        Args:
+            by: An indexed field. Each of its values is a group, and so is `None`. With `by_each`, an entry is in the
+                group of each of its items, or of each `(key, value)` pair. Empty groups are left out.
+        """
+        self._check_readable()
+        search = self._search()
+        return search.count() if by is None else {term: len(keys) for term, keys in search.groups(by).items()}
+
+    @overload
+    def sum(self, field: str, by: None = None) -> Any: ...
+    @overload
+    def sum(self, field: str, by: str) -> dict[Any, Any]: ...
+    def sum(self, field: str, by: str | None = None) -> Any:
+        """Add up a field, over all entries or for each group. It reads every matching entry.
+
+        Sums are exact, and a sum of floats is rounded once. So all nodes get the same sum from the same entries.
+
+        Args:
+            field: A field with numbers or durations, which needs no index. `None` is skipped. The sum of nothing is 0.
+            by: An indexed field, as for `count`.
+        """
+        self._check_readable()
+        search = self._search()
+        if by is None:
+            return search.total(field, search.keys())
+        return {term: search.total(field, keys) for term, keys in search.groups(by).items()}
+
+    def _check_readable(self) -> None:
+        self._check()
+        self._require()
+
+    def _search(self) -> Search:
+        return Search(self._values.entries, self._values.indexes, self._conditions)
+
+    def _order(self, order_by: str | None, limit: int) -> Order:
+        if operator.index(limit) < 1:
+            raise ValueError(f"The limit of a page must be 1 or more, not {limit}.")
+        if order_by is None:
+            return Order(self._name, None, None)
+        name = order_by.removeprefix("-")
+        if not any(field.name == name and field.ordered for field in self._values.indexed.fields):
+            raise DeclarationError(f"{self._name} cannot be sorted by {name!r}. Declare by_range({name!r}).")
+        index = self._values.indexes.index(name)
+        assert isinstance(index, ByRange)
+        return Order(self._name, order_by, index)
+
+    def _page(self, order: Order, limit: int, cursor: str | None) -> tuple[Page[V], float]:
+        entries = self._values.entries
+        search = self._search()
+        keys = search.first(min(limit, len(entries)) + 1, order, None if cursor is None else order.place(cursor))
+        shown = ReadOnlyEntries({key: entries[key] for key in keys[:limit]})
+        page = Page(shown, order.cursor(keys[limit - 1]) if len(keys) > limit else None)
+        return page, _PAGE_S + _STEP_S * (search.steps + 2 * len(keys))
