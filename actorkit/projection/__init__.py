@@ -1,6 +1,6 @@
 """Projections: SQL tables and outgoing streams that follow from events. Needs the ``tables`` extra.
 
-``Table`` declares one row per entity, ``Projection`` runs SQL for each event, and ``AtLeastOnce`` delivers events to
+``Table`` declares an entity's rows, ``Projection`` runs SQL for each event, and ``AtLeastOnce`` delivers events to
 other systems. ``Projections`` runs them. Start reading at ``projector.py``.
 """
 
@@ -9,7 +9,7 @@ from actorkit.projection.health import ProjectionStopped
 from actorkit.projection.projection import AtLeastOnce, Projection
 from actorkit.projection.projections import Projections
 from actorkit.projection.settings import ProjectionSettings
-from actorkit.projection.table import Table, key
+from actorkit.projection.table import Table, child_key, key
 
 __all__ = [
     "AtLeastOnce",
@@ -19,6 +19,7 @@ __all__ = [
     "ProjectionStopped",
     "Projections",
     "Table",
+    "child_key",
     "key",
     "on",
 ]

@@ -15,11 +15,15 @@ from uuid import UUID
 import msgspec
 import sqlalchemy as sa
 
+from actorkit.errors import DeclarationError
 from actorkit.projection.json_columns import decoded
 from actorkit.projection.names import index_name, versioned_name
 from actorkit.projection.table import Table
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, loaded_from_json
+
+_CHILD_KEY_MAX_BYTES: Final = 1_000
+"""With the entity's id, a key must fit into the 2,704 bytes of an entry of a PostgreSQL index."""
 
 
 class _Moment(sa.types.TypeDecorator[datetime]):
@@ -94,6 +98,7 @@ class Columns:
         self.row = table
         self._dialect = dialect
         self._as_json = as_json
+        self.key_names = [name for name in (table.key_name, table.version_name, table.__child_key__) if name]
         hints = get_type_hints(table)
         self._json: dict[str, Any] = {}
         """The declared types of the fields that are stored as JSON."""
@@ -105,9 +110,8 @@ class Columns:
         columns = [self._column(name, hints[name]) for name in table.__struct_fields__]
         self.datetimes = [name for name, (type_, _) in self._plain.items() if type_ is datetime]
         self._decimals = [name for name, (type_, _) in self._plain.items() if type_ is Decimal and dialect == "sqlite"]
-        keys = [name for name in (table.key_name, table.version_name) if name is not None]
         name = versioned_name(dialect, table.table_name, table.table_version)
-        self.sql = sa.Table(name, sa.MetaData(), *columns, sa.PrimaryKeyConstraint(*keys))
+        self.sql = sa.Table(name, sa.MetaData(), *columns, sa.PrimaryKeyConstraint(*self.key_names))
         for index in dict.fromkeys(table.indexes):
             sa.Index(index_name(name, index), *(self.sql.c[column] for column in index))
         self.key = self.sql.c[table.key_name]
@@ -119,6 +123,11 @@ class Columns:
         members = [member for member in members if member[0] is not type(None)]
         base: Any = members[0][0] if members and all(each == members[0][0] for each, _ in members) else None
         type_ = _type_of(base)
+        is_exact = base in (str, int, UUID, date) or isinstance(type_, _EnumByValue)
+        if name == self.row.__child_key__ and (is_optional or not is_exact):
+            raise DeclarationError(
+                f"The child key {self.row.__qualname__}.{name} is a {declared}. Use str, int, UUID, date or an enum."
+            )
         if type_ is not None and not _was_plain(declared):
             is_text_enum = isinstance(type_, _EnumByValue) and all(isinstance(each.value, str) for each in type_.enum)
             self.convertible[name] = (
@@ -133,8 +142,7 @@ class Columns:
             self._plain[name] = base, is_optional
             if all(value is not None for _, value in members):
                 self._literals[name] = {None, *(value for _, value in members)}
-        is_key = name in (self.row.key_name, self.row.version_name)
-        return sa.Column(name, type_, autoincrement=False, nullable=is_optional and not is_key)
+        return sa.Column(name, type_, autoincrement=False, nullable=is_optional and name not in self.key_names)
 
     def for_queries(self) -> sa.Table:
         """Returns the table, or a subquery with the same columns if some need converting."""
@@ -166,6 +174,17 @@ class Columns:
             msgspec.convert(values[name], self._json[name], strict=False, dec_hook=loaded_from_json)
             json.dumps(values[name], allow_nan=False)
         return values
+
+    def check_child(self, value: Any) -> None:
+        """Raises ``TypeError`` or ``ValueError`` unless the value can be a child key on every database."""
+        name = self.key_names[1]
+        type_, _ = self._plain[name]
+        # A subclass will not do: a datetime never equals the date that is stored for it.
+        if type(value) is not type_:
+            raise TypeError(f"The child key {name} is {value!r:.100}, not a {type_.__name__}. Correct child= in @on.")
+        _check(name, value, type_, False)
+        if type_ is str and len(value.encode()) > _CHILD_KEY_MAX_BYTES:
+            raise ValueError(f"The child key {name} has over {_CHILD_KEY_MAX_BYTES} bytes. Shorten it, or use a hash.")
 
     def in_utc(self, row: Table) -> None:
         """Times come back in UTC, so they are at once: else a method could see the difference."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple, TypeVar, get_args, get_type_hints
 
@@ -76,38 +76,77 @@ class FailedEvent(NamedTuple):
     error: Exception
 
 
+class Children(NamedTuple):
+    """The child rows that a handler is called for, as given to ``on``."""
+
+    child: Callable[[Any], object] | None = None
+    each: Callable[[Any], Iterable[Any]] | None = None
+    replace: bool = False
+    all: bool = False
+
+    def named_by(self, event: Event) -> list[tuple[Any, tuple[Any, ...]]]:
+        """Returns the key of each child that the event names, with the handler's arguments before the cause."""
+        if self.child is None:
+            return []
+        if self.each is None:
+            return [(self.child(event), (event,))]
+        return [(self.child(item), (event, item)) for item in self.each(event)]
+
+
 class EventHandler(msgspec.Struct, frozen=True):
     """The method for events of one class."""
 
     function: Callable[..., Any]
     wants_cause: bool
     when: Callable[[Any], bool] | None
+    children: Children = Children()
 
 
-def on(*events: type[E], when: Callable[[E], bool] | None = None) -> Callable[[F], F]:
+def on(
+    *events: type[E],
+    when: Callable[[E], bool] | None = None,
+    child: Callable[[Any], object] | None = None,
+    each: Callable[[E], Iterable[Any]] | None = None,
+    replace: bool = False,
+    all_children: bool = False,
+) -> Callable[[F], F]:
     """Marks a projection method as the handler of some events.
 
-    The method takes the event and, optionally, a `Cause` after it.
+    The method takes the event and, optionally, a `Cause` after it. In a `Table` with a `child_key`, it needs either
+    `child` or `all_children`.
 
     Args:
         *events: The event classes to handle.
         when: Handle only the events for which this function returns true.
+        child: Returns the key of the child row that the event is about. A missing row begins with its defaults.
+        each: Returns the items of an event that carries several children. `child` then gets an item instead of the
+            event. The method is called once for each item, as `(self, event, item)` and optionally the `Cause`.
+        replace: Delete all of the entity's rows before the rows that `child` names begin.
+        all_children: Call the method for each row that the entity has.
 
     Raises:
-        DeclarationError: The method is already marked with `@on`.
+        DeclarationError: The method is already marked with `@on`, or the options contradict each other.
     """
 
     def mark(function: F) -> F:
         if hasattr(function, "on_events"):
             raise DeclarationError(f"{function.__qualname__} is marked with @on twice. List all its events in one @on.")
+        if (child is None and (each is not None or replace)) or (child is not None and all_children):
+            raise DeclarationError(
+                f"The @on of {function.__qualname__} needs child= with each= or replace=, and no child= with "
+                "all_children=. Correct its options."
+            )
         marked: Any = function
+        marked.on_children = Children(child, each, replace, all_children)
         marked.on_events, marked.on_when = events, when
         return function
 
     return mark
 
 
-def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[type[Event], EventHandler]:
+def handlers_of(
+    cls: type[Any], *, waits: bool, gets_database: bool, has_children: bool = False
+) -> dict[type[Event], EventHandler]:
     """The marked methods of a class by event: plain ones, or such that wait, and may get a connection at the end."""
     found: dict[type[Event], EventHandler] = {}
     member: Any
@@ -117,15 +156,23 @@ def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[typ
                 raise DeclarationError(
                     f"{cls.__qualname__} has two methods for {event.__qualname__}, one of which is {name}. Keep one."
                 )
-            parameters = len(signature_of(member).parameters) - 1 - gets_database
-            if parameters not in (1, 2) or inspect.iscoroutinefunction(member) is not waits:
-                form = f"{'async def' if waits else 'def'} {name}(self, event{', db' if gets_database else ''})"
+            children: Children = member.on_children
+            if has_children == (children == Children()):
                 raise DeclarationError(
-                    f"{cls.__qualname__}.{name} must be declared as {form}, optionally with the cause after the event."
+                    f"The @on of {cls.__qualname__}.{name} needs child= or all_children=True if its class is a Table "
+                    "with a child_key(), and only then. Correct one of the two."
+                )
+            gets_item = children.each is not None
+            parameters = len(signature_of(member).parameters) - 1 - gets_database - gets_item
+            if parameters not in (1, 2) or inspect.iscoroutinefunction(member) is not waits:
+                taken = "event, item" if gets_item else "event"
+                form = f"{'async def' if waits else 'def'} {name}(self, {taken}{', db' if gets_database else ''})"
+                raise DeclarationError(
+                    f"{cls.__qualname__}.{name} must be declared as {form}, optionally with the cause after {taken}."
                 )
             wants_cause = parameters == 2
-            _check_annotations(f"{cls.__qualname__}.{name}", member, event, wants_cause)
-            found[event] = EventHandler(member, wants_cause, member.on_when)
+            _check_annotations(f"{cls.__qualname__}.{name}", member, event, 2 + gets_item if wants_cause else None)
+            found[event] = EventHandler(member, wants_cause, member.on_when, children)
     if not found:
         raise DeclarationError(
             f"{cls.__qualname__} has no method marked with @on, so it would receive no event. Add one."
@@ -133,7 +180,7 @@ def handlers_of(cls: type[Any], *, waits: bool, gets_database: bool) -> dict[typ
     return found
 
 
-def _check_annotations(name: str, member: Any, event: type[Event], wants_cause: bool) -> None:
+def _check_annotations(name: str, member: Any, event: type[Event], cause_at: int | None) -> None:
     """Refuses what would fail with the first event, as far as the annotations tell."""
     try:
         hints = get_type_hints(member)
@@ -146,9 +193,9 @@ def _check_annotations(name: str, member: Any, event: type[Event], wants_cause: 
             f"{name} is marked for {event.__qualname__}, but its parameter is annotated as {taken}. Correct one of the "
             "two."
         )
-    if wants_cause and hints.get(parameters[2], Cause) is not Cause:
+    if cause_at is not None and hints.get(cause := parameters[cause_at], Cause) is not Cause:
         raise DeclarationError(
-            f"{name} gets the Cause as its second argument, not {hints[parameters[2]]}. Correct the annotation."
+            f"{name} gets the Cause as its argument {cause}, not {hints[cause]}. Correct the annotation."
         )
 
 

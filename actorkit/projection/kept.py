@@ -40,6 +40,8 @@ STATE: Final = sa.Table(
 """
 KEEPS_ROWS: Final = "!keeps-rows"
 """Among the ``events`` of a version that decides for itself what a deletion does to its rows."""
+HAS_CHILDREN: Final = "!child-rows"
+"""Among the ``events`` of a ``Table`` with a child key, whose primary key begins with the entity's id."""
 CURSOR: Final = sa.Table(
     "actorkit_cursor",
     OWN,

@@ -18,15 +18,16 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.protocols import Recorded
+from actorkit.projection.children import calls_of, fold_children
 from actorkit.projection.columns import Columns, is_text
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.fold import fold
 from actorkit.projection.isolation import Isolation
-from actorkit.projection.kept import KEEPS_ROWS, STATE, is_passing
+from actorkit.projection.kept import HAS_CHILDREN, KEEPS_ROWS, STATE, is_passing
 from actorkit.projection.names import quoted
 from actorkit.projection.postgres_names import RUNNING
 from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
-from actorkit.projection.row_store import RowStore
+from actorkit.projection.row_store import ChildStore, RowStore
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table, deletes_rows
 from actorkit.transactions.shares import transaction_id
@@ -91,7 +92,7 @@ class _HasOutput(Protocol):
 def output_of(declared: type[Table] | Projection | AtLeastOnce, dialect: str, settings: ProjectionSettings) -> Output:
     """Raises ``ConfigurationError`` for anything that is not a projection."""
     if isinstance(declared, type) and issubclass(declared, Table):
-        return Rows(declared, dialect)
+        return Rows(declared, dialect) if declared.__child_key__ is None else _ChildRows(declared, dialect)
     if isinstance(declared, Projection):
         return _Statements(declared, dialect)
     if isinstance(declared, _HasOutput):
@@ -230,6 +231,41 @@ class Rows(Output):
             await store.delete(db, deleted)
         if rows:
             await store.upsert(db, rows)
+
+
+class _ChildRows(Rows):
+    """The rows of a ``Table`` with a child key. Every error is raised, so bisecting finds its event."""
+
+    @property
+    def events(self) -> set[str]:
+        return super().events | {HAS_CHILDREN}
+
+    async def _take(
+        self, db: AsyncConnection, by_id: Mapping[str, list[Recorded]], failures: dict[str, FailedEvent]
+    ) -> None:
+        store = self._store
+        if not isinstance(store, ChildStore):
+            store = self._store = ChildStore(self.columns, db.dialect)
+        columns = self.columns
+        key, child_key = columns.key_names
+        calls = {id: calls_of(columns, self.sources, records) for id, records in by_id.items()}
+        named = {(id, call.child) for id, some in calls.items() for call in some if call.child is not None}
+        before: dict[str, dict[Any, dict[str, Any]]] = defaultdict(dict)
+        for row in await store.named(db, list(named)):
+            before[row[key]][row[child_key]] = row
+        changed: dict[tuple[str, Any], dict[str, Any] | None] = {}
+        for id, some in calls.items():
+            after = fold_children(columns, id, some, before[id])
+            changed |= {(id, child): after.get(child) for child in before[id] | after}
+            for_all = [call for call in some if call.child is None]
+            if for_all and for_all[0].function is not None:
+                async for page in store.pages(db, id):
+                    others = {row[child_key]: row for row in page if (id, row[child_key]) not in named}
+                    after = fold_children(columns, id, for_all, others)
+                    await store.change(db, {(id, child): after.get(child) for child in others})
+        if cleared := [id for id, some in calls.items() if any(call.function is None for call in some)]:
+            await store.delete(db, cleared)
+        await store.change(db, changed)
 
 
 class _Statements(Output):

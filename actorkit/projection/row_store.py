@@ -7,15 +7,17 @@ go to the driver as tuples.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any
+from typing import Any, Final
 
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.projection.columns import Columns
 from actorkit.projection.kept import upsert
+
+_PAGE_ROWS: Final = 1_000
 
 
 class RowStore:
@@ -40,9 +42,7 @@ class RowStore:
 
     async def newest(self, db: AsyncConnection, ids: Iterable[str]) -> dict[str, dict[str, Any]]:
         """Returns the newest row of each of these entities that has one, by id."""
-        found = await db.execute(self._read_newest, self._parameters(ids))
-        names = list(found.keys())
-        return {row[self._key]: row for row in (dict(zip(names, each, strict=True)) for each in found.all())}
+        return {row[self._key]: row for row in _rows(await db.execute(self._read_newest, self._parameters(ids)))}
 
     async def delete(self, db: AsyncConnection, ids: Iterable[str]) -> None:
         await db.execute(self._delete, self._parameters(ids))
@@ -59,3 +59,52 @@ class RowStore:
     def _encoded(self, column: str, values: Iterable[Any]) -> Iterable[Any]:
         encode = self._encoders[column]
         return values if encode is None else map(encode, values)
+
+
+class ChildStore(RowStore):
+    """Adds the statements for child rows. Each finds its rows by the whole primary key."""
+
+    def __init__(self, columns: Columns, dialect: sa.Dialect) -> None:
+        super().__init__(columns, dialect)
+        table, key = columns.sql, columns.key
+        self._child = child = table.c[columns.key_names[1]]
+        wanted: sa.FromClause
+        if self._has_arrays:
+            arrays = [sa.bindparam(each.name, type_=sa.ARRAY(each.type, dimensions=1)) for each in (key, child)]
+            wanted = sa.func.unnest(*arrays).table_valued("id", "child").render_derived()
+            matches = [key == wanted.c.id, child == wanted.c.child]
+        else:
+            wanted = sa.func.json_each(sa.bindparam("keys")).table_valued("value")
+            matches = [each == sa.func.json_extract(wanted.c.value, f"$[{n}]") for n, each in enumerate((key, child))]
+        self._read_named = sa.select(table).select_from(wanted).join(table, sa.and_(*matches))
+        self._read_page = sa.select(table).where(key == sa.bindparam("id")).order_by(child).limit(_PAGE_ROWS)
+        self._delete_named = sa.delete(table).where(key == sa.bindparam("id"), child == sa.bindparam("child"))
+
+    async def named(self, db: AsyncConnection, keys: Sequence[tuple[str, Any]]) -> list[dict[str, Any]]:
+        """Returns the existing rows among these pairs of an id and a child key."""
+        parameters: dict[str, Any] = {self._key: [id for id, _ in keys], self._child.name: [each for _, each in keys]}
+        if not self._has_arrays:
+            pairs = zip(*(self._encoded(name, values) for name, values in parameters.items()), strict=True)
+            parameters = {"keys": json.dumps(list(pairs), ensure_ascii=False)}
+        return _rows(await db.execute(self._read_named, parameters))
+
+    async def pages(self, db: AsyncConnection, id: str) -> AsyncIterator[list[dict[str, Any]]]:
+        """Yields all rows of an entity. The caller may change or delete the rows of a page."""
+        query = self._read_page
+        while page := _rows(await db.execute(query, {"id": id})):
+            yield page
+            if len(page) < _PAGE_ROWS:
+                return
+            query = self._read_page.where(self._child > page[-1][self._child.name])
+
+    async def change(self, db: AsyncConnection, rows: Mapping[tuple[str, Any], Mapping[str, Any] | None]) -> None:
+        """Stores these rows by id and child key, and deletes those that are ``None``."""
+        if deleted := [{"id": id, "child": child} for (id, child), row in rows.items() if row is None]:
+            await db.execute(self._delete_named, deleted)
+        if stored := [row for row in rows.values() if row is not None]:
+            await self.upsert(db, stored)
+
+
+def _rows(found: sa.Result[Any]) -> list[dict[str, Any]]:
+    names = list(found.keys())
+    return [dict(zip(names, each, strict=True)) for each in found.all()]

@@ -1,4 +1,4 @@
-"""Table: rows that follow from events, one for each entity or for each of its versions. Pure.
+"""Table: rows that follow from events, one for each entity, for each of its versions or for each child. Pure.
 
 A row begins with the first event of its entity that the table has a method for, and with the defaults of its fields.
 What a method does to it may depend on the row, the event and its cause alone: a table that is made anew has to become
@@ -16,7 +16,7 @@ from msgspec import field
 from actorkit.errors import DeclarationError
 from actorkit.persistence.events import Event
 from actorkit.persistence.stream_starts import Deleted
-from actorkit.projection.events import EventHandler, handlers_of
+from actorkit.projection.events import Children, EventHandler, handlers_of
 
 _OWN: Final = frozenset({"table_name", "table_version", "key_name", "version_name", "handlers", "entity", "indexes"})
 
@@ -49,6 +49,14 @@ def key(type: type[Any] = str) -> Any:
             of the entity.
     """
     return field(default_factory=_Key(type))
+
+
+def child_key() -> Any:
+    """Declares a second key field, which gives a `Table` one row for each child of an entity: `sku: str = child_key()`.
+
+    Its type is `str`, `int`, `UUID`, `date` or an enum. Each handler names its children with the options of `on`.
+    """
+    return field(default_factory=_Key(object))
 
 
 def _delete_rows(row: Table, _: Deleted) -> None:
@@ -85,7 +93,7 @@ class TableMeta(msgspec.StructMeta):
             raise DeclarationError(
                 f"{class_name}.{min(hidden)} would hide an attribute that actorkit uses. Rename the field."
             )
-        keys = {str: list[str](), int: list[str]()}
+        keys = {str: list[str](), int: list[str](), object: list[str]()}
         for each in msgspec.structs.fields(cls):
             if each.required:
                 raise DeclarationError(
@@ -94,10 +102,10 @@ class TableMeta(msgspec.StructMeta):
                 )
             if isinstance(each.default_factory, _Key):
                 keys[each.default_factory.type].append(each.name)
-        if len(keys[str]) != 1 or len(keys[int]) > 1:
+        if len(keys[str]) != 1 or len(keys[int] + keys[object]) > 1:
             raise DeclarationError(
                 f"{class_name} needs one field for the entity's id, as in pool: str = key(). It may have at most one "
-                "more key field, for the version, as in version: int = key(int)."
+                "more key field, as in version: int = key(int) or sku: str = child_key()."
             )
         cls.table_name = class_name.lower() if name is None else name
         cls.table_version = version
@@ -110,14 +118,16 @@ class TableMeta(msgspec.StructMeta):
             )
         cls.key_name = keys[str][0]
         cls.version_name = keys[int][0] if keys[int] else None
-        cls.handlers = handlers_of(cls, waits=False, gets_database=False)
-        cls.handlers.setdefault(Deleted, EventHandler(_delete_rows, wants_cause=False, when=None))
+        cls.__child_key__ = keys[object][0] if keys[object] else None
+        cls.handlers = handlers_of(cls, waits=False, gets_database=False, has_children=bool(keys[object]))
+        deletion = EventHandler(_delete_rows, wants_cause=False, when=None, children=Children(replace=True))
+        cls.handlers.setdefault(Deleted, deletion)
         return cls
 
 
-@dataclass_transform(field_specifiers=(field, key))
+@dataclass_transform(field_specifiers=(field, key, child_key))
 class Table(msgspec.Struct, metaclass=TableMeta):
-    """The base class of projections with one row per entity. Each field is a column.
+    """The base class of projections with one row per entity, or per child with `child_key`. Each field is a column.
 
     ::
 
@@ -149,6 +159,7 @@ class Table(msgspec.Struct, metaclass=TableMeta):
     key_name: ClassVar[str]
     version_name: ClassVar[str | None]
     """The name of the version key, if the table has one row for each version."""
+    __child_key__: ClassVar[str | None]
     handlers: ClassVar[dict[type[Event], EventHandler]]
 
     def delete(self) -> None:

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Collection
-from itertools import zip_longest
+from collections.abc import AsyncIterator, Callable, Collection
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -19,13 +18,13 @@ from prometheus_client import Gauge
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.ids import shard_of
-from actorkit.journal.protocols import Store
+from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.listing import all_streams
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.events import Event
 from actorkit.projection.columns import Columns
-from actorkit.projection.events import Sources, cause_of
+from actorkit.projection.events import EventHandler, Sources, cause_of
 from actorkit.projection.health import stored_problem
 from actorkit.projection.kept import CURSOR, LETTER, WAITING
 from actorkit.projection.layout import json_columns_of
@@ -55,6 +54,10 @@ class _Row(NamedTuple):
     shown: dict[str, Any] | None
     meaning: Any
     """The same for 4.5 and 4.50, and for a set in any order."""
+
+
+_NO_ROW: Final = _Row(None, None)
+_Events = AsyncIterator[tuple[EventHandler, Event, Recorded]]
 
 
 async def verify_table(
@@ -110,16 +113,20 @@ async def _verify(
                 continue
             aside, dropped = await _put_aside(engine, table)
             names = [name for name in streams[shard] if name not in aside]
-            expected = [await _made(store, columns, entity_type, name, cursor, dropped) for name in names]
+            made = _made if table.__child_key__ is None else _made_children
+            expected = [
+                await made(columns, name.partition("/")[2], _events(store, table, entity_type, name, cursor, dropped))
+                for name in names
+            ]
             rows = await _rows(engine, columns, [name.partition("/")[2] for name in names])
             if cursor != await _cursor(engine, table, shard):
                 continue
             left.remove(shard)
-            for name, row in zip(names, expected, strict=True):
-                found = rows.get(name.partition("/")[2], [])
+            for name, given in zip(names, expected, strict=True):
+                found = rows.get(name.partition("/")[2], {})
                 wrong += [
                     f"{name}: the table has {has.shown}, and the journal gives {gives.shown}"
-                    for has, gives in zip_longest(found, row, fillvalue=_Row(None, None))
+                    for has, gives in ((found.get(key, _NO_ROW), given.get(key, _NO_ROW)) for key in given | found)
                     if has.shown != gives.shown and has.meaning != gives.meaning
                 ]
             compared += len(names)
@@ -151,38 +158,59 @@ async def _without_entity(
     return wrong
 
 
-async def _made(
+async def _events(
     store: Store,
-    columns: Columns,
+    table: type[Table],
     entity_type: EntityType,
     stream: str,
     until: int,
     dropped: Collection[tuple[str, int]],
-) -> list[_Row]:
-    """The rows that the events up to a position of the shard give: one, or one for each version."""
-    id, table = stream.partition("/")[2], columns.row
-    row, rows, after, exists = table(**{table.key_name: id}), list[_Row](), 0, False
-    if deletes_rows(table):
-        after = await _before_deletion(store, stream, until)
+) -> _Events:
+    """Yields an entity's events that the table handles, up to a position of the shard."""
+    after = await _before_deletion(store, stream, until) if deletes_rows(table) else 0
     while page := await store.read_stream(stream, after=after, limit=_PAGE):
         for record in page:
             if record.position > until or not record.type or (stream, record.sequence) in dropped:
                 continue
             event: Event = entity_type.codec.decode(record.type, record.version, record.payload)
             handler = table.handlers.get(type(event))
-            if handler is None or (handler.when is not None and not handler.when(event)):
-                continue
-            handler.function(*(row, event, cause_of(record)) if handler.wants_cause else (row, event))
-            if isinstance(getattr(row, table.key_name), DeletedKey):
-                row, rows, exists = table(**{table.key_name: id}), [], False
-                continue
-            columns.in_utc(row)
-            exists = True
-            if table.version_name is not None:
-                setattr(row, table.version_name, record.sequence)
-                rows.append(_comparable(row))
+            if handler is not None and (handler.when is None or handler.when(event)):
+                yield handler, event, record
         after = page[-1].sequence
-    return [_comparable(row)] if exists and not rows else rows
+
+
+async def _made(columns: Columns, id: str, events: _Events) -> dict[Any, _Row]:
+    """The rows that the events give, by their last key: one, or one for each version."""
+    table = columns.row
+    row, rows, exists = table(**{table.key_name: id}), dict[Any, _Row](), False
+    async for handler, event, record in events:
+        handler.function(*(row, event, cause_of(record)) if handler.wants_cause else (row, event))
+        if isinstance(getattr(row, table.key_name), DeletedKey):
+            row, rows, exists = table(**{table.key_name: id}), {}, False
+            continue
+        columns.in_utc(row)
+        exists = True
+        if table.version_name is not None:
+            setattr(row, table.version_name, record.sequence)
+            rows[record.sequence] = _comparable(row)
+    return {id: _comparable(row)} if exists and not rows else rows
+
+
+async def _made_children(columns: Columns, id: str, events: _Events) -> dict[Any, _Row]:
+    """The child rows that the events give, by their child key."""
+    key, child_key = columns.key_names
+    rows: dict[Any, Table] = {}
+    async for handler, event, record in events:
+        if handler.children.replace:
+            rows.clear()
+        calls = [(child, (event,)) for child in rows] if handler.children.all else handler.children.named_by(event)
+        for child, arguments in calls:
+            row = rows.pop(child, None) or columns.row(**{key: id, child_key: child})
+            handler.function(row, *arguments, *([cause_of(record)] if handler.wants_cause else []))
+            if not isinstance(getattr(row, key), DeletedKey):
+                columns.in_utc(row)
+                rows[child] = columns.of_sql(columns.to_sql(row))
+    return {child: _comparable(row) for child, row in rows.items()}
 
 
 async def _before_deletion(store: Store, stream: str, until: int) -> int:
@@ -206,13 +234,14 @@ async def _cursor(engine: AsyncEngine, table: type[Table], shard: int) -> int:
         return (await db.execute(sa.select(CURSOR.c.position).where(own))).scalar() or 0
 
 
-async def _rows(engine: AsyncEngine, columns: Columns, ids: list[str]) -> dict[str, list[_Row]]:
-    found: dict[str, list[_Row]] = {}
+async def _rows(engine: AsyncEngine, columns: Columns, ids: list[str]) -> dict[str, dict[Any, _Row]]:
+    found: dict[str, dict[Any, _Row]] = {}
     async with engine.connect() as db:
         for begin in range(0, len(ids), _PAGE):
             some = sa.select(columns.sql).where(columns.key.in_(ids[begin : begin + _PAGE]))
             for values in (await db.execute(some.order_by(*columns.sql.primary_key))).mappings():
-                found.setdefault(values[columns.key.name], []).append(_comparable(columns.of_sql(values)))
+                row = columns.of_sql(values)
+                found.setdefault(values[columns.key.name], {})[getattr(row, columns.key_names[-1])] = _comparable(row)
     return found
 
 

@@ -9,6 +9,7 @@ from actorkit.journal.protocols import Recorded
 from actorkit.node import ActorSystem
 from actorkit.persistence.events import Event
 from actorkit.persistence.records import Metadata, encode_metadata
+from actorkit.projection.children import calls_of, fold_children
 from actorkit.projection.fold import fold
 from actorkit.projection.outputs import Rows
 from actorkit.projection.table import Table
@@ -40,7 +41,12 @@ class TableRows:
 
 
 def _rows(output: Rows, id: str, records: Sequence[Recorded]) -> list[Table]:
-    rows, _, failure = fold(output.columns, output.sources, id, [*filter(output.sources.wants, records)], None)
+    columns = output.columns
+    wanted = [*filter(output.sources.wants, records)]
+    if columns.row.__child_key__ is not None:
+        children = fold_children(columns, id, calls_of(columns, output.sources, wanted), {})
+        return [columns.of_sql(row) for row in children.values()]
+    rows, _, failure = fold(columns, output.sources, id, wanted, None)
     if failure is not None:
         raise failure.error
     return [output.columns.of_sql(row) for row in rows]
