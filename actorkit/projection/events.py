@@ -193,9 +193,10 @@ def _check_annotations(name: str, member: Any, event: type[Event], cause_at: int
             f"{name} is marked for {event.__qualname__}, but its parameter is annotated as {taken}. Correct one of the "
             "two."
         )
-    if cause_at is not None and hints.get(cause := parameters[cause_at], Cause) is not Cause:
+    if cause_at is not None and hints.get(parameters[cause_at], Cause) is not Cause:
+        nth = "second" if cause_at == 2 else "third"
         raise DeclarationError(
-            f"{name} gets the Cause as its argument {cause}, not {hints[cause]}. Correct the annotation."
+            f"{name} gets the Cause as its {nth} argument, not {hints[parameters[cause_at]]}. Correct the annotation."
         )
 
 

@@ -236,6 +236,8 @@ class Rows(Output):
 class _ChildRows(Rows):
     """The rows of a ``Table`` with a child key. Every error is raised, so bisecting finds its event."""
 
+    _children: ChildStore | None = None
+
     @property
     def events(self) -> set[str]:
         return super().events | {HAS_CHILDREN}
@@ -243,9 +245,7 @@ class _ChildRows(Rows):
     async def _take(
         self, db: AsyncConnection, by_id: Mapping[str, list[Recorded]], failures: dict[str, FailedEvent]
     ) -> None:
-        store = self._store
-        if not isinstance(store, ChildStore):
-            store = self._store = ChildStore(self.columns, db.dialect)
+        store = self._children = self._children or ChildStore(self.columns, db.dialect)
         columns = self.columns
         key, child_key = columns.key_names
         calls = {id: calls_of(columns, self.sources, records) for id, records in by_id.items()}

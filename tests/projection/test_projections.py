@@ -157,7 +157,7 @@ async def test_a_table_may_have_a_row_for_each_version(tmp_path: Path, url: str)
 @pytest.mark.parametrize(
     ("harm", "wrong"),
     [
-        ("DELETE FROM order_history_1 WHERE version = 2", [2, 3, 4]),
+        ("DELETE FROM order_history_1 WHERE version = 2", [2]),
         ("UPDATE order_history_1 SET units = 5 - units WHERE version IN (2, 3)", [2, 3]),
         ("UPDATE order_history_1 SET units = units + 1 WHERE version > 2", [3, 4]),
         ("INSERT INTO order_history_1 SELECT 'a', 5, units, by FROM order_history_1 WHERE version = 4", [5]),
@@ -177,6 +177,7 @@ async def test_the_verifier_finds_whatever_is_wrong(tmp_path: Path, harm: str, w
             await db.execute(sa.text(harm))
         _, _, found = await verify_table(system.store, reports.engine, History, lambda *_: None)
         assert len(found) == len(wrong)
+        assert all(f"'version': {version}," in line for version, line in zip(wrong, found, strict=True))
 
 
 class Notices(AtLeastOnce):

@@ -339,6 +339,22 @@ async def tables_have_the_rows_of_the_living(model: Model, real: Deployment) -> 
 
 
 @check
+async def a_table_has_the_children_of_the_living(model: Model, real: Deployment) -> None:
+    if (projections := real.node.projections) is None:
+        return
+    async with projections.engine.connect() as db:
+        rows = (await db.execute(sa.text("SELECT * FROM deposits"))).all()
+    expected: dict[tuple[str, str], tuple[int, int]] = {}
+    for id, shopper in model.living().items():
+        for n, event in enumerate(shopper.life):
+            if event.name == "Deposited":
+                later = sum(each.name == "Withdrawn" for each in shopper.life[n:])
+                cents, withdrawals = expected.get((id, event.note), (0, later))
+                expected[id, event.note] = cents + event.cents, withdrawals
+    assert {(row.shopper, row.note): (row.cents, row.withdrawals) for row in rows} == expected
+
+
+@check
 async def the_statement_shows_causes_first_and_transactions_whole(model: Model, real: Deployment) -> None:
     if real.node.projections is None or real.node.statement is None:
         return

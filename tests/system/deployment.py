@@ -84,8 +84,9 @@ class Node:
     @property
     def outputs(self) -> dict[str, Any]:
         """The projections, by name."""
+        tables = {"balances": self.release.Balances, "deposits": self.release.Deposits}
         ordered = {} if self.statement is None else {"statement": self.statement}
-        return {"balances": self.release.Balances, "receipts": self.receipts, **ordered}
+        return {**tables, "receipts": self.receipts, **ordered}
 
     def shopper(self, id: str) -> Any:
         return self.system.get(app.Shopper, id)

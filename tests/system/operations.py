@@ -626,7 +626,7 @@ async def _work_without(partition: int, model: Model, real: Deployment, held: st
         await do(transfer(first, to, 1))
 
 
-@operation(name=["balances", "receipts", "statement"])
+@operation(name=["balances", "deposits", "receipts", "statement"])
 async def rebuild(model: Model, real: Deployment, name: str) -> None:
     await checks.rebuild(model, real, name if name in real.node.outputs else "balances")
 

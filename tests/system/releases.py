@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from actorkit import Rejected, Run, Sealed, inject, step, step_key, workflow
-from actorkit.projection import Table, key, on
+from actorkit.projection import Table, child_key, key, on
 from tests.system.application import (
     BOOKING,
     ENGRAVING,
@@ -131,3 +131,20 @@ class Balances(Table, version=min(RELEASE, 2)):
     @on(Registered)
     def registered(self, event: Registered) -> None:
         self.address = event.address
+
+
+class Deposits(Table, version=min(RELEASE, 2)):
+    """A row for each note, with the number of withdrawals since its first deposit."""
+
+    shopper: str = key()
+    note: str = child_key()
+    cents: int = 0
+    withdrawals: int = 0
+
+    @on(Deposited, child=lambda event: event.note)
+    def deposited(self, event: Deposited) -> None:
+        self.cents += event.cents
+
+    @on(Withdrawn, all_children=True)
+    def withdrawn(self, event: Withdrawn) -> None:
+        self.withdrawals += 1
