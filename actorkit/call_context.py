@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from actorkit._util.spans import tracing
 from actorkit.ids import NO_TRACE, Origin, Trace, request_link
 from actorkit.logs import here
+from actorkit.write_tokens import current_block
 
 KEYS_MAX: Final = 16
 SIZE_MAX_BYTES: Final = 1024
@@ -69,12 +70,14 @@ def current_context() -> Mapping[str, str]:
 
 @contextmanager
 def detached() -> Generator[None]:
-    """Keep the caller's context and span from the background tasks that are started inside."""
+    """Keep the caller's context, span and ``writes`` block from the background tasks that are started inside."""
     token = ambient.set(NO_TRACE)
+    block = current_block.set(None)
     try:
         with nullcontext() if tracing.tracer is None else tracing.tracer.detached():
             yield
     finally:
+        current_block.reset(block)
         ambient.reset(token)
 
 

@@ -399,6 +399,13 @@ class InvalidCursor(ActorkitError, ValueError):
     """A page's cursor is damaged, or belongs to another view or order. `Problem.of` turns this into HTTP status 400."""
 
 
+class InvalidToken(ActorkitError, ValueError):
+    """A token of `actorkit.writes` is damaged. `Problem.of` turns this error into HTTP status 400.
+
+    You will *not* get it for an old token, or for one whose writes a restore has taken back.
+    """
+
+
 class ValueTooLarge(ActorkitError, TypeError):
     """A value exceeds a limit on size or depth; the message names the limit. Nothing was stored.
 

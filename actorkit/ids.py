@@ -77,6 +77,11 @@ def shard_of(stream: str, shards: int) -> ShardId:
     return ShardId(int.from_bytes(blake2b(stream.encode(), digest_size=8).digest(), "big") % shards)
 
 
+def stream_hash(stream: str) -> int:
+    """Return the 64-bit hash whose remainder is the stream's shard. ``shard_of`` repeats it to save a call."""
+    return int.from_bytes(blake2b(stream.encode(), digest_size=8).digest(), "big")
+
+
 _ODD_DIGITS: Final = tuple("13579bdf")
 LINK_BYTES: Final = 12
 LINK_MARK: Final = b"\xa1l\xc4\x0c"

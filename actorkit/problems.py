@@ -22,6 +22,7 @@ from actorkit.errors import (
     IdempotencyKeyReused,
     InvalidCursor,
     InvalidId,
+    InvalidToken,
     JournalUnavailable,
     OutcomeUnknown,
     Overloaded,
@@ -94,6 +95,8 @@ class Problem(Exception):
                 return cls(400, "invalid-request", str(error))
             case InvalidCursor():
                 return cls(400, "invalid-cursor", str(error))
+            case InvalidToken():
+                return cls(400, "invalid-token", str(error))
             case StepFailed():
                 # Its text quotes the step's last exception, which may contain an internal address or a key.
                 status = (statuses or {}).get(error.code, 502)

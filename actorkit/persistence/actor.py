@@ -64,6 +64,8 @@ class PersistentActor(Generic[S, E]):
     """False for a large built-in entity whose tests show that its state is always decoded unchanged."""
     __in_transactions__: ClassVar[bool] = True
     """False for built-in entities, whose handlers have effects that an aborted transaction could not undo."""
+    __is_run__: ClassVar[bool] = False
+    """True for the built-in entity of a workflow run."""
     __housekeeping__: ClassVar[tuple[str, ...]] = ()
     """For built-in entities: handlers that actorkit keeps calling by itself. They get no spans, and are not counted."""
     __hides__: ClassVar[frozenset[str]] = frozenset()

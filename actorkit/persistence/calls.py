@@ -11,6 +11,7 @@ import warnings
 from collections.abc import Callable, Generator
 from contextvars import Context
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Literal, Protocol, SupportsFloat, TypeAlias, TypeVar
 
 from actorkit._util.coroutine_like import CoroutineLike
@@ -25,6 +26,7 @@ from actorkit.persistence.kinds import Kind
 from actorkit.persistence.records import CommandOutcome
 from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import EXACT
+from actorkit.write_tokens import Block, Record, cover_all_entities, current_block
 
 R = TypeVar("R")
 
@@ -63,6 +65,8 @@ class Handler:
     """True if it is listed in ``PersistentActor.__housekeeping__``."""
     is_gathered: bool = False
     """True for the application's commands and first hops. A busy node handles them together; see ``Entities.take``."""
+    is_of_run: bool = False
+    """True if it belongs to a workflow run, whose steps may write to any entity."""
 
 
 class CallTarget(Protocol):
@@ -134,6 +138,8 @@ class Call(CoroutineLike[R]):
         self.progress: Progress = "made"
         self.attempt = 1
         """Greater than 1 if the call may already have run. Its outcome is then first looked up in the journal."""
+        self.in_doubt = False
+        """True if the call has ended, and may be committed although one of its entities has not learned of that."""
         self.age_s = 0.0
         """The time that has passed when the call begins here: on another node, or in its transaction's earlier hops."""
         self.trace = trace
@@ -168,9 +174,30 @@ class Call(CoroutineLike[R]):
     def __await__(self) -> Generator[Any, Any, R]:
         if self.trace is NO_TRACE and ambient.get() is not NO_TRACE:
             self.trace = capture.trace()
-        future = self.target.begin(self)
+        block = current_block.get()
+        future = self.target.begin(self) if block is None else self.begin_in(block)
         # Even an immediate answer waits for the next turn of the loop, so that such calls do not starve other tasks.
         return _after_others(future) if future.done() else future.__await__()
+
+    def begin_in(self, block: Block) -> asyncio.Future[Any]:
+        """Begin the call, and record it in a ``writes`` block."""
+        # The tasks, timers and handlers that the call starts must not inherit the block.
+        outside = current_block.set(None)
+        try:
+            future = self.target.begin(self)
+        finally:
+            current_block.reset(outside)
+        if self.handler.is_of_run:
+            cover_all_entities()
+        elif self.handler.kind.writes:
+            pids = [each.pid for each in self.args] if self.handler.kind.is_transaction else [self.pid]
+            for record in block.records():
+                record.begun(self, pids)
+                future.add_done_callback(partial(self._record_end, record))
+        return future
+
+    def _record_end(self, record: Record, future: asyncio.Future[Any]) -> None:
+        record.ended(self, in_doubt=self.in_doubt or future.cancelled())
 
     def send(self, value: Any, /) -> Any:
         steps = self._begun()
@@ -250,6 +277,7 @@ class Call(CoroutineLike[R]):
         self._raise(error)
 
     def _raise(self, error: CallError) -> None:
+        self.in_doubt = isinstance(error, OutcomeUnknown)
         self.future.set_exception(error)
         if self.remote is not None:
             self.remote.ended(self)

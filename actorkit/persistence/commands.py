@@ -18,6 +18,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget, Handler
 from actorkit.persistence.deprecated_declarations import as_plain_handler, handler_or_member
 from actorkit.persistence.kinds import COMMAND, QUERY, Kind
+from actorkit.write_tokens import current_block
 
 if TYPE_CHECKING:
     import asyncio
@@ -117,7 +118,8 @@ class Method(Generic[P, R]):
         """
         call = self(*args, **kwargs)
         assert isinstance(call, Call)
-        return self._target.begin(call)
+        block = current_block.get()
+        return self._target.begin(call) if block is None else call.begin_in(block)
 
     def __repr__(self) -> str:
         return f"<{self._handler.kind.name} {self._handler.name} of {self._pid}>"

@@ -97,6 +97,7 @@ class EntityType:
                     cls.__in_transactions__,
                     is_housekeeping=method in cls.__housekeeping__,
                     is_gathered=member.kind.writes and cls.__in_transactions__,
+                    is_of_run=cls.__is_run__,
                 )
                 self.handlers[method] = handler
                 self.functions[handler.name] = member.function

@@ -131,6 +131,7 @@ class Health:
         self._begun = self._done = 0
         self._is_thorough = True
         self._generation = 0
+        self._checked_generation = 0
         self._heads: Mapping[int, int] | None = None
         """The heads at the previous check. Under steady load, the cursors never reach the current ones."""
         self._reached: Mapping[int, int] | None = None
@@ -144,6 +145,11 @@ class Health:
         """The report of a temporary problem, or an empty string."""
         why = " ".join(self._missing.values()).rstrip(".") or self.waits_for
         return why and WAITS + why
+
+    @property
+    def is_outdated(self) -> bool:
+        """True if the journal may have lost commits since the last check that has ended."""
+        return self._checked_generation != self._store.generation
 
     def doubt(self) -> None:
         """Makes the next check compare all digests."""
@@ -205,6 +211,7 @@ class Health:
             )
         if problem := self.stopped or self.blocked:
             self.gauges.set_stopped(problem.reason)
+        self._checked_generation = self._generation
         self.has_checked.set()
         previous, self._heads = self._heads, heads if reads_heads and not missing else None
         not_shown = ""

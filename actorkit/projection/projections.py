@@ -15,6 +15,7 @@ from actorkit._postgres.dsn import PasswordSource
 from actorkit._util.bare_loop import BareLoop
 from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
+from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import activity_in, partition_count
 from actorkit.journal.partitioned.writers import Writer
 from actorkit.journal.parts import parts_of
@@ -32,7 +33,9 @@ from actorkit.projection.projector import EventSource, Projector
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
 from actorkit.sharding.region import Region
+from actorkit.write_tokens import Scope, token_of
 
+_DEADLINE_S: Final = 2.0
 _STARTS: Final = 5
 """Attempts to create tables."""
 
@@ -179,19 +182,37 @@ class Projections:
         (sql,) = output.tables.values()
         return sql
 
-    async def caught_up(self, projection: type[Table] | Projection | AtLeastOnce) -> None:
-        """Waits until a projection has processed all events that are stored now. This may take as long as a rebuild.
+    async def caught_up(
+        self,
+        projection: type[Table] | Projection | AtLeastOnce,
+        token: str | None = None,
+        *,
+        deadline_s: float | None = None,
+    ) -> None:
+        """Waits until a projection has processed the writes of a token, or else all events that are stored now.
 
-        Dead letters, and the events behind them, are not waited for.
+        Without a token, this may take as long as a rebuild, and does not wait for dead letters or the events behind
+        them.
 
         Args:
             projection: One of the projections that were passed in.
+            token: The token of an `actorkit.writes` block, from any process.
+            deadline_s: The longest wait, in seconds. The default is 2 with a token, and no limit without one.
 
         Raises:
-            ProjectionStopped: The projection needs an operator: the journal is not the one that it followed, too many
-                dead letters block it, or its view cannot be switched to this version.
+            TimeoutError: The deadline passed, or an event of one of the token's entities is a dead letter.
+            InvalidToken: The token is damaged.
+            ProjectionStopped: There is no token, and the projection needs an operator: the journal is not the one that
+                it followed, too many dead letters block it, or its view cannot be switched to this version.
         """
-        await self._projectors[self._output(projection).name].caught_up()
+        output = self._output(projection)
+        projector = self._projectors[output.name]
+        if token is None:
+            await projector.caught_up(deadline_s)
+            return
+        scope = Scope(token, output.sources.types, self._source.store.shards)
+        if scope.shards:
+            await projector.reached(scope, "the writes", _DEADLINE_S if deadline_s is None else deadline_s)
 
     async def problem(self, projection: type[Table] | Projection | AtLeastOnce, *, deadline_s: float = 10.0) -> str:
         """Checks whether a projection needs an operator. Dead letters count as a problem.
@@ -211,7 +232,7 @@ class Projections:
         id: str,
         *,
         entity: type[Any] | None = None,
-        deadline_s: float = 2.0,
+        deadline_s: float = _DEADLINE_S,
     ) -> None:
         """Waits until a projection has processed an entity's current events. Use it to read your own writes.
 
@@ -232,7 +253,9 @@ class Projections:
                 f"{output.name} has events of {' and '.join(types)}. Say which type the id belongs to, as in "
                 "entity=Pool."
             )
-        await self._projectors[output.name].reached(f"{types[0]}/{id}", deadline_s)
+        pid = PersistenceId(types[0], id)
+        scope = Scope(token_of(pid), types, self._source.store.shards)
+        await self._projectors[output.name].reached(scope, f"all events of {pid}", deadline_s)
 
     def _output(self, projection: type[Table] | Projection | AtLeastOnce) -> Output:
         if projection not in self._outputs:

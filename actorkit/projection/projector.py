@@ -22,7 +22,6 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError
-from actorkit.ids import shard_of
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.protocols import Recorded, Store
@@ -38,6 +37,8 @@ from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.spans import TracedOutput
+from actorkit.transactions.shares import until_stored
+from actorkit.write_tokens import Scope
 
 _log = structlog.get_logger("actorkit.projection")
 
@@ -285,8 +286,17 @@ class Projector:
 
     # -------------------------------------------------------------------------------------------------------- waiting
 
-    async def caught_up(self) -> None:
+    async def caught_up(self, deadline_s: float | None = None) -> None:
         """Returns once all stored events are consumed and a new version is shown. Raises ``ProjectionStopped``."""
+        try:
+            async with asyncio.timeout(deadline_s) as limit:
+                await self._until_caught_up()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise TimeoutError(f"Projection {self._output.name} has not caught up within {deadline_s:g} s.") from None
+
+    async def _until_caught_up(self) -> None:
         heads, health = await heads_of(self._source.store), self.health
         while True:
             is_done = covers((await self._how_far())[0], heads)
@@ -328,36 +338,42 @@ class Projector:
             return letters_text(len(health.letters))
         return health.switch_error or health.waiting
 
-    async def reached(self, stream: str, deadline_s: float) -> None:
-        """Returns once everything stored of an entity by now is consumed. Raises ``TimeoutError``."""
+    async def reached(self, scope: Scope, what: str, deadline_s: float) -> None:
+        """Returns once everything that is stored of some entities by now is consumed. Raises ``TimeoutError``."""
         store, health = self._source.store, self.health
-        shard = shard_of(stream, store.shards)
-        with partial_reads():  # Gives up on a frozen partition.
-            head = next(each.head for each in await store.status([shard]))
-        why = "it is behind"
+        why = "the journal has not answered, or has not stored all parts of a transaction"
         try:
             async with asyncio.timeout(deadline_s):
+                with partial_reads():  # Gives up on a frozen partition.
+                    await until_stored(store, scope.shards_in_doubt, scope.covers)
+                    heads = await heads_of(store, scope.shards)
+                why = "it is behind"
                 await health.has_checked.wait()
+                if health.is_outdated:
+                    # The cursors may be past positions that the journal has used again.
+                    await health.check()
                 while True:
-                    await self._wait_for_own_progress({shard: head}, min(_ASK_S, deadline_s / 2))
-                    positions, waiting = await self._how_far()
-                    if health.stopped:
-                        why = health.stopped.text
-                    elif stream in waiting:
-                        why = f"event {waiting[stream]} is a dead letter. See `actorkit dead-letters list`"
-                    elif positions.get(shard, 0) < head:
-                        why = f"it is {head - positions.get(shard, 0)} records behind"
-                        why += f", and {health.blocked.text}" if health.blocked else ""
-                        why += f", and {health.waiting}" if health.waiting else ""
-                    else:
+                    await self._wait_for_own_progress(heads, min(_ASK_S, deadline_s / 2))
+                    if not (why := self._why_not_reached(scope, heads, *await self._how_far())):
                         return
                     await asyncio.sleep(self._settings.poll_s)
         except TimeoutError as error:
-            text = (
-                f"Projection {self._output.name} has not processed all events of {stream} within {deadline_s:g} s: "
-                f"{why}."
-            )
+            text = f"Projection {self._output.name} has not processed {what} within {deadline_s:g} s: {why}."
             raise TimeoutError(text) from error
+
+    def _why_not_reached(
+        self, scope: Scope, heads: Mapping[int, int], positions: Mapping[int, int], waiting: Mapping[str, int]
+    ) -> str:
+        health = self.health
+        if health.stopped:
+            return health.stopped.text
+        for stream in filter(scope.covers, waiting):
+            return f"event {waiting[stream]} of {stream} is a dead letter. See `actorkit dead-letters list`"
+        if behind := sum(max(head - positions.get(shard, 0), 0) for shard, head in heads.items()):
+            why = f"it is {behind} records behind"
+            why += f", and {health.blocked.text}" if health.blocked else ""
+            return why + (f", and {health.waiting}" if health.waiting else "")
+        return ""
 
     async def _how_far(self) -> tuple[dict[int, int], dict[str, int]]:
         """Reads the positions and the dead letters, once for all concurrent callers."""

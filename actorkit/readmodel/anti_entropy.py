@@ -21,7 +21,7 @@ This module does no I/O. Methods return effects, which ``Replicator`` carries ou
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import Final, TypeAlias
 
 import msgspec
@@ -166,6 +166,14 @@ class AntiEntropy:
         if peer.asked_s is not None or now_s < peer.last_asked_s + _ASK_AGAIN_S:
             return []
         return [self._ask(address, now_s)]
+
+    def ask_for_changes(self, addresses: Container[str | None], now_s: float, interval_s: float) -> list[Effect]:
+        """Ask these peers which of their shards have changed, except for those that have just been asked."""
+        return [
+            self._ask(address, now_s, wants_all=False)
+            for address, peer in self._peers.items()
+            if address in addresses and peer.asked_s is None and now_s >= peer.last_asked_s + interval_s
+        ]
 
     # ---------------------------------------------------------------------------------------------------------- peers
 

@@ -150,6 +150,10 @@ class Catalog:
         """Whether some shard is being read again, because its partition may have lost commits."""
         return any(shard.doubted for shard in self._shards)
 
+    def is_doubted(self, shard: int) -> bool:
+        """Return whether the views may show values that the shard's partition has lost."""
+        return bool(self._shards[shard].doubted)
+
     def replica(self, shard: int) -> Replica:
         """Return the shard's replica, for reading."""
         return self._shards[shard].replica
@@ -364,6 +368,12 @@ class Catalog:
         if shard in self._written and self._is_current(self._written[shard]):
             known.fresh_s = now_s
         return now_s - known.sure_s()
+
+    def sure_s(self, shard: int) -> float:
+        """Return the time before which every published value is in the replica; infinity if this node publishes all."""
+        if shard in self._written and self._is_current(self._written[shard]):
+            return float("inf")
+        return self._shards[shard].sure_s()
 
     def oldest_s(self, now_s: float) -> float:
         """Return an upper bound on how far any shard's replica lags behind the journal; infinity if unknown."""

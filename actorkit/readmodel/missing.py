@@ -62,6 +62,13 @@ class Missing:
         skipped = self._skipped.copy().items()
         return {_entity_of(key) for key, held in skipped if key.startswith(prefix) and self._held(key) <= held}
 
+    def lacking(self, prefix: str, shards: Iterable[int], catalog: Catalog) -> Iterator[PersistenceId]:
+        """Yield the entities whose values a view lacks, although these shards are up to date."""
+        yield from self.skipped(prefix)
+        for shard in shards if self._undecodable else ():
+            if prefix not in catalog.replica(shard).lacking:
+                yield from (_entity_of(key) for key in self._undecodable.get(shard, ()) if key.startswith(prefix))
+
     def not_decoded(self, key: str, data: bytes, catalog: Catalog) -> None:
         """Record that another node's value cannot be decoded."""
         type, view, _ = key.split("/", 2)

@@ -42,9 +42,12 @@ from actorkit.readmodel.tables import ReadModelCounters, Tables, ViewTable
 from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.readmodel.view import View
 from actorkit.remoting.remoting import Remoting
+from actorkit.transactions.shares import until_stored
+from actorkit.write_tokens import Scope
 
 _log = structlog.get_logger("actorkit.readmodel")
 _UNKNOWN: Final = float("inf")
+_POLL_S: Final = 0.05
 
 
 class ReadModel:
@@ -181,8 +184,53 @@ class ReadModel:
             partial(check_loop, self._loop),
             incomplete=partial(self._why_incomplete, table.prefix),
             look_up=partial(self._look_up, entity_type.name),
+            caught_up=partial(self._wait_for_writes, entity_type.name, table),
             require=partial(self._require, entity_type.name) if self._never_loaded else None,
         )
+
+    async def _wait_for_writes(self, type: str, table: ViewTable, token: str | None, deadline_s: float) -> None:
+        """Implement ``View.caught_up``."""
+        scope, freshness = Scope(token, [type], self._store.shards), self.replicator.freshness
+        if not scope.shards:
+            return
+        since_s = self._clock.lease_s()
+        why = ""
+        try:
+            with freshness.reader():
+                async with asyncio.timeout(deadline_s):
+                    await freshness.wait(scope.shards, since_s)
+                    why = "The outcome of a write is in doubt, and its shard has not confirmed the journal's end."
+                    await self._read_to_the_end(scope)
+                    while why := self._why_lacking(table.prefix, scope):
+                        await asyncio.sleep(_POLL_S)
+        except TimeoutError:
+            if behind := freshness.behind(scope.shards, since_s):
+                why = f"No owner has confirmed shard {behind[0]}. It may be moving, or its node or database has failed."
+            raise TimeoutError(
+                f"The view {type}.{table.published.name} has not caught up with the writes within {deadline_s:g} s. "
+                f"{why} Retry, or read without a token."
+            ) from None
+
+    async def _read_to_the_end(self, scope: Scope) -> None:
+        """Wait for the commits that an owner may not know of. Only the journal can tell, so this is slow."""
+        catalog, shards = self.replicator.catalog, scope.shards_in_doubt
+        while shards:
+            with suppress(JournalUnavailable):
+                await until_stored(self._store, shards, scope.covers)
+                heads = {each.shard: each.head for each in await self._store.status(shards)}
+                while any((catalog.position(shard) or 0) < head for shard, head in heads.items()):
+                    await asyncio.sleep(_POLL_S)
+                return
+            await asyncio.sleep(_POLL_S)
+
+    def _why_lacking(self, prefix: str, scope: Scope) -> str:
+        """Return why a view may lack a write although its shard is up to date, or an empty string."""
+        catalog = self.replicator.catalog
+        if self._is_reloading or any(map(catalog.is_doubted, scope.shards)):
+            return "The journal may have lost its newest events, and the view is being read again."
+        if any(scope.covers(str(pid)) for pid in self._missing.lacking(prefix, scope.shards, catalog)):
+            return "The value of an entity cannot be computed or decoded. See readmodel.stream_skipped in the log."
+        return ""
 
     def _require(self, type: str, ids: Iterable[str] | None) -> None:
         """Raise if an outage has kept these entities, or any, out of the views. Other threads may call it."""

@@ -21,6 +21,7 @@ from actorkit.readmodel.anti_entropy import AntiEntropy, Changed, Effect, Send
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.catching_up import read_model_tasks
 from actorkit.readmodel.documents import REMOVED
+from actorkit.readmodel.freshness import ASK_S, Freshness
 from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.positions import Positions
 from actorkit.readmodel.settings import ReadModelSettings
@@ -50,6 +51,10 @@ class OwnedShards(Protocol):
 
         Return ``None`` if an entity is finding out what it has committed.
         """
+        ...
+
+    def owner_address(self, shard: int) -> str | None:
+        """Return the address of the other node that owns the shard, if one is known."""
         ...
 
     def is_active(self, pid: PersistenceId) -> bool | None:
@@ -111,6 +116,8 @@ class Replicator:
         self._core = AntiEntropy(
             self.catalog, generation=lambda: self.generation, settings=settings, rng=randomness, counters=counters
         )
+        self._ownership = ownership
+        self.freshness = Freshness(self.catalog, ask_owners=self._ask_owners, waiting_max=settings.waiting_max)
         self._positions = Positions(
             store,
             self.catalog,
@@ -217,6 +224,10 @@ class Replicator:
         at_s, age_s = self._oldest
         return age_s + (now_s - at_s)
 
+    def _ask_owners(self, shards: Iterable[int]) -> None:
+        owners = set(map(self._ownership.owner_address, shards))
+        self._carry_out(self._core.ask_for_changes(owners, self._clock.lease_s(), ASK_S))
+
     def _flush_later(self, shard: int) -> None:
         self._core.changed(shard)
         if self._flush_timer is None and self._core.peers:
@@ -240,6 +251,7 @@ class Replicator:
     def _take(self, sender: Peer, message: Any) -> None:
         if not self._is_off:
             self._carry_out(self._core.take(sender.address, message, self._clock.lease_s()))
+            self.freshness.check()
 
     def _carry_out(self, effects: list[Effect]) -> None:
         for effect in effects:

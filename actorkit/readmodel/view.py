@@ -43,6 +43,7 @@ class View(Generic[V]):
         incomplete: Callable[[], str | None] = lambda: None,
         look_up: Callable[[str], Awaitable[None]] | None = None,
         require: Callable[[Iterable[str] | None], None] | None = None,
+        caught_up: Callable[[str | None, float], Awaitable[None]] | None = None,
     ) -> None:
         """Wrap the map ``values``. ``name`` identifies the view in error messages.
 
@@ -57,11 +58,19 @@ class View(Generic[V]):
         self._check = check
         self._incomplete = incomplete
         self._look_up = look_up
+        self._caught_up = caught_up
         self._require: Callable[[Iterable[str] | None], None] = require or (lambda ids: None)
 
     def partial(self) -> View[V]:
         """Return a view whose reads leave out the entities of a missing partition, and do not raise."""
-        return View(self._values, self._plain_name, self._check, incomplete=self._incomplete, look_up=self._look_up)
+        return View(
+            self._values,
+            self._plain_name,
+            self._check,
+            incomplete=self._incomplete,
+            look_up=self._look_up,
+            caught_up=self._caught_up,
+        )
 
     @property
     def incomplete(self) -> str | None:
@@ -212,6 +221,25 @@ class View(Generic[V]):
 
     def __len__(self) -> int:
         return len(self.items())
+
+    async def caught_up(self, token: str | None = None, *, deadline_s: float = 2.0) -> None:
+        """Wait until this node's view shows the writes of a token. Use it to read your own writes on any node.
+
+        Args:
+            token: The token of an `actorkit.writes` block, from any process. `None` waits for every write that has
+                returned anywhere, and so needs the owners of all shards.
+            deadline_s: The longest wait, in seconds.
+
+        Raises:
+            TimeoutError: The view has not caught up in time, for example because a node has just failed.
+            InvalidToken: The token is damaged.
+            Overloaded: `ReadModelSettings.waiting_max` callers are already waiting.
+            TypeError: The view does not show entities, as with `Presence`.
+        """
+        self._check(self._name)
+        if self._caught_up is None:
+            raise TypeError(f"{self._name} does not show stored entities, so no token covers it. Read it without one.")
+        await self._caught_up(token, deadline_s)
 
     async def wait_for(self, id: str, *, version: int, deadline_s: float) -> None:
         """Wait until the view reflects a version of an entity. Use it to read your own writes.

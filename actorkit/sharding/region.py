@@ -347,6 +347,10 @@ class Region:
         """
         return self.memory.barrier(self.shards[shard])
 
+    def owner_address(self, shard: int) -> str | None:
+        """Return the address of the other node that owns the shard, if it can be reached."""
+        return self.routing.owner(self.shards[shard])
+
     def is_active(self, pid: PersistenceId) -> bool | None:
         """Return whether the entity is active on this node, or ``None`` while its state is being recovered."""
         entity = self.memory.here.get(pid)

@@ -305,6 +305,8 @@ class _Transaction:
         shares = record.shares[AWAITED_HOLDERS:-1] if self._call.handler.kind.writes else ()
         versions = {share.stream: share.after + share.events for share in shares if share.events}
         self._unstored = len(versions)
+        # An earlier attempt may have left any of its entities without a verdict.
+        self._call.in_doubt = not is_new
         if not versions:
             self._reply(record)
         for stream, version in versions.items():
@@ -317,6 +319,7 @@ class _Transaction:
         self._unstored -= 1
         if self._call.progress == "ended":
             return
+        self._call.in_doubt |= seen is None
         if seen is not None and seen.shares[0].after < version:
             why = f"the journal has gone back, and {seen.shares[0].stream} lacks its part of the transaction"
             self._fail(OutcomeUnknown(self._call.pid.id, why))

@@ -6,7 +6,8 @@ the promise first, and then in the stream, misses only a share that was removed.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
 
 from actorkit.ids import shard_of
@@ -20,6 +21,7 @@ from actorkit.transactions.records import ID_PREFIX, Share, TransactionRecord, i
 
 _MARK: Final = ID_PREFIX.encode()
 _PROMISES_AT_ONCE: Final = 32
+_POLL_S: Final = 0.05
 
 
 def transaction_id(record: Recorded) -> str:
@@ -49,6 +51,16 @@ async def promise_of(store: Store, stream: str) -> Promise | None:
     """Return the promise that waits to be stored in a stream, if there is one."""
     found = [each async for each in promises_in(store, [shard_of(stream, store.shards)]) if each.stream == stream]
     return found[0] if found else None
+
+
+async def until_stored(store: Store, shards: Sequence[int], is_wanted: Callable[[str], bool]) -> None:
+    """Wait until the promises that the wanted streams have now are in the logs of these shards."""
+    waiting = (
+        {each async for each in promises_in(store, shards) if is_wanted(each.stream)} if shards else set[Promise]()
+    )
+    while waiting:
+        await asyncio.sleep(_POLL_S)
+        waiting &= {each async for each in promises_in(store, sorted({each.shard for each in waiting}))}
 
 
 async def events_of(store: Store, id: str, share: Share) -> list[Recorded]:

@@ -134,6 +134,9 @@ class Node:
     def barrier(self, shard: int) -> None:
         return None
 
+    def owner_address(self, shard: int) -> None:
+        return None
+
     def is_active(self, pid: object) -> bool:
         return False
 

@@ -76,6 +76,7 @@ class _ClientAnswer(msgspec.Struct, frozen=True, array_like=True):
     """The limit that an overload has reached; ``retry_after_s`` says when to try again."""
     retry_after_s: float = 0.0
     call_index: int | None = None
+    in_doubt: bool = False
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -109,7 +110,8 @@ class Door:
         try:
             call = self._call_of(request)
             reply = await call
-            answer = _ClientAnswer(request.number, encode_outcome(b"", call.handler.signature.reply.encode(reply)))
+            outcome = encode_outcome(b"", call.handler.signature.reply.encode(reply))
+            answer = _ClientAnswer(request.number, outcome, in_doubt=call.in_doubt)
         except Rejected as refusal:
             answer = _ClientAnswer(request.number, encode_rejection(b"", refusal), call_index=refusal.call_index)
         except Overloaded as full:
@@ -252,6 +254,7 @@ class Client:
         if waiting is None:
             return
         future = waiting.future
+        waiting.call.in_doubt = answer.in_doubt or answer.error == OutcomeUnknown.__name__
         error: CallError | None
         if answer.error == "Overloaded":
             error = Overloaded(
@@ -280,5 +283,6 @@ class Client:
         if waiting is None:
             return
         self._chosen[waiting.call.pid] += 1
+        waiting.call.in_doubt = True
         kind = OutcomeUnknown if waiting.call.handler.kind.writes else Unavailable
         waiting.future.set_exception(kind(str(waiting.call.pid), "no reply arrived in time"))

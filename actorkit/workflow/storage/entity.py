@@ -124,6 +124,7 @@ class RunEntity(
 
     __size_is_limited__ = False  # results of steps that have run must be stored, however many arrive at once
     __in_transactions__ = False
+    __is_run__ = True
     __housekeeping__ = ("placed", "ticket_dropped")
     _has_lost_ticket = False
     """True if a pool has dropped a ticket since the run last began to wait for one."""

@@ -1,0 +1,205 @@
+"""Read your writes: ``writes()`` records which entities a block has written, as a token for views and tables.
+
+A token says where to look, and not what to wait for. It has hashes of entities, which give their shards, and no version
+or position. The reader finds out how far those shards are when it reads. So no hand-off, fail-over or restore can leave
+a token waiting for a commit that no longer exists.
+"""
+
+from __future__ import annotations
+
+import struct
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Collection, Iterable, Iterator
+from contextvars import ContextVar
+from typing import Final, NamedTuple, Self
+from zlib import crc32
+
+from actorkit.errors import InvalidToken
+from actorkit.ids import PersistenceId, stream_hash
+
+ENTITIES_MAX: Final = 64
+TOKEN_MAX_CHARS: Final = 1_024
+
+_FORMAT: Final = b"\x01"
+_ENTRY: Final = struct.Struct(">HQ?")
+_CHECKSUM_BYTES: Final = 4
+_ANY: Final = 0
+_ANY_ENTITY: Final = PersistenceId("", "")
+
+
+class _Entry(NamedTuple):
+    """One entity, all entities of a type, or all entities. A collision of hashes only makes a reader wait for more."""
+
+    type: int
+    stream: int
+    in_doubt: bool
+
+
+def _type_hash(type: str) -> int:
+    return crc32(type.encode()) % 0xFFFF + 1
+
+
+class Scope:
+    """The entities that a token covers, among the types that one view or projection reads."""
+
+    def __init__(self, token: str | None, types: Iterable[str], shards: int) -> None:
+        """``None`` covers all entities. Raises ``InvalidToken``."""
+        wanted = {_ANY, *map(_type_hash, types)}
+        entries = [_Entry(_ANY, _ANY, False)] if token is None else _decode(token)
+        self._entries = [each for each in entries if each.type in wanted]
+        self.shards = _shards_of(self._entries, shards)
+        self.shards_in_doubt = _shards_of([each for each in self._entries if each.in_doubt], shards)
+        """The shards in which a write may be committed although its entity has not learned of that."""
+
+    def covers(self, stream: str) -> bool:
+        types = _ANY, _type_hash(stream.partition("/")[0])
+        streams = _ANY, stream_hash(stream)
+        return any(each.type in types and each.stream in streams for each in self._entries)
+
+
+def _shards_of(entries: Collection[_Entry], shards: int) -> list[int]:
+    if any(each.stream == _ANY for each in entries):
+        return list(range(shards))
+    return sorted({each.stream % shards for each in entries})
+
+
+def _encode(entries: set[_Entry]) -> str:
+    in_doubt = any(each.in_doubt for each in entries)
+    if len(entries) > ENTITIES_MAX:
+        entries = {_Entry(each.type, _ANY, in_doubt) for each in entries}
+    if len(entries) > ENTITIES_MAX:
+        entries = {_Entry(_ANY, _ANY, in_doubt)}
+    return _text(_FORMAT + b"".join([_ENTRY.pack(*each) for each in sorted(entries)]))
+
+
+def token_of(pid: PersistenceId) -> str:
+    """Return the token for all that is committed of one entity."""
+    return _encode({_Entry(_type_hash(pid.type), stream_hash(str(pid)), False)})
+
+
+def _text(data: bytes) -> str:
+    return urlsafe_b64encode(data + crc32(data).to_bytes(_CHECKSUM_BYTES, "big")).rstrip(b"=").decode()
+
+
+def _decode(token: object) -> list[_Entry]:
+    if not isinstance(token, str):
+        raise TypeError(f"A write token is a str, not a {type(token).__name__}. Pass written.token.")
+    if not token:
+        return []
+    try:
+        data = urlsafe_b64decode(token[:TOKEN_MAX_CHARS] + "==")[:-_CHECKSUM_BYTES]
+        entries = [_Entry(*each) for each in _ENTRY.iter_unpack(data[1:])]
+    except (ValueError, struct.error):
+        data = b""
+        entries = []
+    if not data.startswith(_FORMAT) or len(entries) > ENTITIES_MAX or _text(data) != token:
+        raise InvalidToken("The write token is damaged, or does not come from actorkit.writes(). Send it unchanged.")
+    return entries
+
+
+class Record:
+    """The entities that one block has written. An empty id stands for all entities of the type."""
+
+    def __init__(self) -> None:
+        self._ended: set[tuple[PersistenceId, bool]] = set()
+        self._open: dict[object, Collection[PersistenceId]] = {}
+
+    def begun(self, call: object, pids: Collection[PersistenceId]) -> None:
+        self._open[call] = pids
+
+    def ended(self, call: object, *, in_doubt: bool) -> None:
+        for pid in self._open[call]:
+            self.add(pid, in_doubt=in_doubt)
+        del self._open[call]
+
+    def add(self, pid: PersistenceId, *, in_doubt: bool = False) -> None:
+        if len(self._ended) >= ENTITIES_MAX and (pid, in_doubt) not in self._ended:
+            pid = PersistenceId(pid.type, "")
+        self._ended.add((pid, in_doubt))
+
+    def entries(self) -> Iterator[_Entry]:
+        # A client's thread may be recording. In this order, a call that ends meanwhile is not missed.
+        open = [(pid, True) for pids in self._open.copy().values() for pid in pids]
+        for pid, in_doubt in [*open, *self._ended.copy()]:
+            type = _type_hash(pid.type) if pid.type else _ANY
+            yield _Entry(type, stream_hash(str(pid)) if pid.id else _ANY, in_doubt)
+
+
+class Block:
+    """A ``with`` block as its tasks see it. It is emptied at its end, because a task may outlive it."""
+
+    __slots__ = ("outer", "record")
+
+    def __init__(self, record: Record, outer: Block | None) -> None:
+        self.record: Record | None = record
+        self.outer = outer
+
+    def records(self) -> list[Record]:
+        """Return the records of this block and of those around it, if they are still open."""
+        outer = [] if self.outer is None else self.outer.records()
+        return outer if self.record is None else [self.record, *outer]
+
+
+current_block: Final[ContextVar[Block | None]] = ContextVar("actorkit_writes", default=None)
+
+
+def cover_all_entities() -> None:
+    """Record in the open blocks that any entity may have been written, as by a workflow run."""
+    block = current_block.get()
+    for record in () if block is None else block.records():
+        record.add(_ANY_ENTITY)
+
+
+class Writes:
+    """The writes of one `with` block. Create it with `writes`."""
+
+    def __init__(self, earlier: Iterable[str] = ()) -> None:
+        self._earlier = {entry for token in earlier for entry in _decode(token)}
+        self._record = Record()
+        self._block: Block | None = None
+
+    @property
+    def token(self) -> str:
+        """The token for the writes so far. It has at most 1,024 characters, and is safe in a URL, header or cookie."""
+        return _encode({*self._earlier, *self._record.entries()})
+
+    def __enter__(self) -> Self:
+        if self._block is not None:
+            raise RuntimeError("This writes() block is already open. Call actorkit.writes() again for a nested one.")
+        outer = current_block.get()
+        while outer is not None and outer.record is None:
+            outer = outer.outer
+        self._block = Block(self._record, outer)
+        current_block.set(self._block)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        block = self._block
+        assert block is not None
+        self._block = None
+        block.record = None
+        # A generator's block may be left in another task.
+        if current_block.get() is block:
+            current_block.set(block.outer)
+
+
+def writes(*earlier: str) -> Writes:
+    """Record the writes of a `with` block, so that any node can wait until it shows them.
+
+    ::
+
+        with actorkit.writes() as written:
+            await article.publish(draft)
+        await view.caught_up(written.token, deadline_s=2)
+
+    The token covers the commands and transactions that begin in the block, also in its tasks and nested blocks, and
+    through a `Client`. After a call of a workflow run, it covers all entities. It does not cover the messages that a
+    command sends, which are delivered later.
+
+    Args:
+        *earlier: Tokens that the new one also covers. `writes(a, b).token` merges two. An empty text covers nothing.
+
+    Raises:
+        InvalidToken: One of the tokens is damaged.
+    """
+    return Writes(earlier)
