@@ -25,6 +25,7 @@ from actorkit._util.clock import Clock, Randomness
 from actorkit.actor.runtime import ActorRuntime
 from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT, JOB_TYPES
 from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.tasks import ClusterTask, TaskFunction
 from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, JournalFailed
@@ -74,6 +75,7 @@ class NodeOptions:
     entities: Sequence[type[Any]]
     overrides: dict[Dependency[Any], object]
     schedules: Declarations | None
+    tasks: Mapping[str, TaskFunction]
     owns: bool
     client: bool
     listen: str | None
@@ -256,6 +258,7 @@ async def assemble(
     for declared in types:
         if declared.published and not options.client:
             read_model.add(region.register(declared.cls))
+    tasks = [ClusterTask(cluster, name, function, system) for name, function in options.tasks.items()]
     clustering = Clustering(cluster, remoting, region, read_model)
     clustering.start()
     opened.push_async_callback(clustering.stop)
@@ -275,6 +278,8 @@ async def assemble(
     opened.push_async_callback(retention.close)
     if not options.client:
         _start_inbox(region, store, relay, clock, settings)
+    # The program's tasks end first, so that their cleanup can still make calls.
+    opened.push_async_callback(lambda: asyncio.gather(*(task.stop() for task in tasks)))
 
     return NodeParts(
         clustering=clustering,

@@ -77,6 +77,7 @@ M = TypeVar("M")
 R = TypeVar("R")
 S = TypeVar("S", bound=State)
 T = TypeVar("T")
+_Task = Callable[["ActorSystem", int], Awaitable[object]]
 
 _FORKED: Final = (
     "This ActorSystem was started before the process forked, so only the parent can use it. Start it after the fork, "
@@ -133,6 +134,9 @@ class ActorSystem:
         schedules: The program's schedules by name, such as `{"nightly": Cron("30 2 * * *").runs(report)}`. A schedule
             runs while a node declares it, and changes once the nodes that declare it agree. `{}` removes the schedules
             that no other node declares; `None` leaves them alone.
+        tasks: Functions such as `async def consume(system, fence)`, in a list or in a dict by name. Each runs on one of
+            the nodes that list it, and is restarted when it ends. Two copies can overlap briefly, and the newer one has
+            the higher `fence`.
         owns: Pass `False` for a member that makes calls and keeps the read model, but owns no shards.
         client: Pass `True` for a lighter member, such as a web worker. It owns no shards, keeps no read model, and
             does not connect to other clients.
@@ -161,7 +165,7 @@ class ActorSystem:
         on_downed: Deprecated since 0.2.0, and never called.
 
     Raises:
-        ConfigurationError: The journal URL or a schedule is invalid.
+        ConfigurationError: The journal URL, a schedule or a task is invalid.
     """
 
     def __init__(
@@ -173,6 +177,7 @@ class ActorSystem:
         entities: Sequence[type[PersistentActor[Any, Any]]] = (),
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
+        tasks: Sequence[_Task] | Mapping[str, _Task] = (),
         owns: bool = True,
         client: bool = False,
         listen: str | None = None,
@@ -192,6 +197,7 @@ class ActorSystem:
         on_downed: Callable[[str], None] | None = None,
     ) -> None:
         from actorkit.assembly import NodeOptions, store_for
+        from actorkit.cluster.tasks import tasks_by_name
         from actorkit.journal.standby import StandbyWatch
         from actorkit.operations.guard import checked_access
         from actorkit.persistence.services import Counters
@@ -221,6 +227,7 @@ class ActorSystem:
             entities=tuple(dict.fromkeys((*entities, *singletons))),
             overrides=overrides_by_dependency(dependencies),
             schedules=None if schedules is None else _declarations(schedules),
+            tasks=tasks_by_name(tasks),
             owns=owns and not client,
             client=client,
             listen=listen,
@@ -249,6 +256,10 @@ class ActorSystem:
         self._on_fatal = on_fatal
         self._process = this_process()
         self._read_only = parts_of(self.store).read_only
+        if tasks and self._read_only:
+            raise ConfigurationError(
+                "A read-only system joins no cluster, so it cannot run tasks=. Use the primary's URL."
+            )
         self._state = _State.NEW
         self._leaving = False
         self._has_served = False

@@ -6,10 +6,10 @@ import math
 import os
 import sys
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import click
 import structlog
@@ -30,7 +30,6 @@ from actorkit.cli.serving import (
 )
 from actorkit.node import ActorSystem
 from actorkit.process import run
-from actorkit.schedules import SchedulePlan
 from actorkit.sharding.region import declared_types
 from actorkit.workers import Worker
 from actorkit.workflow.storage.entity import RunEntity
@@ -43,6 +42,12 @@ _log = structlog.get_logger("actorkit.node")
 @journal_option
 @env_option(
     "--schedules", metavar="MODULE:NAME", help="The dict of the declared schedules, such as shop.jobs:SCHEDULES."
+)
+@env_option(
+    "--task",
+    multiple=True,
+    metavar="MODULE:NAME",
+    help="A function that runs on one node at a time, such as shop.feeds:consume. Repeat the option for several tasks.",
 )
 @env_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
 @env_option(
@@ -68,6 +73,7 @@ _log = structlog.get_logger("actorkit.node")
 def node(
     modules: tuple[str, ...],
     schedules: str | None,
+    task: tuple[str, ...],
     leave_delay_s: float,
     serve: tuple[str, ...],
     slots: int,
@@ -85,9 +91,10 @@ def node(
     logs.configure(json=not os.isatty(2), level=options["log_level"])
     pools, settings, tls = slots_by_pool(serve, slots), pop_pool_options(options), pop_tls(options)
     import_modules(modules)
-    plans = None if schedules is None else _schedules(schedules)
+    plans = None if schedules is None else _named(schedules, "--schedules", "dict", lambda it: isinstance(it, Mapping))
+    tasks = [_named(each, "--task", "function", callable) for each in task]
     types = _entity_types(modules)
-    system = ActorSystem(schedules=plans, tls=tls, **options)
+    system = ActorSystem(schedules=plans, tasks=tasks, tls=tls, **options)
     worker = Worker(system, pools, modules=[module_name(each) for each in modules], **settings) if pools else None
     run(_serve(system, worker, types, leave_delay_s))
 
@@ -125,15 +132,16 @@ def _import(module: str) -> None:
         raise click.ClickException(f"{module} cannot be imported:\n{_users_traceback(error)}") from error
 
 
-def _schedules(given: str) -> Mapping[str, SchedulePlan]:
+def _named(given: str, option: str, kind: str, is_right: Callable[[object], bool]) -> Any:
+    """Imports the object that an option names as ``MODULE:NAME``."""
     module, colon, name = given.partition(":")
     if not colon:
-        raise click.BadParameter("Give a module and a name, such as shop.jobs:SCHEDULES.", param_hint="--schedules")
+        raise click.BadParameter(f"Give a module and the name of a {kind}, as MODULE:NAME.", param_hint=option)
     _import(module := module_name(module))
-    plans = getattr(sys.modules[module], name, None)
-    if not isinstance(plans, Mapping):
-        raise click.ClickException(f"Module {module} has no dict named {name!r}. Check --schedules.")
-    return cast("Mapping[str, SchedulePlan]", plans)
+    found = getattr(sys.modules[module], name, None)
+    if not is_right(found):
+        raise click.ClickException(f"Module {module} has no {kind} named {name!r}. Check {option}.")
+    return found
 
 
 def _users_traceback(error: Exception) -> str:

@@ -119,7 +119,8 @@ class Cluster:
         remoting.register(MembersChanged, lambda peer, message: self.look())
 
     def _new_incarnation(self, node: NodeId) -> Membership:
-        self._log_joining_s = self._clock.lease_s() + self._settings.lease_s
+        self._joined_by_s = self._clock.lease_s() + self._settings.lease_s
+        self._log_joining_s = self._joined_by_s
         return Membership(
             self._clock.lease_s(),
             node,
@@ -182,6 +183,11 @@ class Cluster:
     def valid(self) -> bool:
         """Return whether this node's lease is valid, so that no other node can own its shards."""
         return self._clock.lease_s() < self._valid_until_s
+
+    @property
+    def lease_left_s(self) -> float:
+        """The time until this node's lease expires, unless a heartbeat renews it. Internal."""
+        return self._valid_until_s - self._clock.lease_s()
 
     def subscribe(self, changed: Callable[[], None]) -> None:
         """Register `changed`, which is called when `members` or `owned` may have changed. It must be quick and not
@@ -275,6 +281,20 @@ class Cluster:
     def facts_of_owners(self, name: str) -> list[str]:
         """Return the texts that the other shard owners have published by calling ``share(name, ...)``. Internal."""
         return self._membership.facts_of_owners(name)
+
+    @property
+    def facts(self) -> dict[str, str]:
+        """The texts that this node's heartbeats publish, by name, whether or not it may own shards. Internal."""
+        return self._membership.facts
+
+    def others_with(self, fact: str) -> list[Member]:
+        """Return the other members that publish this fact. Internal."""
+        return self._membership.others_with(fact)
+
+    def give_way(self, why: str) -> None:
+        """Join again as the youngest member, if this node has been joining for longer than a lease. Internal."""
+        if self.joining_state and self._clock.lease_s() >= self._joined_by_s:
+            self._membership.exclusion_reason = why
 
     def look(self) -> None:
         """Read the membership from the store at once, to notice a change or to confirm the lease."""

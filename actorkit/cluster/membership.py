@@ -76,6 +76,11 @@ async def present_members(store: Store) -> list[tuple[Presence, Member]]:
     return found
 
 
+async def present_facts(store: Store) -> dict[NodeId, dict[str, str]]:
+    """Read the ``Membership.facts`` of each member from the store, in the order of joining."""
+    return {member.node: _split(_decode(presence.record)[0])[1] for presence, member in await present_members(store)}
+
+
 def _split(member: Member) -> tuple[Member, dict[str, str]]:
     """Return a stored member without its internal labels, and the ``Membership.facts`` that those labels carry."""
     facts = {name.removeprefix(_FACT): text for name, text in member.labels.items() if name.startswith(_FACT)}
@@ -182,6 +187,10 @@ class Membership:
             for other in self._others.values()
             if name in other.facts and other.member.owns and other.member.status is not Status.LEAVING
         ]
+
+    def others_with(self, fact: str) -> list[Member]:
+        """Return the other members that have published this fact."""
+        return [other.member for other in self._others.values() if fact in other.facts]
 
     @property
     def joining_state(self) -> str:

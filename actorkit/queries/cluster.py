@@ -13,7 +13,8 @@ import aiohttp
 import msgspec
 
 from actorkit.cluster.member import Member
-from actorkit.cluster.membership import present_members
+from actorkit.cluster.membership import present_facts, present_members
+from actorkit.cluster.tasks import TASK_FACT, TaskReport
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
@@ -33,6 +34,19 @@ async def drain_node(store: Store, member: MemberView) -> None:
             await ask_node(store, session, member, "POST", "/cluster/drain")
     except NotAnswered as error:
         raise ConfigurationError(f"{error} You can also send {member.name} SIGTERM.") from error
+
+
+async def cluster_tasks(store: Store, members: Sequence[Member]) -> dict[str, tuple[str, TaskReport]]:
+    """Return each cluster task by name, with the name and the report of the member whose turn it is."""
+    living = {member.node for member in members if member.reachable}
+    present = await present_facts(store) if living else {}
+    tasks: dict[str, tuple[str, TaskReport]] = {}
+    for node, facts in present.items():
+        for name, text in facts.items():
+            if node in living and name.startswith(TASK_FACT):
+                report = msgspec.json.decode(text, type=TaskReport)
+                tasks.setdefault(name.removeprefix(TASK_FACT), (node.name, report))
+    return tasks
 
 
 class MemberWatch:

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar, overload
 
+from actorkit.cluster.tasks import TaskFunctions
 from actorkit.config import SystemSettings
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
@@ -295,6 +296,7 @@ class SimulatedClusters:
         swarm_s: float = 0.0,
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
+        tasks: TaskFunctions = (),
         partitions: int = 1,
     ) -> SimulatedCluster:
         """Starts the cluster. Without `plan` or `swarm_s`, the only faults are those that the test injects.
@@ -308,6 +310,7 @@ class SimulatedClusters:
             swarm_s: Generate a random fault plan of this many seconds from the seed.
             dependencies: As for `ActorSystem`.
             schedules: As for `ActorSystem`.
+            tasks: As for `ActorSystem`.
             partitions: The number of the journal's partitions. Each has a server that fails on its own.
 
         Returns:
@@ -323,7 +326,12 @@ class SimulatedClusters:
         world.add_nodes(
             nodes,
             NodeSettings(
-                entities=entities, shards=shards, system=settings, dependencies=dependencies, schedules=schedules
+                entities=entities,
+                shards=shards,
+                system=settings,
+                dependencies=dependencies,
+                schedules=schedules,
+                tasks=tasks,
             ),
         )
         for each in world.nodes:

@@ -15,6 +15,7 @@ import structlog
 
 from actorkit import logs
 from actorkit.cluster.settings import ClusterSettings
+from actorkit.cluster.tasks import TaskFunctions
 from actorkit.config import SystemSettings
 from actorkit.errors import JournalFailed
 from actorkit.journal.memory import MemoryJournal
@@ -88,6 +89,7 @@ class ActorSystems:
         shards: int = _SHARDS,
         dependencies: Sequence[Override] = (),
         schedules: Mapping[str, SchedulePlan] | None = None,
+        tasks: TaskFunctions = (),
         singletons: Sequence[type[Any]] = (),
     ) -> ActorSystem:
         """Starts a system, which is stopped when the test ends.
@@ -99,6 +101,7 @@ class ActorSystems:
             shards: The number of shards.
             dependencies: Overrides for the dependencies of steps, such as `[http.override(client)]`.
             schedules: As for `ActorSystem`.
+            tasks: As for `ActorSystem`.
             singletons: Deprecated since 0.2.0, as for `ActorSystem`.
 
         Returns:
@@ -112,6 +115,7 @@ class ActorSystems:
             entities=entities,
             dependencies=dependencies,
             schedules=schedules,
+            tasks=tasks,
             settings=settings,
             clock=self.clock,
             randomness=SeededRandomness(stream(self.seed, f"system-{number}")),

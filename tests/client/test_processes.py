@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -15,8 +14,7 @@ import pytest
 
 from tests.compatibility.history import unpack_release
 from tests.docs.pages import PROJECT, save_files
-from tests.processes.ports import free_port
-from tests.support.programs import directory_of
+from tests.support.redis_server import redis_server
 from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.name != "posix", reason="platform: needs fork")]
@@ -105,15 +103,8 @@ def test_django_under_gunicorn_with_preload_counts_exactly(site):
 @pytest.fixture
 def redis_url(tmp_path):
     """A real broker. With `filesystem://`, Celery can read half a message or deadlock at shutdown, by itself."""
-    program = shutil.which("redis-server", path=directory_of("redis-server") / "bin") or "redis-server"
-    port = free_port()
-    command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE) as server:
-        try:
-            assert any(b"Ready to accept connections" in line for line in server.stdout)
-            yield f"redis://127.0.0.1:{port}"
-        finally:
-            server.kill()
+    with redis_server(tmp_path) as url:
+        yield url
 
 
 @pytest.mark.parametrize("site", ["postgres"], indirect=True)

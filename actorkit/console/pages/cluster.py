@@ -11,7 +11,7 @@ from actorkit.console.page import Page, PageError, Route, redirect
 from actorkit.console.rendering import url
 from actorkit.journal.parts import parts_of
 from actorkit.operations.members import MemberView, members_of
-from actorkit.queries.cluster import drain_node
+from actorkit.queries.cluster import cluster_tasks, drain_node
 
 _SHARDS_DRAWN_MAX: Final = 1_024
 _COLOURS: Final = 6
@@ -29,6 +29,7 @@ async def cluster(page: Page) -> web.Response:
         nodes=nodes,
         clients=sorted(member.node.name for member in members if member.client),
         releases={member.node.incarnation: member.release or "0.2.0 or earlier" for member in members},
+        tasks=await cluster_tasks(page.source.store, members),
         shards=shards[:_SHARDS_DRAWN_MAX],
         total=len(shards),
         records=sum(shard.head for shard in shards),

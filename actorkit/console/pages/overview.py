@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from aiohttp import web
 
+from actorkit.cluster.tasks import TaskReport
 from actorkit.console.caching import Cached
 from actorkit.console.charts import Chart, chart_of
 from actorkit.console.lag import Database
@@ -21,7 +22,7 @@ from actorkit.limits import LimitStatus
 from actorkit.limits.overrides import EACH_KEY, TOTAL
 from actorkit.operations.activity import SAMPLE_S
 from actorkit.operations.partitions import PartitionHealth
-from actorkit.queries.cluster import NodeActivity, Point, percentile
+from actorkit.queries.cluster import NodeActivity, Point, cluster_tasks, percentile
 from actorkit.queries.runs import RunCount
 from actorkit.queries.values import time_of
 from actorkit.schedules import ScheduleStatus
@@ -56,6 +57,7 @@ async def overview(page: Page) -> web.Response:
         *_of_partitions(page.survey.partitions),
         *_of_nodes(nodes, points),
         *_of_blocked_entities(nodes),
+        *_of_tasks(await cluster_tasks(source.store, await source.host.members())),
         *_of_pauses(await source.pauses.get()),
         *_of_runs(counts),
         *_of_failing_steps(await source.failing.get()),
@@ -163,6 +165,13 @@ def _of_blocked_entities(nodes: Sequence[NodeActivity]) -> Iterator[Finding]:
         if more := sample.blocked - len(sample.blocked_reasons):
             title = f"{counted(more, 'more entity is', 'more entities are')} blocked on node {node.member.name}"
             yield Finding("error", title, "The node's log names them.", url("/cluster"))
+
+
+def _of_tasks(tasks: dict[str, tuple[str, TaskReport]]) -> Iterator[Finding]:
+    for name, (node, report) in tasks.items():
+        if report.status != "running":
+            detail = f"Its status on node {node} is {report.status}. {report.last_error}"
+            yield Finding("error", f"Task {name} is not running", detail, url("/cluster"))
 
 
 def _of_pauses(pauses: dict[str, str]) -> Iterator[Finding]:

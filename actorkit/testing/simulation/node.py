@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 # Load the runtime before any simulation: a module that is imported inside one would keep its guarded functions.
 import actorkit.assembly  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from actorkit._util.retired_settings import RetiredNodeSettings
+from actorkit.cluster.tasks import TaskFunctions
 from actorkit.config import SystemSettings
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.node import ActorSystem
@@ -49,6 +50,8 @@ class NodeSettings(RetiredNodeSettings, frozen=True, kw_only=True):
     """As for `ActorSystem`."""
     schedules: Mapping[str, SchedulePlan] | None = None
     """As for `ActorSystem`."""
+    tasks: TaskFunctions = ()
+    """As for `ActorSystem`. Clients run none."""
 
 
 class _System(ActorSystem):
@@ -121,6 +124,7 @@ class Node:
                     entities=settings.entities,
                     dependencies=settings.dependencies,
                     schedules=settings.schedules,
+                    tasks=() if self._is_client else settings.tasks,
                     listen=self.address,
                     client=self._is_client,
                     **deprecated,

@@ -13,6 +13,17 @@ def measure(source: str, *, exact: bool = False) -> int:
     return len(source) + exact
 
 
+async def consume(system: ActorSystem, fence: int) -> None: ...
+
+
+async def unfenced(system: ActorSystem) -> None: ...
+
+
+ActorSystem(tasks=[consume])
+ActorSystem(tasks={"orders": consume})
+ActorSystem(tasks=[unfenced])  # error
+
+
 async def jobs(system: ActorSystem, client: Client, run: Run, hour: timedelta) -> None:
     assert_type(await system.get(measure, "j")("a", exact=True), int)
     assert_type(await system.get(measure.options(key="ann"), "j").result(), int)

@@ -1,0 +1,229 @@
+"""``ActorSystem(tasks=...)`` on one node and in simulated clusters."""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from itertools import pairwise
+
+import pytest
+from structlog.testing import capture_logs
+
+from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit.errors import ConfigurationError
+from actorkit.testing import SimulatedClusters
+from actorkit.testing.simulation import NodeSettings
+from tests.support.tiers import slow_after
+from tests.support.waiting import until
+
+
+class Counted(Event):
+    pass
+
+
+class Count(State):
+    total: int = 0
+
+    @applies(Counted)
+    def counted(self, event: Counted) -> None:
+        self.total += 1
+
+
+class TaskTally(PersistentActor[Count, Counted], name="task-tally"):
+    @command
+    def add(self) -> int:
+        self.emit(Counted())
+        return self.state.total
+
+
+class Watch:
+    """A task that records where it has started, and where it runs."""
+
+    def __init__(self):
+        self.starts = []
+        self.running = []
+
+    async def task(self, system, fence):
+        name = system.node.name
+        self.starts.append((name, fence))
+        self.running.append(name)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self.running.remove(name)
+
+    def check_fences(self):
+        for (node, fence), (next_node, next_fence) in pairwise(self.starts):
+            assert next_fence > fence or (next_node, next_fence) == (node, fence), self.starts
+
+    async def first(self):
+        return (await until(lambda: self.starts))[0][0]
+
+
+def now_s():
+    return asyncio.get_running_loop().time()
+
+
+async def test_a_task_calls_entities_from_its_start_to_its_cleanup(actor_system):
+    totals = []
+
+    async def count(system, fence):
+        totals.append(await system.get(TaskTally, "t").add())
+        try:
+            await asyncio.Event().wait()
+        finally:
+            totals.append(await system.get(TaskTally, "t").add())
+
+    system = await actor_system(TaskTally, tasks=[count])
+    await asyncio.sleep(30 * 86_400)
+    assert totals == [1]
+    await system.stop()
+    assert totals == [1, 2]
+    await system.start()
+    await until(lambda: totals == [1, 2, 3])
+
+
+@pytest.mark.parametrize("error", [None, OSError("down"), asyncio.CancelledError()])
+async def test_a_task_that_ends_is_restarted_with_backoff(actor_system, error):
+    starts_s = []
+
+    async def flaky(system, fence):
+        starts_s.append(now_s())
+        if len(starts_s) == 12:
+            await asyncio.sleep(60)
+        if error is not None:
+            raise error
+
+    with capture_logs() as logs:
+        system = await actor_system(tasks=[flaky])
+        await asyncio.sleep(172)
+        await system.stop()
+    gaps_s = [later - earlier for earlier, later in pairwise(starts_s)]
+    assert gaps_s[:13] == pytest.approx([0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 30, 30, 60.1, 0.2], abs=0.01)
+    events = [line["event"] for line in logs]
+    assert events.count("cluster.task_restarting") == len(starts_s)
+    assert events.count("cluster.task_failed") == (0 if error is None else len(starts_s))
+
+
+async def test_tasks_that_ignore_their_cancellation_are_ended_together(actor_system):
+    ticks = []
+
+    async def stubborn(system, fence):
+        while True:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(1)
+            ticks.append(fence)
+
+    system = await actor_system(tasks={"one": stubborn, "two": stubborn})
+    await until(lambda: ticks)
+    began_s = now_s()
+    with capture_logs() as logs:
+        await system.stop()
+        assert now_s() - began_s == pytest.approx(5, abs=0.5)
+        ticks.clear()
+        await asyncio.sleep(10)
+    assert ticks == []
+    errors = [(line["event"], line["task"]) for line in logs if line["log_level"] == "error"]
+    assert errors == [("cluster.task_not_cancelled", "one"), ("cluster.task_not_cancelled", "two")]
+
+
+async def idle(system, fence):
+    await asyncio.Event().wait()
+
+
+async def without_fence(system): ...
+
+
+@pytest.mark.parametrize(
+    ("tasks", "words"),
+    [([idle, idle], "'idle' has no name"), ([partial(idle)], "dict"), ([without_fence], "fencing"), ([3], "'int'")],
+)
+def test_invalid_tasks_are_refused(tasks, words):
+    with pytest.raises(ConfigurationError, match=words):
+        ActorSystem(tasks=tasks)
+
+
+@pytest.mark.parametrize(("fault", "within_s"), [("leave", 0.5), ("crash", 4.5), ("pause", 4.5)])
+async def test_a_task_moves_when_its_node_goes(simulated_cluster, fault, within_s):
+    watch = Watch()
+    cluster = await simulated_cluster(TaskTally, nodes=3, tasks=[watch.task])
+    first = await watch.first()
+    await asyncio.sleep(10)
+    assert len(watch.starts) == 1
+    cluster.begin(fault, first)
+    await until(lambda: len(watch.starts) == 2, within_s=within_s)
+    second = watch.starts[1][0]
+    assert second != first
+    await cluster.heal()
+    await asyncio.sleep(10)
+    assert len(watch.starts) == 2
+    assert fault == "crash" or watch.running == [second]
+    watch.check_fences()
+
+
+async def test_a_node_without_a_lease_cancels_its_task_before_another_starts_it(simulated_cluster):
+    watch = Watch()
+    cluster = await simulated_cluster(TaskTally, nodes=2, tasks=[watch.task])
+    first = await watch.first()
+    cluster.begin("store_unreachable", first)
+    await until(lambda: not watch.running, within_s=3)
+    assert len(watch.starts) == 1
+    await until(lambda: watch.running, within_s=3)
+    assert watch.running != [first]
+
+
+async def test_a_drained_node_passes_its_task_on_unless_it_is_the_last(simulated_cluster):
+    watch = Watch()
+    cluster = await simulated_cluster(TaskTally, nodes=2, tasks=[watch.task])
+    first = cluster.node(await watch.first())
+    (second,) = [node for node in cluster.world.nodes if node is not first]
+    for node in (first, second):
+        cluster.world.loop.start_in(node.process, node.system.leave(), name="drain")
+        await asyncio.sleep(2)
+        assert watch.running == [second.name]
+    assert len(watch.starts) == 2
+
+
+async def test_a_task_runs_although_older_nodes_lack_it(simulated_cluster):
+    watch = Watch()
+    cluster = await simulated_cluster(TaskTally, nodes=2)
+    cluster.world.add_nodes(1, NodeSettings(entities=[TaskTally], tasks=[watch.task]))
+    cluster.start("node-3")
+    assert await watch.first() == "node-3"
+
+
+async def test_a_node_that_cannot_join_does_not_hold_a_task_up(simulated_cluster):
+    watch = Watch()
+    cluster = await simulated_cluster(TaskTally, nodes=1)
+    await cluster.node("node-1").system.served()
+    cluster.world.add_nodes(2, NodeSettings(entities=[TaskTally], tasks=[watch.task]))
+    cluster.partition("node-2")
+    cluster.start("node-2")
+    await asyncio.sleep(1)
+    cluster.start("node-3")
+    await until(lambda: watch.running == ["node-3"], within_s=5)
+
+
+@pytest.mark.parametrize("number", slow_after(1, range(12), long_after=4))
+def test_after_random_faults_one_copy_runs_and_no_fence_has_fallen(number, sim_seed):
+    clusters = SimulatedClusters(sim_seed * 100 + number)
+    watch = Watch()
+    ticks = []
+
+    async def tick(system, fence):
+        watch.starts.append((system.node.name, fence))
+        while True:
+            ticks.append(fence)
+            await asyncio.sleep(0.5)
+
+    async def scenario():
+        cluster = await clusters(TaskTally, nodes=3, tasks=[tick], swarm_s=30)
+        await asyncio.sleep(30)
+        await cluster.heal()
+        await asyncio.sleep(15)
+        ticks.clear()
+        await asyncio.sleep(5)
+        assert set(ticks) == {watch.starts[-1][1]}
+        assert len(ticks) <= 11
+        watch.check_fences()
+
+    clusters.run(scenario())

@@ -1,0 +1,107 @@
+"""Cluster tasks in the console, beside release 0.3.0, and in the manual's consumer of a Redis stream."""
+
+import asyncio
+import sys
+
+import pytest
+from redis import Redis
+
+from actorkit import ActorSystem
+from actorkit.console.rendering import url
+from tests.cli.processes import ACTORKIT, finished, started
+from tests.compatibility.history import unpack_release
+from tests.compatibility.old_programs import OLD_NODE, old
+from tests.console.visitor import Visitor
+from tests.docs.pages import save_files
+from tests.support.redis_server import redis_server
+from tests.support.waiting import block_until, until
+
+BALANCES = """
+from actorkit import Client
+from deposits import Wallet
+
+client = Client("sqlite:///wallets.db")
+print(*(client(client.get(Wallet, f"w{n}").balance.options(deadline_s=60)()) for n in range(4)))
+"""
+
+
+async def test_the_console_of_another_node_shows_a_task_and_no_secret(tmp_path):
+    journal = f"sqlite:///{tmp_path}/tasks.db"
+    is_fixed = False
+
+    async def feed(system, fence):
+        if not is_fixed:
+            raise ConnectionError("redis://:hunter2@broker")
+        await asyncio.Event().wait()
+
+    async def page_with(path, words):
+        one.clustering.cluster.look()
+        text = (await Visitor(two).get(url(path))).text
+        return words in text and text
+
+    async with (
+        ActorSystem(journal, name="one", shards=4, tasks=[feed]) as one,
+        ActorSystem(journal, name="two", operations="127.0.0.1:0") as two,
+    ):
+        overview = await until(lambda: page_with("", "is restarting. ConnectionError in feed, line"))
+        assert "Task feed is not running" in overview
+        is_fixed = True
+        cluster = await until(lambda: page_with("/cluster", "feed one running"))
+        assert "ConnectionError in feed" in cluster
+        assert "running 0" not in cluster
+        assert "hunter2" not in overview + cluster
+
+
+@pytest.mark.slow
+async def test_a_task_runs_beside_an_older_node_that_owns_all_shards(tmp_path):
+    journal = f"sqlite:///{tmp_path}/tasks.db"
+    members = []
+
+    async def watch(system, fence):
+        members.extend(system.members)
+        await asyncio.Event().wait()
+
+    async with old(unpack_release("0.3.0", tmp_path / "0.3.0"), OLD_NODE, journal) as node:
+        assert node.ready, node.said
+        async with ActorSystem(journal, owns=False, tasks=[watch]):
+            await until(lambda: members)
+    assert "0.3.0" in [member.release for member in members]
+
+
+@pytest.mark.slow
+def test_the_manuals_consumer_applies_each_entry_once_through_a_killed_node(tmp_path, monkeypatch):
+    save_files("how-to/cluster-tasks.md", tmp_path)
+    node = [*ACTORKIT, "node", "deposits", "--task", "deposits:consume", "--journal", "sqlite:///wallets.db"]
+
+    def add(numbers):
+        return [redis.xadd("deposits", {"wallet": f"w{number % 4}", "cents": number}) for number in numbers]
+
+    def is_consumed():
+        return any(
+            group["last-delivered-id"] == redis.xinfo_stream("deposits")["last-generated-id"] and not group["pending"]
+            for group in redis.xinfo_groups("deposits")
+        )
+
+    with redis_server(tmp_path) as address, Redis.from_url(address, decode_responses=True) as redis:
+        monkeypatch.setenv("REDIS_URL", address)
+        add(range(1, 21))
+        with started([*node, "--shards", "8"], tmp_path) as first:
+            block_until(is_consumed)
+            # The first node is killed between a deposit and its acknowledgement.
+            redis.execute_command("ACL", "SETUSER", "default", "-xack")
+            add(range(21, 41))
+            assert any("cluster.task_failed" in line and "xack" in line for line in first.stderr)
+            with started(node, tmp_path) as second:
+                assert " runs wallet" in second.stdout.readline()
+                first.kill()
+                first.wait()
+                assert redis.xpending("deposits", "wallets")["pending"] > 0
+                bad = add([0])
+                for fields in ({"cents": 1}, {"wallet": "w0", "cents": "many"}, {"wallet": "", "cents": 1}):
+                    bad.append(redis.xadd("deposits", fields))
+                add(range(41, 61))
+                redis.execute_command("ACL", "SETUSER", "default", "+xack")
+                block_until(is_consumed)
+                balances = finished([sys.executable, "-c", BALANCES], tmp_path)
+        assert balances.stdout.split() == [str(sum(range(number, 61, 4))) for number in range(4)], balances.stderr
+        assert set(redis.hkeys("deposits:rejected")) == set(bad)
