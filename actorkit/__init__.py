@@ -49,6 +49,7 @@ from actorkit.persistence.published import published
 from actorkit.persistence.state import State, applies
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.process import run
+from actorkit.readmodel.presence import Presence
 from actorkit.readmodel.view import View
 from actorkit.serialization.sealed import Sealed
 from actorkit.sharding.event_envelope import EventEnvelope
@@ -137,6 +138,7 @@ __all__ = [
     "Part",
     "Past",
     "PersistentActor",
+    "Presence",
     "Received",
     "Rejected",
     "Request",

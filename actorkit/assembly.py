@@ -44,6 +44,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.known_schemas import KnownSchemas, check_schemas
 from actorkit.persistence.snapshot_writer import SnapshotWriter
+from actorkit.readmodel.presence_host import PresenceHost
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
@@ -259,7 +260,8 @@ async def assemble(
         if declared.published and not options.client:
             read_model.add(region.register(declared.cls))
     tasks = [ClusterTask(cluster, name, function, system) for name, function in options.tasks.items()]
-    clustering = Clustering(cluster, remoting, region, read_model)
+    presences = PresenceHost(cluster, remoting, clock, settings.readmodel)
+    clustering = Clustering(cluster, remoting, region, read_model, presences)
     clustering.start()
     opened.push_async_callback(clustering.stop)
 

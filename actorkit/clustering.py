@@ -10,6 +10,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, ConnectionFailed
 from actorkit.ids import NodeId
 from actorkit.journal.protocols import Store
+from actorkit.readmodel.presence_host import PresenceHost
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.aiohttp_transport import AiohttpTransport
 from actorkit.remoting.events import Connected, PeerEvent
@@ -84,13 +85,17 @@ def remoting_for(
 class Clustering:
     """Joins and leaves the cluster, and passes changes of members and connections to the parts that depend on them."""
 
-    def __init__(self, cluster: Cluster, remoting: Remoting, region: Region, read_model: ReadModel) -> None:
+    def __init__(
+        self, cluster: Cluster, remoting: Remoting, region: Region, read_model: ReadModel, presences: PresenceHost
+    ) -> None:
         self.cluster = cluster
         """The node's view of the membership."""
         self.remoting = remoting
         """The node's connections to its peers."""
         self.incoming = Incoming(region, remoting)
         """The receiver of calls from other nodes."""
+        self.presences = presences
+        """The entries that are never stored."""
         self._region = region
         self._read_model = read_model
 
@@ -113,6 +118,7 @@ class Clustering:
         await self.leave()
         await self._region.stop()
         await self._read_model.stop()
+        self.presences.close()
         await self.cluster.stop()
 
     def _peer_changed(self, event: PeerEvent) -> None:

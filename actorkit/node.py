@@ -43,6 +43,7 @@ from actorkit.persistence.history import Past, read_past
 from actorkit.persistence.published import Published
 from actorkit.persistence.state import State
 from actorkit.process import exit_process
+from actorkit.readmodel.presence import Presence
 from actorkit.readmodel.view import View
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
@@ -62,6 +63,7 @@ if TYPE_CHECKING:
     from actorkit.outbox.relays import AnyRelay
     from actorkit.persistence.known_schemas import KnownSchemas
     from actorkit.persistence.snapshot_writer import SnapshotWriter
+    from actorkit.readmodel.presence_host import PresenceHost
     from actorkit.readmodel.read_model import ReadModel
     from actorkit.schedules.cron import SchedulePlan
     from actorkit.schedules.declared import Declarations
@@ -725,34 +727,48 @@ class ActorSystem:
         entity_type = self._registered(cls)
         return self._following.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
 
-    def view(self, published: Published[Any, R | None]) -> View[R]:
-        """Return the read model of a published method: `system.view(Pool.availability)`.
+    def view(self, published: Published[Any, R | None] | Presence[R]) -> View[R]:
+        """Return the read model of a published method or of a presence: `system.view(Pool.availability)`.
 
         The view can be used at once. It is complete when the system is `ready`.
 
         Args:
-            published: A method marked with `@published`, accessed through its class.
+            published: A method marked with `@published`, accessed through its class. Or a `Presence`.
 
         Returns:
-            The published values of all entities of that class, by entity id. Each subclass has a view of its own.
+            The published values of all entities of that class, by entity id. Each subclass has a view of its own. For
+            a presence, the entries of all nodes by key; `View.incomplete` tells whether they have arrived.
 
         Raises:
             DeclarationError: The argument is not a published method of an entity class.
             ConfigurationError: The class was defined after the start or shares its name with another, and is not in
                 `entities`.
         """
+        if isinstance(published, Presence):
+            return published.host_on(self).view(published.name)
         if not isinstance(published, Published):
             raise DeclarationError(f"{published!r} is not published. Pass a method marked with @published to view().")
         if published.owner is None:
             raise DeclarationError(
                 f"{published.name} is not a method of a PersistentActor. Use @published only in an entity class."
             )
-        if self._options.client:
-            raise ConfigurationError(
-                "A client keeps no read model. Use Client(url, read_model=True) or ActorSystem(url, owns=False)."
-            )
+        self._check_not_client()
         entity_type = self._registered(published.owner)
         return self.read_model.view(entity_type, published)
+
+    @property
+    def presences(self) -> PresenceHost:
+        """The part of this node that keeps the entries of each `Presence`. For actorkit's own use."""
+        self._check_not_client()
+        self._check_here()
+        return self.clustering.presences
+
+    def _check_not_client(self) -> None:
+        if self._options.client:
+            raise ConfigurationError(
+                "A client keeps no read model and no presence. Use Client(url, read_model=True) or "
+                "ActorSystem(url, owns=False)."
+            )
 
     async def shards(self) -> list[ShardStatus]:
         """Return the owner of each shard, its epoch, and the position of its newest record."""

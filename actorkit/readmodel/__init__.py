@@ -28,6 +28,12 @@ Recovery:
 - ``missing``: the values that cannot be computed or decoded.
 - ``journal_reader``: replays entities to compute their published values.
 
+Presence, whose entries are never stored:
+
+- ``presence``: the public API.
+- ``presence_state``: the protocol, without I/O.
+- ``presence_host``: runs that protocol with a timer and remoting, and keeps the views.
+
 ``settings`` has ``ReadModelSettings``.
 """
 
@@ -36,6 +42,7 @@ from actorkit.readmodel.conditions import OneOf, Range, after, at_least, at_most
 from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.live_pages import LivePage
 from actorkit.readmodel.pages import Page
+from actorkit.readmodel.presence import Hold
 from actorkit.readmodel.query import Query
 from actorkit.readmodel.view import Derived, View
 
@@ -45,6 +52,7 @@ __all__ = [
     "Derived",
     "Entry",
     "Found",
+    "Hold",
     "LivePage",
     "OneOf",
     "Page",

@@ -74,6 +74,9 @@ class ChangeLog:
                 del self._retired[key], self._numbers[key]
                 self._born.pop(key, None)
                 self.oldest = max(self.oldest, number)
+        for table in (self._retired, self._numbers, self._born):
+            if not table:
+                table.clear()  # An empty dict keeps its capacity.
 
     def number(self, key: str) -> int:
         """Return the number of the key's latest change, or 0 if it has not changed."""

@@ -43,3 +43,9 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     With a copy, it replays only the entities that have changed since. If no copy arrives before this time or before the
     shard's first new value, it replays all entities of the shard.
     """
+    presence_max_entries: int = 100_000
+    """The maximum number of presence entries that one node holds or has set. Further ones get `Overloaded`. Each node
+    also keeps the entries of all other nodes.
+    """
+    presence_max_bytes: int = 32 << 20
+    """The maximum total size of the keys and encoded values of those entries. Further writes get `Overloaded`."""

@@ -34,8 +34,8 @@ PROTOCOL_VERSIONS: Final = (1, 4)
 
 Version 3 has the same messages as version 2. A node reports it in its member record to show that it can read gaps that
 are stored as bitmaps (``journal.engine.packed_gaps``). Version 4 adds fields to the read model's digests. A node
-reports it to show that it can continue a shard's document in a new tenure, can remove keys from it, and places shards
-by partition.
+reports it to show that it can continue a shard's document in a new tenure, can remove keys from it, places shards
+by partition, and knows the messages of presence.
 """
 
 NONCE_BYTES: Final = 32

@@ -1,0 +1,171 @@
+"""The public API of presence: entries that any node writes, that every node reads, and that are never stored."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import asynccontextmanager
+from hashlib import blake2b
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
+
+import msgspec
+
+from actorkit.errors import DeclarationError
+from actorkit.ids import PersistenceId
+from actorkit.persistence.indexes import Index, declared_indexes
+from actorkit.persistence.published import PUBLISHED_MAX_BYTES
+from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.serialization.model_types import storable
+from actorkit.serialization.schemas import encode_schema, schema_of
+
+if TYPE_CHECKING:
+    from actorkit.readmodel.presence_host import PresenceHost
+
+V = TypeVar("V")
+
+_LAYOUT_BYTES: Final = 4
+
+
+class _System(Protocol):
+    @property
+    def presences(self) -> PresenceHost: ...
+
+
+class Hold(Generic[V]):
+    """An entry that is being held, as `Presence.hold` yields it."""
+
+    def __init__(self, write: Callable[[V], None]) -> None:
+        self._write = write
+
+    def update(self, value: V) -> None:
+        """Replace the held value with `value`. After the block has ended, this raises `RuntimeError`."""
+        self._write(value)
+
+
+class Presence(Generic[V]):
+    """A map of short-lived entries, such as who is online or where a van is. Read it with `ActorSystem.view`.
+
+    Any node may write any key, and the last writer wins. An entry is never stored. It leaves with its holder, its time
+    to live or its node. A write shows on its own node at once, and on the others soon after::
+
+        online = Presence("online", Seen, indexes=[by("room")])
+
+        async with online.hold(system, user, Seen(room="lobby")):
+            print(system.view(online).find(room="lobby"))
+
+    A key has 1 to 256 characters. A value is copied, and may have up to 64 KiB. A write raises `InvalidId` for an
+    invalid key, `TypeError` for an invalid value, and `Overloaded` beyond `ReadModelSettings.presence_max_entries` or
+    `presence_max_bytes`. After the system has stopped, it raises `Unavailable`.
+
+    Args:
+        name: Identifies the presence on all nodes.
+        type: The type of the values.
+        indexes: Indexes for queries, as for `published`.
+
+    Raises:
+        DeclarationError: The name, the type or an index is invalid.
+    """
+
+    def __init__(self, name: str, type: type[V], *, indexes: Sequence[Index] = ()) -> None:
+        if not isinstance(name, str) or not name.isprintable() or not 1 <= len(name) <= 64:
+            raise DeclarationError(f"The name of a presence must have 1 to 64 printable characters, not {name!r}.")
+        self.name = name
+        self._where = f"the presence {name!r}"
+        if not isinstance(indexes, Sequence) or not all(isinstance(index, Index) for index in indexes):
+            raise DeclarationError(f"The presence {name!r} needs indexes=[by('room'), ...], not {indexes!r}.")
+        self._type = type
+        self._encoding = Encoding(type, f"The values of {self._where} cannot be serialized")
+        self._layout = _layout_of(type) if self._encoding.depends_on_schema else bytes(_LAYOUT_BYTES)
+        self._indexed = declared_indexes(f"The presence {name!r}", type, indexes)
+
+    @asynccontextmanager
+    async def hold(self, system: _System, key: str, value: V) -> AsyncGenerator[Hold[V], None]:
+        """Show an entry until the `async with` block ends, however it ends.
+
+        A key may have several holders, on any nodes. It shows the newest value among them, and stays until all have
+        left.
+
+        Args:
+            system: The `ActorSystem` of this node.
+            key: The entry's key.
+            value: The entry's value.
+
+        Yields:
+            A handle whose `update` replaces the value.
+        """
+        host = self.host_on(system)
+        holder = object()
+        is_held = True
+
+        def write(value: V) -> None:
+            if not is_held:
+                raise RuntimeError(f"The hold on {key!r} in {self._where} has ended. Update it inside its block.")
+            host.check_writable(self._where)
+            host.state.hold(self.name, key, holder, self._encode(key, value), host.clock.wall_us())
+            host.schedule()
+
+        write(value)
+        try:
+            yield Hold(write)
+        finally:
+            is_held = False
+            host.state.release(self.name, key, holder)
+            host.schedule()
+
+    def set(self, system: _System, key: str, value: V, *, ttl_s: float) -> None:
+        """Show an entry until its time to live has passed, or until any node writes or removes its key.
+
+        Args:
+            system: The `ActorSystem` of this node.
+            key: The entry's key.
+            value: The entry's value.
+            ttl_s: The time to live, in seconds.
+
+        Raises:
+            ValueError: `ttl_s` is not a positive, finite number.
+        """
+        if not 0 < ttl_s < inf:
+            raise ValueError(f"ttl_s is {ttl_s!r}. Pass a positive, finite number of seconds, or use hold().")
+        host = self.host_on(system)
+        host.check_writable(self._where)
+        host.state.set(self.name, key, self._encode(key, value), host.clock.wall_us(), host.clock.lease_s() + ttl_s)
+        host.schedule()
+
+    def remove(self, system: _System, key: str) -> None:
+        """Remove an entry that any node has `set`. A held entry stays until its holders have left.
+
+        Args:
+            system: The `ActorSystem` of this node.
+            key: The entry's key, which need not exist.
+        """
+        PersistenceId.checked(self._where, key)
+        host = self.host_on(system)
+        host.check_writable(self._where)
+        host.state.remove(self.name, key, host.clock.wall_us())
+        host.schedule()
+
+    def host_on(self, system: _System) -> PresenceHost:
+        """Declare this presence on `system`, and return the part that keeps its entries. For actorkit's own use."""
+        host = system.presences
+        host.declare(self.name, self._type, self._decode, self._indexed)
+        return host
+
+    def _encode(self, key: str, value: V) -> bytes:
+        PersistenceId.checked(self._where, key)
+        if value is None:
+            raise TypeError(f"None cannot be a value of {self._where}. Use remove(), or leave the block of hold().")
+        data, _ = self._encoding.store(value, f"the value of {self._where}")
+        check_size(f"the value of {self._where}", data, PUBLISHED_MAX_BYTES)
+        return self._layout + data
+
+    def _decode(self, data: bytes) -> V:
+        if not data.startswith(self._layout):
+            raise ValueError("The value's type has another layout.")
+        value: V = self._encoding.decode(data[_LAYOUT_BYTES:])
+        return value
+
+
+def _layout_of(type: Any) -> bytes:
+    """Return a hash of a type that is encoded without names. A program with another one could misread its values."""
+    schema = encode_schema(schema_of(msgspec.defstruct("Presence", [("value", storable(type))])))
+    return blake2b(schema.encode(), digest_size=_LAYOUT_BYTES).digest()

@@ -1,0 +1,236 @@
+"""Runs the presence protocol of ``presence_state`` with one timer and remoting, and decodes its writes into views.
+
+Nothing is sent or scheduled until this node uses a presence, or a peer does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextvars import Context
+from functools import partial
+from math import inf
+from typing import Any, Final, NoReturn, TypeVar
+
+from actorkit._util.clock import Clock
+from actorkit._util.loops import check_loop
+from actorkit.cluster.cluster import Cluster
+from actorkit.errors import ConfigurationError, DeclarationError, Unavailable
+from actorkit.logs import get_logger
+from actorkit.persistence.indexes import Declared
+from actorkit.readmodel.index import Entry, Indexes
+from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.presence_state import SLICE, PresenceAck, PresenceBatch, PresenceState, Write
+from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.view import View
+from actorkit.remoting.events import Disconnected, Peer, PeerEvent
+from actorkit.remoting.remoting import Remoting
+
+V = TypeVar("V")
+
+_log = get_logger("actorkit.readmodel")
+_HAS_PRESENCE: Final = 4
+"""The first protocol version whose nodes know the messages of presence."""
+_SWEEP_S: Final = 10.0
+
+
+class _Table(LwwMap[Any]):
+    """The entries of one presence. The protocol picks the winning write, so this map keeps no versions of its own."""
+
+    def __init__(self, type: Any, decode: Callable[[bytes], Any], indexed: Declared, subscribers_max: int) -> None:
+        super().__init__(indexed=indexed, subscribers_max=subscribers_max)
+        self.type = type
+        self._decode = decode
+        self.undecodable: set[str] = set()
+        self.unswept = 0
+        """The number of removals that the change log has recorded since its last sweep."""
+
+    def show(self, key: str, write: Write | None) -> None:
+        self.undecodable.discard(key)
+        try:
+            entry = None if write is None else Entry(self._decode(write.data), write.stamp)
+        except Exception:  # noqa: BLE001 - the type's own validation may raise anything
+            self.undecodable.add(key)
+            entry = None
+        if entry == self._entries.get(key):
+            return
+        if entry is not None:
+            self._set(key, entry)
+            return
+        self.remove(key)
+        if not self._entries:
+            # An empty dict keeps its capacity.
+            self._entries.clear()
+            self.indexes = Indexes(self._entries, self.indexed)
+        if self._log is not None:
+            self.unswept += 1
+            if self.unswept > SLICE + len(self._log) // 2:
+                self.sweep()
+
+    def sweep(self) -> None:
+        self.unswept = 0
+        super().sweep()
+
+
+class _PresenceView(View[V]):
+    def partial(self) -> View[V]:
+        return self
+
+    async def wait_for(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise ConfigurationError(
+            f"{self._name} shows a presence, which has no versions or tokens to wait for. A write shows on its own "
+            "node at once. On other nodes, use changes() or follow()."
+        )
+
+    caught_up = wait_for
+
+
+class PresenceHost:
+    """All presences of one node."""
+
+    def __init__(self, cluster: Cluster, remoting: Remoting, clock: Clock, settings: ReadModelSettings) -> None:
+        self.clock = clock
+        self.state = PresenceState(remoting.address, settings, self._show)
+        self._cluster = cluster
+        self._remoting = remoting
+        self._settings = settings
+        self._loop = asyncio.get_running_loop()
+        self._tables: dict[str, _Table] = {}
+        self._is_used = False
+        self._is_closed = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = inf
+        self._sent_s = -inf
+        self._sweep_s = inf
+        self._log_again_s = -inf
+        remoting.register(PresenceBatch, self._take)
+        remoting.register(PresenceAck, self._acknowledged)
+
+    def declare(self, name: str, type: Any, decode: Callable[[bytes], Any], indexed: Declared) -> None:
+        """Start to decode a presence's entries, if this is its first use. Raises ``DeclarationError``."""
+        table = self._tables.get(name)
+        if table is None:
+            table = self._tables[name] = _Table(type, decode, indexed, self._settings.subscribers_max)
+            if self._is_closed:
+                table.close()
+            self.state.show_all()
+            self.state.work(self.clock.lease_s())
+            self._use()
+            self.schedule()
+        elif table.type != type or table.indexed != indexed:
+            raise DeclarationError(
+                f"The presence {name!r} is already in use with another type or other indexes. Declare it once and "
+                "import that object, or choose another name."
+            )
+
+    def view(self, name: str) -> View[Any]:
+        """Return the view of a declared presence."""
+        table = self._tables[name]
+        return _PresenceView(table, name, partial(check_loop, self._loop), incomplete=partial(self._incomplete, table))
+
+    def check_writable(self, what: str) -> None:
+        """Raise unless the caller runs on the loop of a running node."""
+        check_loop(self._loop, what)
+        if self._is_closed:
+            raise Unavailable(f"The node of {what}", "its ActorSystem has stopped")
+
+    def close(self) -> None:
+        """Stop the timer, and end the iteration of subscribers. Peers drop the entries when the connections close."""
+        self._is_closed = True
+        self.schedule()
+        for table in self._tables.values():
+            table.close()
+
+    def _show(self, name: str, key: str, write: Write | None) -> None:
+        table = self._tables.get(name)
+        if table is None:
+            return
+        table.show(key, write)
+        if table.unswept and self._sweep_s == inf:
+            self._sweep_s = self.clock.lease_s() + _SWEEP_S
+        if key in table.undecodable and self.clock.lease_s() >= self._log_again_s:
+            self._log_again_s = self.clock.lease_s() + 60
+            # The decoder's message may quote the value.
+            _log.warning("readmodel.presence_undecodable", presence=name)
+
+    def _incomplete(self, table: _Table) -> str | None:
+        if joining := self._cluster.joining_state:
+            return f"The node is joining the cluster: {joining}."
+        for address in self._peers():
+            if address not in self.state.links or not self.state.links[address].is_complete:
+                return f"The entries of the node at {address} have not arrived."
+        if self.state.backlog:
+            return "The node is updating many entries, after the first use of a presence or the loss of a peer."
+        if table.undecodable:
+            return f"{len(table.undecodable)} entries cannot be decoded, because their nodes declare another type."
+        return None
+
+    # ------------------------------------------------------------------------------------------------------------ peers
+
+    def _peers(self) -> list[str]:
+        members = (each for each in self._cluster.members if not each.client and each.protocol >= _HAS_PRESENCE)
+        return [member.address for member in members if member.address != self._remoting.address]
+
+    def _use(self) -> None:
+        if not self._is_used:
+            self._is_used = True
+            self._remoting.subscribe(self._peer_changed)
+            self._cluster.subscribe(self._link)
+            self._link()
+
+    def _link(self) -> None:
+        for address in self._peers():
+            # A node of an older release may have taken over the address of a member that is still listed.
+            peer = self._remoting.connected(address)
+            if peer is not None and peer.version >= _HAS_PRESENCE:
+                self.state.connected(address)
+        self.schedule()
+
+    def _peer_changed(self, event: PeerEvent) -> None:
+        if isinstance(event, Disconnected):
+            self.state.disconnected(event.address)
+        self._link()
+
+    def _take(self, peer: Peer, batch: PresenceBatch) -> None:
+        self._remoting.send(peer.address, PresenceAck(), inf)
+        # A client may have taken over the address of a member that is still listed.
+        if not self._cluster.myself.client:
+            self._use()
+            self.state.take(peer.address, batch)
+            self.schedule()
+
+    def _acknowledged(self, peer: Peer, _: PresenceAck) -> None:
+        self.state.connected(peer.address).awaits_ack = False
+        self.schedule()
+
+    # ------------------------------------------------------------------------------------------------------------ timer
+
+    def schedule(self) -> None:
+        """Set the timer to the next thing to do. Call it after each change of ``state``."""
+        due_s = min(self.state.work_s, self._sweep_s)
+        if any(link.has_batch for link in self.state.links.values()):
+            due_s = min(due_s, self._sent_s + self._settings.flush_s)
+        if self._is_closed or self._loop.is_closed():
+            due_s = inf
+        if self._timer_s <= due_s < inf:
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_s = due_s
+        if due_s < inf:
+            self._timer = self._loop.call_later(max(0.001, due_s - self.clock.lease_s()), self._tick, context=Context())
+
+    def _tick(self) -> None:
+        self._timer_s = inf
+        now_s = self.clock.lease_s()
+        self.state.work(now_s)
+        if now_s >= self._sweep_s:
+            self._sweep_s = inf
+            for table in self._tables.values():
+                table.sweep()
+        for address, link in list(self.state.links.items()):
+            if link.has_batch:
+                self._sent_s = now_s
+                # One batch is in flight at most, so it needs no limit. If it is lost, so is the connection.
+                self._remoting.send(address, self.state.batch(link), inf)
+        self.schedule()

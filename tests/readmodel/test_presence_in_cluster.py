@@ -1,0 +1,224 @@
+"""Presence in simulated clusters: joins, kills, freezes, partitions, clock skew and rolling deploys."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack
+from random import Random
+from typing import NamedTuple
+
+import pytest
+from structlog.testing import capture_logs
+
+from actorkit import Presence
+from actorkit.readmodel.presence_state import PresenceState
+from actorkit.remoting.remoting import Remoting
+from actorkit.testing import SimulatedClusters
+from tests.readmodel.shop import Item, every, now, on, running, settled, start, stop
+from tests.support.tiers import slow_after
+
+vans = Presence("vans", int)
+
+
+def inside(node):
+    """Make the timers of a write belong to the node's process."""
+    return node._loop.inside(node.process)
+
+
+def put(node, key, value, ttl_s=600, presence=vans):
+    with inside(node):
+        presence.set(node.system, key, value, ttl_s=ttl_s)
+
+
+def view_of(node, presence=vans):
+    with inside(node):
+        return node.system.view(presence)
+
+
+def shown(node, presence=vans):
+    return {key: entry.value for key, entry in view_of(node, presence).items().items()}
+
+
+async def agreed(cluster, expected):
+    await every(lambda: all(shown(each) == expected and not view_of(each).incomplete for each in running(cluster)))
+
+
+async def hold(node, key, value):
+    """Return a function that ends the hold."""
+    stack = AsyncExitStack()
+    await on(node, stack.enter_async_context(vans.hold(node.system, key, value)))
+    return lambda: on(node, stack.aclose())
+
+
+async def three_nodes(simulated_cluster):
+    cluster = await simulated_cluster(Item, nodes=3, shards=2)
+    await settled(cluster)
+    return cluster, *cluster.world.nodes
+
+
+@pytest.mark.parametrize("end", ["kill", "stop", "restart", "freeze"])
+async def test_entries_leave_with_their_node(simulated_cluster, end):
+    cluster, a, b, c = await three_nodes(simulated_cluster)
+    await hold(b, "shared", 1)
+    await agreed(cluster, {"shared": 1})
+    await hold(a, "shared", 2)
+    put(a, "van", 3)
+    await agreed(cluster, {"shared": 2, "van": 3})
+    if end == "stop":
+        await stop(cluster, a.name)
+    elif end == "freeze":
+        cluster.begin("pause", a.name)
+    else:
+        cluster.crash(a.name)
+    if end == "restart":
+        await start(cluster, a.name)
+    await every(lambda: all(shown(each) == {"shared": 1} and not view_of(each).incomplete for each in (b, c)))
+
+
+@pytest.mark.parametrize("fault", ["partition", "pause"])
+async def test_entries_return_after_a_fault_unless_they_are_outdated(simulated_cluster, fault):
+    cluster, a, b, c = await three_nodes(simulated_cluster)
+    await hold(c, "held", 1)
+    for key in "kept", "moved", "removed":
+        put(c, key, 1)
+    put(c, "expired", 1, ttl_s=10)
+    await agreed(cluster, dict.fromkeys(["held", "kept", "moved", "removed", "expired"], 1))
+    incarnation = c.system.node
+    cluster.begin(fault, c.name)
+    await every(lambda: shown(a) == shown(b) == {})
+    put(a, "moved", 2, ttl_s=1)
+    with inside(b):
+        vans.remove(b.system, "removed")
+    await asyncio.sleep(20)
+    if fault == "partition":
+        assert c.address in view_of(a).incomplete
+        assert view_of(c).incomplete
+    await cluster.heal()
+    await agreed(cluster, {"held": 1, "kept": 1})
+    await every(lambda: c.system.node != incarnation)
+    await settled(cluster)
+    await agreed(cluster, {"held": 1, "kept": 1})
+
+
+async def test_a_write_beats_what_its_node_has_seen_and_the_older_value_never_returns(simulated_cluster):
+    cluster, a, b, _ = await three_nodes(simulated_cluster)
+    a.clock.jump(3600)
+    put(a, "van", 1)
+    await agreed(cluster, {"van": 1})
+    put(b, "van", 2, ttl_s=2)
+    await agreed(cluster, {"van": 2})
+    await asyncio.sleep(3)
+    assert [shown(each) for each in running(cluster)] == [{}] * 3
+
+
+async def test_a_node_that_joins_or_looks_late_is_incomplete_until_it_has_everything(simulated_cluster):
+    cluster, a, b, c = await three_nodes(simulated_cluster)
+    await stop(cluster, c.name)
+    expected = {f"van-{number}": number for number in range(1200)}
+    for key, value in expected.items():
+        put(a, key, value)
+    await asyncio.sleep(1)
+    await start(cluster, c.name)
+    for node in b, c:
+        view = view_of(node)
+        assert len(view) < len(expected)
+        while view.incomplete:
+            await asyncio.sleep(0.001)
+        assert shown(node) == expected
+
+
+class Position(NamedTuple):
+    x: int
+    y: int
+
+
+class Swapped(NamedTuple):
+    y: int
+    x: int
+
+
+@pytest.mark.parametrize("other", [str, Swapped])
+async def test_a_node_with_another_type_reports_the_entries_that_it_cannot_read(simulated_cluster, other):
+    _, a, b, _ = await three_nodes(simulated_cluster)
+    old = Presence("vans", Position)
+    new = Presence("vans", other)
+    view = view_of(b, new)
+    with capture_logs() as logs:
+        put(a, "van", Position(123456, 2), ttl_s=5, presence=old)
+        await every(lambda: "another type" in (view.incomplete or ""))
+    assert len(view) == 0
+    assert [each["presence"] for each in logs if each["event"] == "readmodel.presence_undecodable"] == ["vans"]
+    assert "123456" not in str(logs)
+    await every(lambda: view.incomplete is None)
+
+
+async def test_nothing_is_sent_or_scheduled_while_presence_is_unused_or_idle(simulated_cluster, monkeypatch):
+    sent = Counter()
+    send = Remoting.send
+
+    def counted(self, address, message, *args, **options):
+        if type(message).__name__.startswith("Presence"):
+            sent[address] += 1
+        return send(self, address, message, *args, **options)
+
+    monkeypatch.setattr(Remoting, "send", counted)
+    cluster, *nodes = await three_nodes(simulated_cluster)
+    assert await cluster.get(Item, "i").stock(1) == 1
+    assert not sent
+    await hold(nodes[0], "held", 1)
+    put(nodes[1], "van", 2, ttl_s=1)
+    await agreed(cluster, {"held": 1, "van": 2})
+    await asyncio.sleep(2)
+    assert sent.keys() == {node.address for node in nodes}
+    sent.clear()
+    await asyncio.sleep(5)
+    assert not sent
+    assert [node.system.presences._timer_s for node in nodes] == [float("inf")] * 3
+
+
+async def under_faults(clusters):
+    """Write during random faults. Afterwards all nodes must show the live holds, and the last write of each van."""
+    random = Random(clusters.seed)
+    cluster, *nodes = await three_nodes(clusters)
+    holds = {}
+    for number in range(6):
+        victim = random.choice(nodes)
+        kind = random.choice(["partition", "one_way_partition", "flapping_links", "pause", "crash", "wall_jump"])
+        cluster.begin(kind, victim.name, intensity=random.random())
+        usable = [node for node in running(cluster) if node is not victim or kind != "pause"]
+        ends_s = now() + random.choice([0.5, 4])
+        while now() < ends_s:
+            node = random.choice(usable)
+            key = f"socket-{random.randrange(8)}"
+            put(node, f"van-{random.randrange(3)}", number, ttl_s=random.choice([0.2, 600]))
+            if key not in holds or not holds[key][0].process.alive or holds[key][1] != holds[key][0].lives:
+                holds[key] = node, node.lives, await hold(node, key, number), number
+            elif holds[key][0] in usable:
+                await holds.pop(key)[2]()
+            await asyncio.sleep(0.1)
+        await cluster.heal()
+    await settled(cluster)
+    await asyncio.sleep(2)
+    assert [view_of(node).incomplete for node in nodes] == [None] * 3
+    assert shown(nodes[0]) == shown(nodes[1]) == shown(nodes[2])
+    held = {key: value for key, (node, lives, _, value) in holds.items() if node.lives == lives}
+    assert {key: value for key, value in shown(nodes[0]).items() if key.startswith("socket")} == held
+    for number in range(3):
+        put(random.choice(nodes), f"van-{number}", 0, ttl_s=0.2)
+    await asyncio.sleep(1)
+    assert [shown(node) for node in nodes] == [held] * 3
+
+
+@pytest.mark.parametrize("seed", slow_after(0, range(40), long_after=3))
+def test_nodes_agree_after_partitions_freezes_and_kills(sim_seed, seed):
+    clusters = SimulatedClusters(1000 * sim_seed + seed)
+    clusters.run(under_faults(clusters))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["disconnected", "_drop"])
+def test_the_simulation_catches_kept_entries_of_lost_peers_and_outdated_values(monkeypatch, method):
+    monkeypatch.setattr(PresenceState, method, lambda *_: None)
+    with pytest.raises(AssertionError, match="socket|van|entries"):  # noqa: PT012, RUF043
+        for seed in range(1000, 1005):
+            clusters = SimulatedClusters(seed)
+            clusters.run(under_faults(clusters))
