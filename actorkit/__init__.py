@@ -66,6 +66,7 @@ from actorkit.workflow.output import Part
 from actorkit.workflow.reference import RunReference
 from actorkit.workflow.run_context import Run, current_run, in_workflow
 from actorkit.workflow.steps import publish, step, step_cancelled, step_key
+from actorkit.write_tokens import Writes, writes
 
 if TYPE_CHECKING:
     from actorkit.client import Client
@@ -163,6 +164,7 @@ __all__ = [
     "Worker",
     "Workers",
     "Workflow",
+    "Writes",
     "added",
     "applies",
     "atomically",
@@ -195,4 +197,5 @@ __all__ = [
     "upcasts",
     "workflow",
     "workflow_named",
+    "writes",
 ]
