@@ -202,6 +202,7 @@ class Projections:
         Raises:
             TimeoutError: The deadline passed, or an event of one of the token's entities is a dead letter.
             InvalidToken: The token is damaged.
+            JournalUnavailable: The journal cannot be read.
             ProjectionStopped: There is no token, and the projection needs an operator: the journal is not the one that
                 it followed, too many dead letters block it, or its view cannot be switched to this version.
         """

@@ -48,6 +48,7 @@ from actorkit.write_tokens import Scope
 _log = structlog.get_logger("actorkit.readmodel")
 _UNKNOWN: Final = float("inf")
 _POLL_S: Final = 0.05
+_RECORDS_MAX: Final = 1_000
 
 
 class ReadModel:
@@ -200,7 +201,8 @@ class ReadModel:
                 async with asyncio.timeout(deadline_s):
                     await freshness.wait(scope.shards, since_s)
                     why = "The outcome of a write is in doubt, and its shard has not confirmed the journal's end."
-                    await self._read_to_the_end(scope)
+                    if scope.shards_in_doubt:
+                        await self._read_to_the_end(scope)
                     while why := self._why_lacking(table.prefix, scope):
                         await asyncio.sleep(_POLL_S)
         except TimeoutError:
@@ -212,16 +214,23 @@ class ReadModel:
             ) from None
 
     async def _read_to_the_end(self, scope: Scope) -> None:
-        """Wait for the commits that an owner may not know of. Only the journal can tell, so this is slow."""
-        catalog, shards = self.replicator.catalog, scope.shards_in_doubt
-        while shards:
-            with suppress(JournalUnavailable):
-                await until_stored(self._store, shards, scope.covers)
-                heads = {each.shard: each.head for each in await self._store.status(shards)}
-                while any((catalog.position(shard) or 0) < head for shard, head in heads.items()):
-                    await asyncio.sleep(_POLL_S)
+        """Wait for the commits that an owner may not know of. Only the journal can tell."""
+        await until_stored(self._store, scope.shards_in_doubt, scope.covers)
+        heads = {each.shard: each.head for each in await self._store.status(scope.shards_in_doubt)}
+        ranges = self._unconfirmed(heads)
+        # The owners record their positions only every few seconds. A short rest of the log is quicker to read.
+        if sum(head - after for after, head in ranges.values()) <= _RECORDS_MAX:
+            reader = self._readers.all[0]
+            newest = await reader.newest_in_logs(ranges)
+            if all(reader.is_shown(stream, newest[stream]) for stream in filter(scope.covers, newest)):
                 return
+        while self._unconfirmed(heads):
             await asyncio.sleep(_POLL_S)
+
+    def _unconfirmed(self, heads: Mapping[int, int]) -> dict[int, tuple[int, int]]:
+        """Return the ranges of the logs, up to these heads, that the views are not known to reflect."""
+        positions = {shard: self.replicator.catalog.position(shard) or 0 for shard in heads}
+        return {shard: (positions[shard], head) for shard, head in heads.items() if positions[shard] < head}
 
     def _why_lacking(self, prefix: str, scope: Scope) -> str:
         """Return why a view may lack a write although its shard is up to date, or an empty string."""

@@ -233,6 +233,7 @@ class View(Generic[V]):
         Raises:
             TimeoutError: The view has not caught up in time, for example because a node has just failed.
             InvalidToken: The token is damaged.
+            JournalUnavailable: The outcome of a write is unknown, and the journal cannot be read.
             Overloaded: `ReadModelSettings.waiting_max` callers are already waiting.
             TypeError: The view does not show entities, as with `Presence`.
         """

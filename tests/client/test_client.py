@@ -6,6 +6,8 @@ import signal
 import sys
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
+from functools import partial
 
 import pytest
 
@@ -26,6 +28,7 @@ from actorkit import (
     workflow,
 )
 from actorkit.errors import ConfigurationError
+from actorkit.write_tokens import Scope
 from tests.support.waiting import block_until
 
 
@@ -264,3 +267,22 @@ async def test_mistakes_are_errors_and_not_hangs():
     assert await asyncio.to_thread(client, card.punch()) == 1
     for each in (client, other):
         await asyncio.to_thread(each.close)
+
+
+def test_a_token_covers_the_calls_of_a_client_from_any_thread(url, node, client):
+    cards = [client.get(ClientCard, id) for id in "abcd"]
+
+    async def shown(token, system):
+        view = system.view(ClientCard.shown)
+        await view.caught_up(token, deadline_s=60)
+        return {id: entry.value for id, entry in view.items().items()}
+
+    with Client(url, read_model=True) as reader, ThreadPoolExecutor(1) as threads:
+        for count in (1, 2, 3):
+            with actorkit.writes() as written:
+                client(cards[0].punch())
+                client.atomically(cards[1].punch(), cards[2].punch())
+                threads.submit(copy_context().run, client, cards[3].punch()).result()
+            assert reader.run(partial(shown, written.token)) == dict.fromkeys("abcd", count)
+    scope = Scope(written.token, ["ClientCard"], 4)
+    assert [id for id in "abcde" if scope.covers(f"ClientCard/{id}")] == list("abcd")

@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from actorkit import ActorSystem, IdempotencyKeyReused
+from actorkit import ActorSystem, IdempotencyKeyReused, writes
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import old
@@ -75,6 +75,20 @@ async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(
             await shows(partial(viewed, system), balances)
             await shows(partial(on_old, viewed), balances)
             assert await audit(system, middle) == [COINS + 4, 1494]
+
+            # The old node owns both entities, and knows nothing of tokens.
+            for cents in [1, -1] * 10:
+                balances[first] -= cents
+                balances[last] += cents
+                with writes() as written:
+                    await system.get(SharedTill, first).book("token", -cents)
+                    await system.atomically(system.get(SharedTill, last).book("token", cents))
+                await system.view(SharedTill.cents).caught_up(written.token, deadline_s=60)
+                assert await viewed(system) == balances
+            # A repeated transaction is in doubt, so its token needs the log position that the old node records.
+            with writes() as written:
+                await transfer(system, *transfers[0][0])
+            await system.view(SharedTill.cents).caught_up(written.token, deadline_s=60)
 
         for arguments, expected in transfers:
             assert await on_old(transfer, *arguments) == expected

@@ -6,9 +6,23 @@ from random import Random
 
 import pytest
 
+import actorkit
 from actorkit.testing import SimulatedClusters
 from tests.costs.counting import counted_calls
-from tests.readmodel.shop import Item, every, for_each, metered, now, running, settled, shown, start, stock_all, stop
+from tests.readmodel.shop import (
+    Item,
+    every,
+    for_each,
+    metered,
+    now,
+    on,
+    running,
+    settled,
+    shown,
+    start,
+    stock_all,
+    stop,
+)
 
 pytestmark = pytest.mark.pure
 
@@ -240,3 +254,36 @@ def test_a_command_and_a_transaction_cost_no_more_beside_more_entities(others):
 
     for small, large in zip(*at_two_sizes(scenario, 30), strict=True):
         assert_no_growth(small, large, "calls", "reads", "records")
+
+
+async def read_with_a_token(cluster, readers):
+    """Count what it costs a node to wait for a write on another node."""
+    with actorkit.writes() as written:
+        await cluster.get(Item, "i0").stock(1)
+    node = next(each for each in running(cluster) if not each.system.region.shard_of("item/i0").direct)
+
+    async def read():
+        await asyncio.gather(*(node.system.view(Item.units).caught_up(written.token) for _ in range(readers)))
+
+    with metered() as counts, counted_calls() as calls:
+        await on(node, read())
+    counts["calls"] = calls.total()
+    return counts
+
+
+def test_a_read_with_a_token_costs_no_more_beside_more_entities():
+    async def scenario(clusters, items):
+        return await read_with_a_token(await shop(clusters, items), readers=20)
+
+    small, large = at_two_sizes(scenario, 30)
+    assert_no_growth(small, large, "calls", "gossip_bytes")
+    assert large["reads"] == 0
+
+
+def test_readers_with_tokens_share_their_requests():
+    async def scenario(clusters, readers):
+        return await read_with_a_token(await shop(clusters, 1), readers)
+
+    small, large = at_two_sizes(scenario, 50)
+    assert_no_growth(small, large, "gossip_bytes")
+    assert large["calls"] <= 10 * small["calls"]

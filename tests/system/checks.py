@@ -181,6 +181,12 @@ def _view_of(node: Any) -> dict[str, int]:
 
 
 @check
+async def an_old_token_does_not_wait_for_lost_writes(model: Model, real: Deployment) -> None:
+    for node in real.nodes:
+        await node.system.view(app.Shopper.balance).caught_up(real.token, deadline_s=PATIENCE_S)
+
+
+@check
 async def entities_have_their_state(model: Model, real: Deployment) -> None:
     for id, shopper in model.journal.shoppers.items():
         cents, address = await real.node.shopper(id).account()

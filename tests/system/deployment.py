@@ -118,6 +118,8 @@ class Deployment:
         self.release = 1
         self.has_projections = True
         self.has_workers = False
+        self.token = ""
+        """The write token that a browser keeps, through restores and deploys."""
         self._has_statement = partitions > 1
         """Only the trials that start on partitions pay for the ordered projection."""
         self._server = server

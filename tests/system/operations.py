@@ -105,6 +105,27 @@ async def rush(model: Model, real: Deployment) -> None:
         assert replies == [model.deposit(shopper, 1, note) for note, shopper in notes.items()]
 
 
+@operation(payer=SHOPPERS, payee=SHOPPERS)
+async def read_own_writes(model: Model, real: Deployment, payer: str, payee: str) -> None:
+    """Every node shows a command and a transaction at once, without the patience of an ``eventually``."""
+    with actorkit.writes(real.token) as written:
+        await deposit.function(model, real, payer, 10)
+        payment = Payment(payer, payee, 1, "", f"{model.request}-payment", None)
+        assert await _paid(real, payment) == model.pay(payment)
+    real.token = written.token
+    expected = {id: model.living()[id].cents for id in (payer, payee)}
+    for node in real.nodes:
+        view = node.system.view(app.Shopper.balance)
+        await view.caught_up(real.token, deadline_s=PATIENCE_S)
+        assert {id: view.items()[id].value for id in expected} == expected
+    if (projections := real.nodes[-1].projections) is not None:
+        balances = real.nodes[-1].release.Balances
+        await projections.caught_up(balances, real.token, deadline_s=PATIENCE_S)
+        async with projections.engine.connect() as db:
+            rows = await db.execute(sa.select(projections.table(balances)))
+        assert {row.shopper: row.cents for row in rows if row.shopper in expected} == expected
+
+
 @operation(shopper=SHOPPERS, to=SHOPPERS, cents=[1, 50])
 async def transfer(model: Model, real: Deployment, shopper: str, to: str, cents: int) -> None:
     call = real.node.shopper(shopper).transfer(to, cents, model.request)

@@ -61,6 +61,10 @@ ON_SQLITE: dict[str, list[Step]] = {
     "verify misses no segment whose records are still in the database": [
         op.deposit("ann", 10), op.pass_time(31), op.archive(), op.archive_outage("empty", "reads"),
     ],
+    "a write token outlasts a hand-off and a restore": [
+        op.back_up(), op.read_own_writes("ann", "bob"), op.toggle_second_node(), op.read_own_writes("cyd", "ann"),
+        op.restore(), op.read_own_writes("bob", "bob"),
+    ],
     "retention does not hide a restore from a table": [
         op.deposit("ann", 10), op.back_up(), op.deposit("ann", 300), op.toggle_projections(), op.restore(),
         *(op.print_flyer(f"flyer-{number}", "") for number in range(6)),

@@ -19,6 +19,7 @@ from actorkit.workflow.attempt.scope import Attempt, current_attempt, publisher,
 from actorkit.workflow.attempt.threads import StepThreads, step_threads
 from actorkit.workflow.attempt.work import FunctionCall
 from actorkit.workflow.settings import WorkflowSettings
+from actorkit.write_tokens import current_block
 
 
 class StepServices(Protocol):
@@ -44,6 +45,7 @@ async def invoke(
 ) -> object:
     """Return the function's result. This sets context variables, so the caller must give it its own task."""
     ambient.set(trace)
+    current_block.set(None)
     under_key.set(key)
     publisher.set(publish)
     current_attempt.set(attempt)

@@ -3,7 +3,20 @@
 from contextlib import aclosing
 from typing import assert_type
 
-from actorkit import ActorSystem, Client, Deleted, Event, PersistentActor, Sealed, State, Vault, applies, command
+from actorkit import (
+    ActorSystem,
+    Client,
+    Deleted,
+    Event,
+    PersistentActor,
+    Sealed,
+    State,
+    Vault,
+    View,
+    applies,
+    command,
+    writes,
+)
 
 
 class Added(Event):
@@ -42,3 +55,11 @@ async def asynchronous(system: ActorSystem, vault: Vault, name: str) -> None:
     assert_type(await vault.open(await vault.seal("s", name)), str | None)
     number: Sealed[int] = await vault.seal("s", name)  # error
     print(number)
+
+
+async def own_writes(system: ActorSystem, view: View[int]) -> None:
+    with writes("") as written:
+        await system.get(Adder, "a").add(1)
+    assert_type(written.token, str)
+    await view.caught_up(written.token, deadline_s=2)
+    await view.caught_up(written)  # error

@@ -1,0 +1,116 @@
+"""``Projections.caught_up`` with a token, and ``View.caught_up``, on real databases."""
+
+import asyncio
+
+import pytest
+import sqlalchemy as sa
+
+import actorkit
+from actorkit import ActorSystem
+from actorkit.errors import InvalidToken
+from actorkit.projection import Projections, ProjectionSettings
+from actorkit.projection.kept import CURSOR
+from tests.projection.test_tables import Occupancy, Pool, rows
+from tests.readmodel.shop import Item
+from tests.support.waiting import until
+
+PATIENCE_S = 60
+EAGER = ProjectionSettings(poll_s=0.01)
+
+
+async def held(reports, token):
+    await reports.caught_up(Occupancy, token, deadline_s=PATIENCE_S)
+    return {row["pool"]: row["held"] for row in await rows(reports)}
+
+
+@pytest.fixture
+def journal(request, url, tmp_path):
+    if url.startswith("sqlite"):
+        return f"sqlite:///{tmp_path}/pools.db"
+    server = request.getfixturevalue("postgres")
+    return f"{server.url}&schema={server.new_schema()}"
+
+
+async def test_one_token_serves_the_table_and_the_view_on_both_nodes_and_after_a_hand_off(journal, url):
+    async def write(system, ids):
+        with actorkit.writes() as written:
+            await system.get(Item, ids[0]).stock(1)
+            await actorkit.atomically(*(system.get(Pool, id).reserve(1) for id in ids[:5]))
+            await asyncio.gather(*(system.get(Pool, id).reserve(1) for id in ids[5:]))
+        return written.token
+
+    async def check(system, reports, token, ids, units):
+        view = system.view(Item.units)
+        await view.caught_up(token, deadline_s=PATIENCE_S)
+        assert view.get(ids[0]).value == units
+        assert (await held(reports, token)).items() >= dict.fromkeys(ids, units).items()
+
+    few, many = [f"f{number}" for number in range(6)], [f"m{number}" for number in range(80)]
+    async with (
+        ActorSystem(journal, name="n1", shards=8, entities=[Item]) as one,
+        Projections(one, url, [Occupancy]) as of_one,
+    ):
+        async with (
+            ActorSystem(journal, name="n2", entities=[Item]) as other,
+            Projections(other, url, [Occupancy]) as of_other,
+        ):
+            await until(lambda: other.region.served_shards)
+            for units, ids in [(1, few), (2, few), (1, many)]:
+                await check(other, of_other, await write(one, ids), ids, units)
+            token = await write(other, few)
+        await check(one, of_one, token, few, 3)
+
+
+async def test_a_dead_letter_fails_only_the_tokens_that_cover_its_entity(tmp_path):
+    async with (
+        ActorSystem("memory://", shards=1) as system,
+        Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy], settings=EAGER) as reports,
+    ):
+        with actorkit.writes() as unlucky:
+            await system.get(Pool, "a").reserve(13)
+        with actorkit.writes() as lucky:
+            await system.get(Pool, "b").reserve(1)
+        assert await held(reports, lucky.token) == {"b": 1}
+        with actorkit.writes() as many:
+            await asyncio.gather(*(system.get(Pool, str(number)).reserve(1) for number in range(70)))
+
+        async def names_the_letter(token):
+            with pytest.raises(TimeoutError) as raised:
+                await reports.caught_up(Occupancy, token, deadline_s=0.1)
+            return "projected.pool/a is a dead letter" in str(raised.value)
+
+        await until(lambda: names_the_letter(unlucky.token))
+        await until(lambda: names_the_letter(many.token))
+        await reports.caught_up(Occupancy, deadline_s=PATIENCE_S)
+
+
+async def test_a_stalled_projection_delays_only_tokens_with_writes_of_its_types(tmp_path):
+    async with ActorSystem("memory://") as system:
+        reports = Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy])
+        async with reports:
+            await reports._projectors["occupancy"]._tasks.close()
+            with actorkit.writes() as written:
+                await system.get(Item, "a").stock(1)
+                await reports.caught_up(Occupancy, written.token, deadline_s=0)
+                await system.get(Pool, "a").reserve(1)
+            for token in (written.token, None):
+                with pytest.raises(TimeoutError, match="occupancy"):
+                    await reports.caught_up(Occupancy, token, deadline_s=0.05)
+            with pytest.raises(InvalidToken):
+                await reports.caught_up(Occupancy, written.token[:-1])
+
+
+async def test_a_cursor_from_before_a_loss_of_commits_does_not_pass_for_progress(tmp_path, monkeypatch):
+    async with (
+        ActorSystem("memory://", shards=1) as system,
+        Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy], settings=EAGER) as reports,
+    ):
+        await system.get(Pool, "a").reserve(1)
+        assert await held(reports, None) == {"a": 1}
+        async with reports.engine.begin() as db:
+            await db.execute(sa.update(CURSOR).values(position=10))
+        monkeypatch.setattr(type(system.store), "generation", system.store.generation + 1)
+        with actorkit.writes() as written:
+            await system.get(Pool, "a").reserve(1)
+        with pytest.raises(TimeoutError):
+            await reports.caught_up(Occupancy, written.token, deadline_s=0.3)
