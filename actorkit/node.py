@@ -452,6 +452,11 @@ class ActorSystem:
         return self.clustering.cluster.follow()
 
     @property
+    def is_running(self) -> bool:
+        """True from the end of `start` until `stop` begins."""
+        return self._state is _State.RUNNING
+
+    @property
     def ready(self) -> str | None:
         """`None` if this node is a full member and its read model has caught up; otherwise the reason why not.
 

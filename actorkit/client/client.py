@@ -214,6 +214,16 @@ class Client:
 
         return self(run(), timeout_s=timeout_s)
 
+    async def run_async(self, function: Callable[[ActorSystem], Awaitable[T]]) -> T:
+        """Like `run`, but for a coroutine on another event loop. It needs a thread only to connect."""
+
+        async def run() -> T:
+            return await function(self._target.system)
+
+        with ExitStack() as using:
+            session = await asyncio.to_thread(using.enter_context, self._sessions.using(None))
+            return await asyncio.wrap_future(session.submit(run()))
+
     def each(self, items: AsyncIterable[T], *, timeout_s: float | None = None) -> Generator[T, None, None]:
         """Iterates over a stream, as in `for part in client.each(run.parts())`.
 

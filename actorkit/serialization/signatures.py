@@ -117,9 +117,14 @@ class Signature:
         make = (lambda: default) if encoding.is_value else (lambda: deepcopy(default))
         return name, declared, msgspec.field(default_factory=make)
 
+    @property
+    def parameters(self) -> tuple[msgspec.structs.FieldInfo, ...]:
+        """The parameters in order. An optional one has a ``default_factory``."""
+        return msgspec.structs.fields(self._struct)
+
     def as_record(self) -> type[msgspec.Struct]:
         """Return a struct class with a field for each parameter and one named ``return``, for building a schema."""
-        arguments = [(field.name, field.type) for field in msgspec.structs.fields(self._struct)]
+        arguments = [(field.name, field.type) for field in self.parameters]
         return msgspec.defstruct(self.name, [*arguments, ("return", storable(self.returns))])
 
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:

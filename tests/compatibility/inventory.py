@@ -33,6 +33,7 @@ PUBLIC_MODULES = (
     "actorkit.clock",
     "actorkit.cluster",
     "actorkit.errors",
+    "actorkit.http",
     "actorkit.journal.archive",
     "actorkit.journal.memory",
     "actorkit.journal.postgres",

@@ -46,7 +46,7 @@ class RequestType(NamedTuple):
     value: Encoding
     with_id: Encoding
     reply: Encoding
-    needs_reply: bool
+    reply_type: Any
 
 
 def _request_type(cls: type[Any]) -> RequestType:
@@ -61,7 +61,7 @@ def _request_type(cls: type[Any]) -> RequestType:
     prefix = f"{name} cannot be a request"
     value, with_id = Encoding(cls, prefix), Encoding(GenericAlias(tuple, (str, cls)), prefix)
     reply = Encoding(replies[0], f"The reply to {name} cannot be stored")
-    return RequestType(REQUEST + name, value, with_id, reply, replies[0] is not type(None))
+    return RequestType(REQUEST + name, value, with_id, reply, replies[0])
 
 
 request_type: Final[Callable[[Any], RequestType]] = lru_cache(maxsize=1024)(_request_type)
@@ -115,7 +115,7 @@ class Received(Generic[Q_co]):
             return False
         if error is not None:
             return self._answer_error(error)
-        if self._type.needs_reply:
+        if self._type.reply_type is not type(None):
             error = RuntimeError(f"The {self._type.name} got no answer. Call reply() or raise Rejected in its block.")
             self._answer_error(error)
             raise error

@@ -1,0 +1,101 @@
+"""The question that an application's ``authorize`` function gets, and its answer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import blake2b
+from typing import Any, Final, Literal, TypeAlias
+from uuid import UUID
+
+import msgspec
+
+from actorkit.problems import Problem
+from actorkit.readmodel import Range
+
+Kind: TypeAlias = Literal["command", "query", "view", "start", "status", "result", "signal", "request", "openapi"]
+
+KEY_MAX_CHARS: Final = 256
+_USER_MAX_CHARS: Final = 200
+_SECRET_MIN_CHARS: Final = 32
+_ANONYMOUS: Final[Any] = object()
+
+
+class ApiCall(msgspec.Struct, frozen=True):
+    """A valid HTTP request that has not been executed yet. `authorize` decides on it."""
+
+    kind: Kind
+    """`command`, `query`, `view`, `start`, `status`, `result`, `signal`, `request`, or `openapi` for the document."""
+    target: Any
+    """The entity class or the workflow, as it is listed. `None` for the document."""
+    id: str
+    """The id of the entity or run. Empty for a view and for the document."""
+    name: str
+    """The name of the method, or of the signal's or request's class. Otherwise the same as `kind`."""
+    arguments: Mapping[str, Any]
+    """The decoded arguments and query parameters by name, with defaults. A signal or request is under `value`."""
+    headers: Mapping[str, str]
+    """The request's headers. Their names are case-insensitive."""
+    request: Any
+    """The ASGI scope or aiohttp's request, with whatever your middleware has stored there."""
+
+    def __repr__(self) -> str:
+        return f"<{self.kind} {self.name} of {self.id!r}>"  # The headers hold credentials.
+
+
+class Allow:
+    """The answer with which `authorize` admits a request. `Allow()` admits it without a user.
+
+    Args:
+        user: The user's id, of 1 to 200 printable characters. It becomes `user` in `actorkit.context`, and keeps the
+            idempotency keys and the runs of different users apart.
+        only: Conditions that every entry of a view must meet, as for `View.select`. Any other route fails with them.
+        any_run: Also admit the request to a run that this user has not started, as an approver needs.
+
+    Raises:
+        ValueError: The user is `None` or empty, or a condition would match everything. Both usually come from a failed
+            look-up, so they deny the request.
+    """
+
+    __slots__ = ("any_run", "only", "user")
+
+    def __init__(
+        self, user: str | int | UUID = _ANONYMOUS, only: Mapping[str, Any] | None = None, *, any_run: bool = False
+    ) -> None:
+        self.user = "" if user is _ANONYMOUS else _checked_user(user)
+        self.only = dict(only or {})
+        self.any_run = any_run
+        for name, condition in self.only.items():
+            is_open_range = isinstance(condition, Range) and condition.low is None and condition.high is None
+            if condition is None or condition == {} or is_open_range:
+                raise ValueError(f"only[{name!r}] is {condition!r}, which matches everything. Give a condition.")
+
+    def __repr__(self) -> str:
+        return f"Allow({self.user!r}, only={self.only!r}, any_run={self.any_run})"
+
+
+def _checked_user(user: object) -> str:
+    if isinstance(user, str | int | UUID) and not isinstance(user, bool):
+        text = str.__str__(user) if isinstance(user, str) else str(user)
+        if 0 < len(text) <= _USER_MAX_CHARS and text.isprintable():
+            return text
+    raise ValueError(
+        f"Allow got a {type(user).__name__} that names no user. Give an id of 1 to {_USER_MAX_CHARS} printable "
+        "characters, or write Allow() to admit an anonymous request."
+    )
+
+
+def scoped_key(allow: Allow, key: str | None) -> str | None:
+    """Return the idempotency key to store for a client's key. It differs between users."""
+    if key is None:
+        return None
+    if not (0 < len(key) <= KEY_MAX_CHARS and key.isascii()):
+        raise Problem(400, "invalid-request", f"Idempotency-Key must have 1 to {KEY_MAX_CHARS} ASCII characters.")
+    check_secret(allow, "Idempotency-Key", key)
+    return blake2b(f"{allow.user}\0{key}".encode(), digest_size=16).hexdigest()
+
+
+def check_secret(allow: Allow, what: str, chosen: str) -> None:
+    """Refuse a short key or run id from an anonymous client, because nothing else tells such clients apart."""
+    if not allow.user and len(chosen) < _SECRET_MIN_CHARS:
+        detail = f"Without a user, {what} needs at least {_SECRET_MIN_CHARS} characters. Use a random UUID."
+        raise Problem(400, "invalid-request", detail)

@@ -1,0 +1,75 @@
+"""Connects the API to aiohttp's server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+from aiohttp import web
+
+from actorkit.http.exchange import POLL_S, Exchange, Response
+
+
+def application(answer: Callable[[Exchange], Awaitable[Response]]) -> web.Application:
+    stopping = asyncio.Event()
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        exchange = _AiohttpExchange(request, resource.canonical.removesuffix("/{path}"), stopping)
+        response = await answer(exchange)
+        if exchange.stream is None:
+            return web.Response(status=response.status, headers=response.headers, body=response.body)
+        if request.transport is not None and request.transport.get_write_buffer_size():
+            request.transport.abort()  # The client does not read, so ending the stream would wait for ever.
+        return exchange.stream
+
+    async def start(_: web.Application) -> None:
+        stopping.clear()
+
+    async def stop(_: web.Application) -> None:
+        stopping.set()
+
+    app = web.Application()
+    resource = app.router.add_resource(r"/{path:[\s\S]*}")
+    resource.add_route("*", handle)
+    app.on_startup.append(start)
+    app.on_shutdown.append(stop)
+    return app
+
+
+class _AiohttpExchange:
+    def __init__(self, request: web.Request, prefix: str, stopping: asyncio.Event) -> None:
+        url = request.rel_url
+        self.method = request.method
+        self.prefix = prefix
+        self.segments = url.raw_path.split("/")[prefix.count("/") + 1 :]
+        self.query = url.raw_query_string
+        self.headers: Mapping[str, str] = request.headers
+        self.native: Any = request
+        self.stream: web.StreamResponse | None = None
+        self._stopping = stopping
+
+    async def read(self, max_bytes: int) -> bytes:
+        body = bytearray()
+        try:
+            while len(body) <= max_bytes and not self.native.content.at_eof():
+                body += await self.native.content.readany()
+        except web.RequestPayloadError as error:
+            raise ConnectionResetError from error
+        # If a middleware has read the body, the request has kept it.
+        return bytes(body) or await self.native.read()
+
+    async def begin_stream(self, headers: dict[str, str]) -> None:
+        self.stream = web.StreamResponse(headers=headers)
+        await self.stream.prepare(self.native)
+
+    async def write(self, chunk: bytes) -> None:
+        assert self.stream is not None
+        await self.stream.write(chunk)
+
+    async def ended(self) -> None:
+        while self.native.transport is not None and not self._stopping.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    await self._stopping.wait()

@@ -1,0 +1,257 @@
+"""`Api`: finds a request's route, reads its arguments, has it authorized, executes it and encodes the answer."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, cast
+from urllib.parse import unquote
+
+import msgspec
+
+from actorkit.call_context import context
+from actorkit.client import Client
+from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.http import asgi
+from actorkit.http.access import Allow, ApiCall
+from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, Exchange, Response
+from actorkit.http.failures import log_failure, problem_of
+from actorkit.http.inputs import invalid, read_query
+from actorkit.http.openapi import document
+from actorkit.http.routes import Admitted, HandlerRoute, Route
+from actorkit.http.runs import run_routes
+from actorkit.http.schemas import encode, without_sealed
+from actorkit.http.settings import ApiSettings
+from actorkit.http.views import Streams, ViewRoute
+from actorkit.ids import PersistenceId
+from actorkit.node import ActorSystem
+from actorkit.persistence.commands import HandlerDeclaration
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.published import Published
+from actorkit.problems import Problem
+from actorkit.workflow.declaration import Workflow
+from actorkit.write_tokens import writes
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+_JSON_HEADERS: Final = PRIVATE | {"Content-Type": "application/json"}
+
+
+class Api:
+    """An HTTP API for the listed commands, queries, views and workflows. It is an ASGI application.
+
+    ::
+
+        api = Api(system, entities={Cart: [Cart.put, Cart.read, Cart.rows]}, workflows=[checkout], authorize=check)
+        app.mount("/rpc", api)  # POST /rpc/cart/17/put
+
+    Create it before or after the system starts. If an ASGI server runs it directly, it starts and stops the system.
+
+    Args:
+        system: The system that executes the calls. A `Client` serves everything but views.
+        entities: For each entity class, the commands, queries and published methods to expose.
+        workflows: The workflows to expose, or a mapping from each to the classes of its exposed signals and requests.
+        authorize: A plain or async function that gets an `ApiCall` for every request. It returns `Allow` to admit the
+            request, and anything else for status 403. For another status, such as 401, it raises a `Problem`.
+        statuses: HTTP statuses for your rejections, by `code`. The default status is 409.
+        title: The title in the OpenAPI document.
+        version: The version in the OpenAPI document.
+        settings: The limits of bodies, pages, waits and streams.
+
+    Raises:
+        DeclarationError: Something that is listed cannot be exposed, such as a method with a sealed value.
+        ConfigurationError: `authorize` is not a function, a status is no error, or a `Client` is to serve a view.
+    """
+
+    def __init__(
+        self,
+        system: ActorSystem | Client,
+        *,
+        entities: Mapping[type[Any], Collection[Any]] | None = None,
+        workflows: Iterable[Workflow[..., Any]] | Mapping[Workflow[..., Any], Collection[type[Any]]] = (),
+        authorize: Callable[[ApiCall], object],
+        statuses: Mapping[str, int] | None = None,
+        title: str = "API",
+        version: str = "1",
+        settings: ApiSettings = ApiSettings(),  # noqa: B008 - frozen
+    ) -> None:
+        if not callable(authorize):
+            raise ConfigurationError(f"authorize is {authorize!r}. Give a function that returns Allow(user).")
+        self._statuses = dict(statuses or {})
+        if not all(400 <= status <= 599 for status in self._statuses.values()):
+            raise ConfigurationError(f"statuses is {statuses!r}. Give statuses from 400 to 599.")
+        self.system = system
+        """The system or client that was given."""
+        self._authorize = authorize
+        self._settings = settings
+        self._run = system.run_async if isinstance(system, Client) else self._run_here
+        routes = list(self._entity_routes(entities or {}))
+        for workflow in workflows:
+            messages = cast("Any", workflows)[workflow] if isinstance(workflows, Mapping) else ()
+            routes += run_routes(workflow, messages, settings)
+        self._routes: dict[tuple[str, ...], Route] = {}
+        for route in routes:
+            if (other := self._routes.setdefault(route.path, route)) is not route:
+                raise DeclarationError(
+                    f"{other.where} and {route.where} would have the same path. List only one of them in this Api."
+                )
+        self._document = _Document(encode(document(routes, title, version)))
+
+    def _entity_routes(self, entities: Mapping[type[Any], Collection[Any]]) -> Iterator[Route]:
+        streams = Streams(self._settings, self._is_still_allowed)
+        for cls, members in entities.items():
+            entity_type_of(cls)
+            for member in members:
+                name = getattr(member, "name" if isinstance(member, Published) else "__name__", "")
+                own = getattr(cls, name, None)
+                if isinstance(own, HandlerDeclaration) and own is member:
+                    yield HandlerRoute(cls, name)
+                elif not isinstance(own, Published) or own.function is not getattr(member, "function", None):
+                    raise DeclarationError(
+                        f"{name or member!r} is not a command, query or published method of {cls.__name__}. List "
+                        f"them through their class, as in {{{cls.__name__}: [{cls.__name__}.{name or 'put'}]}}."
+                    )
+                elif isinstance(self.system, Client):
+                    raise ConfigurationError(
+                        f"An Api with a Client cannot serve the view {cls.__name__}.{name}. Give it "
+                        "ActorSystem(url, owns=False), which has the views and owns no entities."
+                    )
+                else:
+                    yield ViewRoute(cls, name, streams, self._settings)
+
+    def openapi(self) -> dict[str, Any]:
+        """Return the OpenAPI 3.1 document. `GET /openapi.json` returns it too, if `authorize` allows that."""
+        return self._document.decoded()
+
+    def aiohttp(self) -> web.Application:
+        """Return an aiohttp application, for `app.add_subapp("/rpc", api.aiohttp())`. It does not start the system."""
+        from actorkit.http.aiohttp_app import application
+
+        return application(self._answer)
+
+    async def __call__(self, scope: asgi.Message, receive: asgi.Receive, send: asgi.Send) -> None:
+        """Serve one ASGI connection."""
+        await asgi.serve(self._answer, self.system, scope, receive, send)
+
+    def _run_here(self, function: Callable[[ActorSystem], Awaitable[Any]]) -> Awaitable[Any]:
+        system = cast("ActorSystem", self.system)
+        if not system.is_running:
+            raise Problem(503, "unavailable", "The ActorSystem of this API is not running.", retryable=True)
+        return function(system)
+
+    async def _answer(self, exchange: Exchange) -> Response:
+        """Answer a request. The adapter drops the response if a stream has begun."""
+        headers = dict(_JSON_HEADERS)
+        where, wrote, keyed = "", False, False
+        try:
+            route, id = self._find(exchange)
+            where = route.where
+            arguments = await self._arguments(route, exchange)
+            call = ApiCall(route.kind, route.target, id, route.name, arguments, exchange.headers, exchange.native)
+            request = Admitted(call, await self._allow(call), exchange, self._run)
+            wrote = route.writes
+            keyed = route.kind == "start" or "Idempotency-Key" in exchange.headers
+            with context(user=request.allow.user or None):
+                status, value = await (self._write(route, request, headers) if wrote else route.perform(request))
+        except Exception as error:  # noqa: BLE001 - the client gets a problem, and unexpected errors are logged
+            problem = problem_of(error, where, self._statuses, wrote=wrote, keyed=keyed)
+        else:
+            try:
+                return Response(status, headers, encode(value))
+            except Exception as error:  # noqa: BLE001 - a model's serializer may raise anything
+                log_failure(where, error)
+                problem = Problem(500, "answer-not-encodable", "The request was executed, but its answer is not JSON.")
+        headers |= problem.headers | {"Content-Type": problem.media_type}
+        return Response(problem.status, headers, _encode_problem(problem))
+
+    async def _write(self, route: Route, request: Admitted, headers: dict[str, str]) -> tuple[int, Any]:
+        with writes(request.call.headers.get(TOKEN_HEADER, "")) as written:
+            try:
+                return await route.perform(request)
+            finally:
+                # A rejection has seen a state too, which the client may want to read next.
+                headers[TOKEN_HEADER] = written.token
+
+    def _find(self, exchange: Exchange) -> tuple[Route, str]:
+        try:
+            segments = [unquote(each, errors="strict") for each in exchange.segments]
+        except UnicodeError:
+            raise invalid("The path is not percent-encoded UTF-8.") from None
+        route = self._routes.get((segments[0], segments[-1]))
+        if segments == ["openapi.json"]:
+            route = self._document
+        elif route is None or len(segments) != 2 + route.has_id:
+            raise Problem(404, "not-found", "There is no such route. In an id, write a slash as %2F.")
+        if exchange.method != route.method:
+            raise Problem(405, "method-not-allowed", f"Use {route.method}.", headers={"Allow": route.method})
+        return route, PersistenceId.checked(segments[0], segments[1]).id if route.has_id else ""
+
+    async def _arguments(self, route: Route, exchange: Exchange) -> Mapping[str, Any]:
+        arguments = read_query(exchange.query, route.parameters) if exchange.query or route.parameters else {}
+        if route.body is None:
+            return MappingProxyType(arguments)
+        # A page of another site can send this content type only if your CORS policy allows it.
+        media_type = exchange.headers.get("Content-Type", "").partition(";")[0].strip().lower()
+        if media_type != "application/json" or "Content-Encoding" in exchange.headers:
+            raise Problem(415, "unsupported-media-type", "Send Content-Type: application/json, without compression.")
+        settings = self._settings
+        try:
+            async with asyncio.timeout(settings.body_timeout_s):
+                body = await exchange.read(settings.body_max_bytes)
+        except (TimeoutError, ConnectionError):
+            detail = f"The whole body did not arrive within {settings.body_timeout_s:g} s."
+            raise Problem(408, "request-timeout", detail, retryable=True) from None
+        if len(body) > settings.body_max_bytes:
+            raise Problem(413, "request-too-large", f"The body has more than {settings.body_max_bytes:,} bytes.")
+        return MappingProxyType(route.body.read(body, settings.depth_max) | arguments)
+
+    async def _allow(self, call: ApiCall) -> Allow:
+        answer = self._authorize(call)
+        if not isinstance(answer, Allow) and inspect.isawaitable(answer):
+            answer = await answer
+        if not isinstance(answer, Allow):
+            raise answer if isinstance(answer, Problem) else Problem(403, "forbidden", "This request is not allowed.")
+        if answer.only and call.kind != "view":
+            raise ConfigurationError(
+                f"authorize gave only= for the {call.kind} {call.name}, but only a view has entries to filter. Give it "
+                "if call.kind == 'view', and check call.id otherwise."
+            )
+        return answer
+
+    async def _is_still_allowed(self, request: Admitted) -> bool:
+        """Return whether ``authorize`` gives a stream the same user and conditions as before, and in time."""
+        try:
+            async with asyncio.timeout(self._settings.body_timeout_s):
+                allow = await self._allow(request.call)
+        except Exception as error:  # noqa: BLE001 - it ends the stream, and is logged if it is unexpected
+            problem_of(error, request.call.name, {}, wrote=False, keyed=False)
+            return False
+        return allow.user == request.allow.user and allow.only == request.allow.only
+
+
+class _Document(Route):
+    """``GET /openapi.json``."""
+
+    kind = "openapi"
+    has_id = False
+
+    def __init__(self, encoded: bytes) -> None:
+        super().__init__(None, "Api", "openapi", None)
+        self._encoded = encoded
+
+    def decoded(self) -> dict[str, Any]:
+        return msgspec.json.decode(self._encoded, type=dict[str, Any])
+
+    async def perform(self, request: Admitted) -> tuple[int, Any]:
+        return 200, self.decoded() | {"servers": [{"url": request.exchange.prefix or "/"}]}
+
+
+def _encode_problem(problem: Problem) -> bytes:
+    try:
+        return without_sealed(problem.json())
+    except (TypeError, ValueError):  # JSON has no form for some details, such as a dict whose keys are tuples.
+        detail = problem.detail.encode(errors="replace").decode()
+        return Problem(problem.status, problem.name, detail, retryable=problem.retryable).json()

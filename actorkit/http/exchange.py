@@ -1,0 +1,72 @@
+"""The interface between the API and a web server: one request and its response."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Final, NamedTuple, Protocol
+
+from actorkit._util.tasks import Tasks, log_crash
+
+TOKEN_HEADER: Final = "X-Consistency-Token"  # noqa: S105 - a name
+PRIVATE: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+"""The headers of every response."""
+POLL_S: Final = 1.0
+"""The interval at which an adapter checks whether a long request has to end."""
+
+
+class Response(NamedTuple):
+    status: int
+    headers: dict[str, str]
+    body: bytes
+
+
+class Exchange(Protocol):
+    """One request, as an adapter passes it to the API."""
+
+    method: str
+    prefix: str
+    """The path at which the API is mounted, or empty."""
+    segments: list[str]
+    """The rest of the path, still percent-encoded."""
+    query: str
+    headers: Mapping[str, str]
+    native: Any
+
+    async def read(self, max_bytes: int) -> bytes:
+        """Return the body, or more than ``max_bytes`` of it. Raises ``ConnectionError`` if it is incomplete."""
+        ...
+
+    async def begin_stream(self, headers: dict[str, str]) -> None:
+        """Send status 200 and the headers. The adapter ends the stream when the API returns."""
+        ...
+
+    async def write(self, chunk: bytes) -> None:
+        """Send a part of the stream. May raise ``OSError`` if the client has gone."""
+        ...
+
+    async def ended(self) -> None:
+        """Return when the client has hung up or the server is stopping."""
+        ...
+
+
+@asynccontextmanager
+async def until_first(timeout_s: float, *ends: Callable[[], Coroutine[Any, Any, None]]) -> AsyncGenerator[None]:
+    """Interrupt the block, without an error, when the time is up or one of the functions has ended."""
+    tasks = Tasks("actorkit.http", log_crash)
+    is_open = True
+
+    def interrupt(_: object) -> None:
+        if is_open and not limit.expired():
+            limit.reschedule(0)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s) as limit:
+            try:
+                for end in ends:
+                    tasks.begin(end()).add_done_callback(interrupt)
+                yield
+            finally:
+                is_open = False
+                tasks.cancel()

@@ -1,0 +1,98 @@
+"""The base of all routes, and the route of an entity's command or query."""
+
+from __future__ import annotations
+
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, ClassVar, NamedTuple
+
+from actorkit.http.access import Allow, ApiCall, Kind, scoped_key
+from actorkit.http.exchange import Exchange
+from actorkit.http.inputs import Body, Parameter, arguments_schema
+from actorkit.node import ActorSystem
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.serialization.signatures import Signature
+
+
+class Admitted(NamedTuple):
+    """A request that ``authorize`` has allowed."""
+
+    call: ApiCall
+    allow: Allow
+    exchange: Exchange
+    run: Callable[[Callable[[ActorSystem], Awaitable[Any]]], Awaitable[Any]]
+    """Runs a function of the system on the system's event loop."""
+
+    @property
+    def key(self) -> str | None:
+        return scoped_key(self.allow, self.call.headers.get("Idempotency-Key"))
+
+
+class Route(ABC):
+    """One path and method: what it reads from a request, what it does, and what it returns."""
+
+    kind: Kind
+    returns: Any = None
+    """The type of the answer with status 200."""
+    body: Body | None = None
+    """A route with a body takes POST, and any other takes GET."""
+    parameters: Mapping[str, Parameter] = {}
+    has_id: ClassVar[bool] = True
+
+    def __init__(self, target: Any, owner: str, name: str, doc: str | None) -> None:
+        self.target = target
+        self.name = name
+        self.doc = doc or ""
+        self.where = f"{owner}.{name}"
+        self.path = _snake_case(owner), _snake_case(name)
+        """The segments before and after the id."""
+
+    @property
+    def method(self) -> str:
+        return "GET" if self.body is None else "POST"
+
+    @property
+    def writes(self) -> bool:
+        return self.kind in ("command", "start", "signal", "request")
+
+    @abstractmethod
+    async def perform(self, request: Admitted) -> tuple[int, Any]:
+        """Execute the request, and return the status and the answer."""
+
+
+class HandlerRoute(Route):
+    """``POST /cart/{id}/put``: a command or a query."""
+
+    def __init__(self, cls: type[Any], name: str) -> None:
+        entity_type = entity_type_of(cls)
+        super().__init__(cls, entity_type.name, name, getattr(cls, name).__doc__)
+        handler = entity_type.handlers[name]
+        self._signature = handler.signature
+        self.kind = "command" if handler.kind.writes else "query"
+        self.returns = handler.signature.returns
+        self.body = body_of(handler.signature, self.where)
+
+    async def perform(self, request: Admitted) -> tuple[int, Any]:
+        key = request.key if self.kind == "command" else None
+
+        def send(system: ActorSystem) -> Awaitable[Any]:
+            method = getattr(system.get(self.target, request.call.id), self.name).options(idempotency_key=key)
+            return self._signature.taking_bound(method)(*request.call.arguments.values())
+
+        return 200, await request.run(send)
+
+
+def body_of(signature: Signature, where: str) -> Body:
+    """Return the body that holds a function's arguments. They are decoded in the order of its parameters."""
+    names = [field.name for field in signature.parameters]
+
+    def decode(text: str) -> dict[str, Any]:
+        return dict(zip(names, signature.from_json(text), strict=True))
+
+    return Body(partial(arguments_schema, signature, where), decode)
+
+
+def _snake_case(name: str) -> str:
+    return re.sub("(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()

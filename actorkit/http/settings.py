@@ -1,0 +1,39 @@
+"""The limits of an HTTP API."""
+
+from __future__ import annotations
+
+import msgspec
+
+from actorkit.errors import ConfigurationError
+
+
+class ApiSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The limits of one `Api` in one process."""
+
+    body_max_bytes: int = 1 << 16
+    """The largest request body."""
+    body_timeout_s: float = 10.0
+    """The time in which a client must send its body."""
+    depth_max: int = 32
+    """The deepest nesting of objects and arrays in a body."""
+    page_max: int = 100
+    """The most entries in a page of a view."""
+    wait_max_s: float = 20.0
+    """The longest wait for a run's result, or for its answer to a request."""
+    catch_up_s: float = 5.0
+    """The longest wait for a view to show the writes of a consistency token."""
+    streams_max: int = 1_000
+    """The most open streams."""
+    user_streams_max: int = 32
+    """The most open streams of one named user."""
+    stream_lifetime_s: float = 3_600.0
+    """The time after which a stream ends. A browser then connects again."""
+    heartbeat_s: float = 15.0
+    """The interval of the comment lines that keep proxies from closing a quiet stream."""
+    reauthorize_s: float = 30.0
+    """The interval at which `authorize` is called again for an open stream."""
+
+    def __post_init__(self) -> None:
+        for name, value in msgspec.structs.asdict(self).items():
+            if not value > 0:
+                raise ConfigurationError(f"ApiSettings.{name} is {value!r}. Give a positive number.")

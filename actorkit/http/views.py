@@ -1,0 +1,214 @@
+"""The route of a view: one page, or a stream of server-sent events with a page each."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from functools import partial
+from types import GenericAlias
+from typing import Annotated, Any, Final, Literal, Union, cast
+from uuid import UUID
+
+import msgspec
+from msgspec import inspect
+
+from actorkit.errors import ActorkitError, DeclarationError
+from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, until_first
+from actorkit.http.inputs import Parameter, invalid
+from actorkit.http.routes import Admitted, Route
+from actorkit.http.schemas import encode
+from actorkit.http.settings import ApiSettings
+from actorkit.node import ActorSystem
+from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.indexes import IndexedField
+from actorkit.problems import Problem
+from actorkit.readmodel import Page, Query, after, at_least, at_most, before, one_of
+from actorkit.serialization.model_types import is_model, storable
+from actorkit.serialization.models import info_of, parts_of_type
+
+EVENT_STREAM: Final = "text/event-stream"
+
+_PAGE_DEFAULT: Final = 20
+_SHARED_S: Final = 0.1
+"""How long the JSON of a page is kept for the other streams that get the same page."""
+_RANGES: Final = {
+    "lt": (before, "is less than"),
+    "lte": (at_most, "is at most"),
+    "gt": (after, "is greater than"),
+    "gte": (at_least, "is at least"),
+}
+_SCALARS: Final[dict[Any, Any]] = {
+    inspect.BoolType: bool,
+    inspect.IntType: int,
+    inspect.FloatType: float,
+    inspect.DecimalType: Decimal,
+    inspect.StrType: str,
+    inspect.BytesType: bytes,
+    inspect.DateType: date,
+    inspect.TimeDeltaType: timedelta,
+    inspect.UUIDType: UUID,
+}
+
+
+class Streams:
+    """The open streams of one API."""
+
+    def __init__(self, settings: ApiSettings, is_still_allowed: Callable[[Admitted], Awaitable[bool]]) -> None:
+        self._settings = settings
+        self._is_still_allowed = is_still_allowed
+        self._by_user = Counter[str]()
+        self._events: dict[int, tuple[Page[Any], bytes]] = {}
+        """Recent pages by identity, with their events. Holding a page keeps its identity from being reused."""
+
+    async def serve(self, request: Admitted, follow: Callable[[], Any]) -> None:
+        """Send each page of ``follow()`` until the stream has to end."""
+        settings, user, exchange = self._settings, request.allow.user, request.exchange
+        is_over_share = bool(user) and self._by_user[user] >= settings.user_streams_max
+        if is_over_share or self._by_user.total() >= settings.streams_max:
+            raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers={"Retry-After": "1"})
+        self._by_user[user] += 1
+        try:
+            async with aclosing(follow()) as pages:
+                # An error of the first page can still have a status.
+                first = self._event(await anext(pages))
+                ends = exchange.ended, partial(self._heartbeats, request), partial(self._until_denied, request)
+                with suppress(OSError, ActorkitError):  # The client connects again, and then gets a status.
+                    await exchange.begin_stream(PRIVATE | {"Content-Type": EVENT_STREAM, "X-Accel-Buffering": "no"})
+                    async with until_first(settings.stream_lifetime_s, *ends):
+                        await exchange.write(b"retry: 1000\n" + first)
+                        async for page in pages:
+                            await exchange.write(self._event(page))
+        finally:
+            self._by_user[user] -= 1
+            if not self._by_user[user]:
+                del self._by_user[user]
+
+    def _event(self, page: Page[Any]) -> bytes:
+        if id(page) not in self._events:
+            self._events[id(page)] = page, b"data: %b\n\n" % encode(_shown(page))
+            asyncio.get_running_loop().call_later(_SHARED_S, self._events.pop, id(page))
+        return self._events[id(page)][1]
+
+    async def _heartbeats(self, request: Admitted) -> None:
+        with suppress(OSError):
+            while True:
+                await asyncio.sleep(self._settings.heartbeat_s)
+                await request.exchange.write(b":\n\n")
+
+    async def _until_denied(self, request: Admitted) -> None:
+        await asyncio.sleep(self._settings.reauthorize_s)
+        while await self._is_still_allowed(request):
+            await asyncio.sleep(self._settings.reauthorize_s)
+
+
+class ViewRoute(Route):
+    """``GET /cart/rows``. Each indexed field has query parameters, such as ``price.gte`` and ``author.in``."""
+
+    kind = "view"
+    has_id = False
+
+    def __init__(self, cls: type[Any], name: str, streams: Streams, settings: ApiSettings) -> None:
+        entity_type = entity_type_of(cls)
+        self._published = entity_type.published[name]
+        super().__init__(cls, entity_type.name, name, self._published.__doc__)
+        self.returns = self._published.type
+        self._streams = streams
+        self._catch_up_s = settings.catch_up_s
+        size: Any = Annotated[int, msgspec.Meta(ge=1, le=settings.page_max)]
+        self.parameters = self._parameters = {
+            "limit": Parameter(size, "The most entries in the page.", min(_PAGE_DEFAULT, settings.page_max)),
+            "cursor": Parameter(str, "The `next` of the previous page. A stream takes none."),
+        }
+        self._conditions: dict[str, tuple[str, Callable[[Any], Any]]] = {}
+        """For each parameter that filters, the field and the function that makes the condition."""
+        self._orders: dict[str, str] = {}
+        for field in self._published.indexed.fields:
+            self._add_field(field)
+        if self._orders:
+            orders = cast("Any", Literal)[tuple(self._orders)]
+            self._add("order_by", Parameter(orders, "The field to sort by, with `-` for descending. Default: the id."))
+
+    def _add(self, name: str, parameter: Parameter) -> None:
+        if self._parameters.setdefault(name, parameter) is not parameter:
+            raise DeclarationError(f"{self.where} has two query parameters named {name!r}. Rename the indexed field.")
+
+    def _add_field(self, field: IndexedField) -> None:
+        record: Any = info_of(storable(self.returns))
+        info = next(each for each in record.fields if each.name == field.name)
+        name = info.encode_name
+        if is_model(self.returns):
+            name = self.returns.model_fields[field.name].serialization_alias or name
+        mapping = next((part for part in parts_of_type(info.type) if isinstance(part, inspect.DictType)), None)
+        scalar, is_json = _scalar_type(info.type if mapping is None else mapping.value_type)
+        self._conditions[name] = field.name, lambda value: value
+        if mapping is not None:
+            pairs = GenericAlias(dict, (_scalar_type(mapping.key_type)[0], scalar))
+            self._add(name, Parameter(pairs, f"Only entries whose `{name}` has all these pairs.", is_json=True))
+            return
+        subject = f"Only entries where {'an item of ' if field.each else ''}`{name}`"
+        self._add(name, Parameter(scalar, f"{subject} equals this.", is_json=is_json))
+        several = GenericAlias(list, scalar)
+        self._add(f"{name}.in", Parameter(several, f"{subject} is one of these.", None, not is_json, is_json))
+        self._conditions[f"{name}.in"] = field.name, one_of
+        if field.ordered:
+            self._orders |= {name: field.name, f"-{name}": f"-{field.name}"}
+            for suffix, (make, words) in _RANGES.items():
+                self._add(f"{name}.{suffix}", Parameter(scalar, f"{subject} {words} this.", is_json=is_json))
+                self._conditions[f"{name}.{suffix}"] = field.name, make
+
+    async def perform(self, request: Admitted) -> tuple[int, Any]:
+        arguments, headers = request.call.arguments, request.call.headers
+        query = await request.run(partial(self._query, request))
+        order_by = self._orders.get(arguments.get("order_by", ""))
+        if EVENT_STREAM not in headers.get("Accept", ""):
+            return 200, _shown(query.page(order_by, limit=arguments["limit"], cursor=arguments.get("cursor")))
+        if "cursor" in arguments:
+            raise invalid("A stream shows the first page, so it takes no cursor. Raise limit instead.")
+        await self._streams.serve(request, partial(query.follow, order_by, limit=arguments["limit"]))
+        return 200, None
+
+    async def _query(self, request: Admitted, system: ActorSystem) -> Query[Any]:
+        view = system.view(self._published)
+        # An error in ``only`` is the application's, and an error in the other conditions is the client's.
+        query = view.select(**request.allow.only)
+        for name, value in request.call.arguments.items():
+            if name in self._conditions:
+                field, make = self._conditions[name]
+                try:
+                    query = query.select(**{field: make(value)})
+                except (TypeError, ValueError, ArithmeticError):
+                    raise invalid(f"The query parameter {name!r} cannot be compared with its field.") from None
+        if system.read_model.not_ready:
+            raise Problem(503, "unavailable", "This node is still loading its views.", retryable=True)
+        if token := request.call.headers.get(TOKEN_HEADER):
+            try:
+                await view.caught_up(token, deadline_s=self._catch_up_s)
+            except TimeoutError:
+                raise Problem(503, "view-behind", "The view does not show your writes yet.", retryable=True) from None
+        return query
+
+
+def _scalar_type(info: inspect.Type) -> tuple[Any, bool]:
+    """Return the type of a field's values or items, without constraints, and whether it is a union."""
+    members: list[Any] = []
+    for part in parts_of_type(info):
+        if isinstance(part, inspect.EnumType):
+            members.append(part.cls)
+        elif isinstance(part, inspect.LiteralType):
+            for kind in dict.fromkeys(type(value) for value in part.values if value is not None):
+                values = tuple(value for value in part.values if type(value) is kind)
+                members.append(cast("Any", Literal)[values])
+        elif isinstance(part, inspect.DateTimeType):
+            members.append(Annotated[datetime, msgspec.Meta(tz=part.tz is not False)])
+        elif type(part) in _SCALARS:
+            members.append(_SCALARS[type(part)])
+    return cast("Any", Union)[tuple(members)], len(set(members)) > 1
+
+
+def _shown(page: Page[Any]) -> dict[str, Any]:
+    entries = [{"id": id, "version": entry.version, "value": entry.value} for id, entry in page.entries.items()]
+    return {"entries": entries, "next": page.next}

@@ -1,0 +1,69 @@
+"""What is particular to one adapter: lifespan, prefixes and middleware."""
+
+import httpx
+import pytest
+from aiohttp import web
+
+from actorkit import ActorSystem
+from actorkit.errors import ConfigurationError
+from tests.http.servers import client_of, uvicorn_of, with_aiohttp
+from tests.http.shop import shop_api
+
+
+@pytest.mark.slow
+async def test_an_asgi_server_starts_and_stops_the_system_behind_a_proxy():
+    system = ActorSystem("memory://", shards=1)
+    async with uvicorn_of(shop_api(system), root_path="/v1/shop") as base, client_of(base) as http:
+        assert (await http.post("/cart/a%2Fb/name", json={})).json() == "a/b"
+        assert (await http.get("/openapi.json")).json()["servers"] == [{"url": "/v1/shop"}]
+    assert not system.is_running
+
+
+async def lifespan(api, sent):
+    messages = [{"type": "lifespan.shutdown"}, {"type": "lifespan.startup"}]
+
+    async def receive():
+        return messages.pop()
+
+    async def send(message):
+        sent.append(message["type"])
+
+    await api({"type": "lifespan"}, receive, send)
+
+
+async def test_the_lifespan_leaves_a_running_system_alone(system):
+    sent = []
+    await lifespan(shop_api(system), sent)
+    assert sent == ["lifespan.startup.complete", "lifespan.shutdown.complete"]
+    assert system.is_running
+
+
+async def test_the_lifespan_reports_a_failed_start(tmp_path):
+    (tmp_path / "shop.db").write_text("This is no database." * 100)
+    sent = []
+    with pytest.raises(ConfigurationError):
+        await lifespan(shop_api(ActorSystem(f"sqlite:///{tmp_path}/shop.db")), sent)
+    assert sent == ["lifespan.startup.failed"]
+
+
+async def test_the_path_need_not_include_the_root_and_may_be_rewritten(system):
+    api = shop_api(system)
+
+    async def rewriting(scope, receive, send):
+        await api(scope | {"path": scope["path"].replace("/old/", "/50%41/")}, receive, send)
+
+    transport = httpx.ASGITransport(rewriting, root_path="/ca")
+    async with httpx.AsyncClient(transport=transport, base_url="http://shop", headers={"X-User": "ann"}) as http:
+        assert (await http.post("/cart/a%2Fb/name", json={})).json() == "a/b"
+        assert (await http.post("/cart/old/name", json={})).json() == "50%41"
+
+
+async def test_a_middleware_of_aiohttp_may_read_the_body_first(system):
+    @web.middleware
+    async def audit(request, handler):
+        await request.read()
+        return await handler(request)
+
+    async with with_aiohttp(shop_api(system), [audit]) as base, client_of(base) as http:
+        assert (await http.post("/cart/1/echo", json={"value": 1})).json() == 1
+        assert (await http.post("/cart/a%0Ab/name", json={})).json() == "a\nb"
