@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar
 
 import msgspec
 
@@ -32,14 +31,37 @@ class _System(Protocol):
 
 
 class Hold(Generic[V]):
-    """An entry that is being held, as `Presence.hold` yields it."""
+    """The async context manager that `Presence.hold` returns. It yields itself."""
 
-    def __init__(self, write: Callable[[V], None]) -> None:
-        self._write = write
+    def __init__(self, host: PresenceHost, name: str, key: str, value: V, encode: Callable[[V], bytes]) -> None:
+        self._host = host
+        self._name = name
+        self._key = key
+        self._encode = encode
+        self._first = encode(value)
+        self._is_held = False
+
+    async def __aenter__(self) -> Self:
+        self._write(self._first)
+        self._is_held = True
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        if self._is_held:
+            self._is_held = False
+            self._host.state.release(self._name, self._key, self)
+            self._host.schedule()
 
     def update(self, value: V) -> None:
-        """Replace the held value with `value`. After the block has ended, this raises `RuntimeError`."""
-        self._write(value)
+        """Replace the held value with `value`. Outside the `async with` block, this raises `RuntimeError`."""
+        if not self._is_held:
+            raise RuntimeError(f"{self._key!r} is not held in the presence {self._name!r}. Update it inside its block.")
+        self._write(self._encode(value))
+
+    def _write(self, data: bytes) -> None:
+        self._host.check_writable(self._name)
+        self._host.state.hold(self._name, self._key, self, data, self._host.clock.wall_us())
+        self._host.schedule()
 
 
 class Presence(Generic[V]):
@@ -78,8 +100,7 @@ class Presence(Generic[V]):
         self._layout = _layout_of(type) if self._encoding.depends_on_schema else bytes(_LAYOUT_BYTES)
         self._indexed = declared_indexes(f"The presence {name!r}", type, indexes)
 
-    @asynccontextmanager
-    async def hold(self, system: _System, key: str, value: V) -> AsyncGenerator[Hold[V], None]:
+    def hold(self, system: _System, key: str, value: V) -> Hold[V]:
         """Show an entry until the `async with` block ends, however it ends.
 
         A key may have several holders, on any nodes. It shows the newest value among them, and stays until all have
@@ -90,27 +111,10 @@ class Presence(Generic[V]):
             key: The entry's key.
             value: The entry's value.
 
-        Yields:
-            A handle whose `update` replaces the value.
+        Returns:
+            The context manager, whose `update` replaces the value.
         """
-        host = self.host_on(system)
-        holder = object()
-        is_held = True
-
-        def write(value: V) -> None:
-            if not is_held:
-                raise RuntimeError(f"The hold on {key!r} in {self._where} has ended. Update it inside its block.")
-            host.check_writable(self._where)
-            host.state.hold(self.name, key, holder, self._encode(key, value), host.clock.wall_us())
-            host.schedule()
-
-        write(value)
-        try:
-            yield Hold(write)
-        finally:
-            is_held = False
-            host.state.release(self.name, key, holder)
-            host.schedule()
+        return Hold(self._host_for(system, key), self.name, key, value, self._encode)
 
     def set(self, system: _System, key: str, value: V, *, ttl_s: float) -> None:
         """Show an entry until its time to live has passed, or until any node writes or removes its key.
@@ -126,9 +130,8 @@ class Presence(Generic[V]):
         """
         if not 0 < ttl_s < inf:
             raise ValueError(f"ttl_s is {ttl_s!r}. Pass a positive, finite number of seconds, or use hold().")
-        host = self.host_on(system)
-        host.check_writable(self._where)
-        host.state.set(self.name, key, self._encode(key, value), host.clock.wall_us(), host.clock.lease_s() + ttl_s)
+        host = self._host_for(system, key)
+        host.state.set(self.name, key, self._encode(value), host.clock.wall_us(), host.clock.lease_s() + ttl_s)
         host.schedule()
 
     def remove(self, system: _System, key: str) -> None:
@@ -138,9 +141,7 @@ class Presence(Generic[V]):
             system: The `ActorSystem` of this node.
             key: The entry's key, which need not exist.
         """
-        PersistenceId.checked(self._where, key)
-        host = self.host_on(system)
-        host.check_writable(self._where)
+        host = self._host_for(system, key)
         host.state.remove(self.name, key, host.clock.wall_us())
         host.schedule()
 
@@ -150,8 +151,13 @@ class Presence(Generic[V]):
         host.declare(self.name, self._type, self._decode, self._indexed)
         return host
 
-    def _encode(self, key: str, value: V) -> bytes:
+    def _host_for(self, system: _System, key: str) -> PresenceHost:
         PersistenceId.checked(self._where, key)
+        host = self.host_on(system)
+        host.check_writable(self.name)
+        return host
+
+    def _encode(self, value: V) -> bytes:
         if value is None:
             raise TypeError(f"None cannot be a value of {self._where}. Use remove(), or leave the block of hold().")
         data, _ = self._encoding.store(value, f"the value of {self._where}")

@@ -32,6 +32,9 @@ _log = get_logger("actorkit.readmodel")
 _HAS_PRESENCE: Final = 4
 """The first protocol version whose nodes know the messages of presence."""
 _SWEEP_S: Final = 10.0
+_OVERDUE_S: Final = 1.0
+_TURN_S: Final = 0.001
+"""The pause between two slices of work, which leaves time for commands and heartbeats."""
 
 
 class _Table(LwwMap[Any]):
@@ -113,7 +116,7 @@ class PresenceHost:
             table = self._tables[name] = _Table(type, decode, indexed, self._settings.subscribers_max)
             if self._is_closed:
                 table.close()
-            self.state.show_all()
+            self.state.show_all(name)
             self.state.work(self.clock.lease_s())
             self._use()
             self.schedule()
@@ -128,11 +131,11 @@ class PresenceHost:
         table = self._tables[name]
         return _PresenceView(table, name, partial(check_loop, self._loop), incomplete=partial(self._incomplete, table))
 
-    def check_writable(self, what: str) -> None:
+    def check_writable(self, name: str) -> None:
         """Raise unless the caller runs on the loop of a running node."""
-        check_loop(self._loop, what)
+        check_loop(self._loop, "this ActorSystem")
         if self._is_closed:
-            raise Unavailable(f"The node of {what}", "its ActorSystem has stopped")
+            raise Unavailable(f"The presence {name!r}", "its ActorSystem has stopped")
 
     def close(self) -> None:
         """Stop the timer, and end the iteration of subscribers. Peers drop the entries when the connections close."""
@@ -212,13 +215,16 @@ class PresenceHost:
             due_s = min(due_s, self._sent_s + self._settings.flush_s)
         if self._is_closed or self._loop.is_closed():
             due_s = inf
-        if self._timer_s <= due_s < inf:
+        now_s = self.clock.lease_s()
+        due_s = max(due_s, now_s + _TURN_S)
+        # The loop's timers stand still while the machine is suspended, so one that is long overdue is set again.
+        if now_s - _OVERDUE_S < self._timer_s <= due_s < inf:
             return
         if self._timer is not None:
             self._timer.cancel()
         self._timer_s = due_s
         if due_s < inf:
-            self._timer = self._loop.call_later(max(0.001, due_s - self.clock.lease_s()), self._tick, context=Context())
+            self._timer = self._loop.call_later(due_s - now_s, self._tick, context=Context())
 
     def _tick(self) -> None:
         self._timer_s = inf
@@ -229,7 +235,8 @@ class PresenceHost:
             for table in self._tables.values():
                 table.sweep()
         for address, link in list(self.state.links.items()):
-            if link.has_batch:
+            # After a freeze, a new connection must not get the writes that have expired meanwhile.
+            if link.has_batch and (link.initial <= 0 or self.state.expiry_s > now_s):
                 self._sent_s = now_s
                 # One batch is in flight at most, so it needs no limit. If it is lost, so is the connection.
                 self._remoting.send(address, self.state.batch(link), inf)

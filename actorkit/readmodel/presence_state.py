@@ -215,15 +215,17 @@ class PresenceState:
             self.links[address].outdated[slot] = stamp
             self._note_end(slot, stamp)
 
-    def show_all(self) -> None:
-        """Have ``work`` show every key again."""
+    def show_all(self, name: str) -> None:
+        """Have ``work`` show every key of a presence."""
         sources = [self.own, *(link.writes for link in self.links.values())]
-        self.backlog += [writes.copy() for writes in sources if writes]
+        writes = {slot: write for source in sources for slot, write in source.items() if slot[0] == name}
+        if writes:
+            self.backlog.append(writes)
 
     def work(self, now_s: float) -> None:
         """Do one slice of the expiries and of the backlog."""
         for _ in range(SLICE):
-            if not self._deadlines or self._deadlines[0][0] > now_s:
+            if self.expiry_s > now_s:
                 break
             _, stamp, slot = heappop(self._deadlines)
             self._withdraw(slot, stamp)
@@ -240,8 +242,11 @@ class PresenceState:
     @property
     def work_s(self) -> float:
         """The time at which ``work`` is due."""
-        if self.backlog:
-            return float("-inf")
+        return float("-inf") if self.backlog else self.expiry_s
+
+    @property
+    def expiry_s(self) -> float:
+        """The earliest time at which an own write may expire."""
         return self._deadlines[0][0] if self._deadlines else float("inf")
 
     # ----------------------------------------------------------------------------------------------------------- peers

@@ -10,6 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Presence
+from actorkit.readmodel import presence_state
 from actorkit.readmodel.presence_state import PresenceState
 from actorkit.remoting.remoting import Remoting
 from actorkit.testing import SimulatedClusters
@@ -97,6 +98,41 @@ async def test_entries_return_after_a_fault_unless_they_are_outdated(simulated_c
     await every(lambda: c.system.node != incarnation)
     await settled(cluster)
     await agreed(cluster, {"held": 1, "kept": 1})
+
+
+async def test_a_thawed_node_sends_nothing_that_has_expired(simulated_cluster, monkeypatch):
+    monkeypatch.setattr(presence_state, "SLICE", 2)
+    cluster, a, b, _ = await three_nodes(simulated_cluster)
+    for number in range(600):
+        put(a, f"van-{number}", number, ttl_s=10)
+    await hold(a, "held", 1)
+    cluster.begin("pause", a.name)
+    await asyncio.sleep(20)
+    arrived = []
+    view_of(b)._values.watch(arrived.append)
+    await cluster.heal()
+    await agreed(cluster, {"held": 1})
+    assert arrived == ["held"]
+
+
+async def test_an_entry_expires_while_its_machine_is_suspended(simulated_cluster):
+    cluster = await simulated_cluster(Item)
+    node = cluster.node("node-1")
+    put(node, "van", 1, ttl_s=60)
+    cluster.begin("suspend", node.name)
+    await asyncio.sleep(70)
+    await cluster.heal()
+    await asyncio.sleep(3)
+    assert shown(node) == {}
+
+
+async def test_entries_spread_during_an_outage_of_the_journal(simulated_cluster):
+    cluster, a, b, _ = await three_nodes(simulated_cluster)
+    cluster.begin("store_crash")
+    await asyncio.sleep(10)
+    vans.set(a.system, "van", 1, ttl_s=60)
+    await every(lambda: shown(b) == {"van": 1})
+    await cluster.heal()
 
 
 async def test_a_write_beats_what_its_node_has_seen_and_the_older_value_never_returns(simulated_cluster):

@@ -9,7 +9,7 @@ from collections.abc import Coroutine
 from datetime import datetime
 from typing import Any, assert_type
 
-from actorkit import ActorSystem, Past, PersistentActor, View, command, published, query
+from actorkit import ActorSystem, Past, PersistentActor, Presence, View, command, published, query
 from tests.typing.snippets.pool import Noted, Pool, PoolState, Released, Reserved
 
 
@@ -82,3 +82,11 @@ class Reusing(Pool, name="reusing"):
 def views_of_a_subclass(system: ActorSystem) -> None:
     assert_type(system.view(Reusing.availability), View[int])
     assert_type(system.view(Reusing.doubled), View[int])
+
+
+async def presence(system: ActorSystem) -> None:
+    online = Presence("online", str)
+    assert_type(system.view(online), View[str])
+    online.set(system, "ann", "lobby", ttl_s=30)
+    async with online.hold(system, "ann", "lobby") as held:
+        held.update("garden")
