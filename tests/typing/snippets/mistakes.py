@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from actorkit import ActorSystem, Event, PersistentActor, State, added, applies, command, published, query
+from actorkit import ActorSystem, Event, PersistentActor, Presence, State, added, applies, command, published, query
 from tests.typing.snippets.pool import Noted, Pool, PoolState, Released, Reserved
 
 
@@ -174,3 +174,11 @@ async def the_past(system: ActorSystem) -> None:
     print(past.state.unheard_of)  # error
     system.get(Pool, 5)  # error
     system.get(Reserved, "r")  # error
+
+
+async def presence(system: ActorSystem) -> None:
+    online = Presence("online", str)
+    online.set(system, "ann", 7, ttl_s=30)  # error
+    online.set(system, "ann", "lobby")  # error
+    async with online.hold(system, "ann", "lobby") as held:
+        held.update(7)  # error
