@@ -288,8 +288,9 @@ class Projector:
 
     async def caught_up(self, deadline_s: float | None = None) -> None:
         """Returns once all stored events are consumed and a new version is shown. Raises ``ProjectionStopped``."""
+        limit = asyncio.timeout(deadline_s)
         try:
-            async with asyncio.timeout(deadline_s) as limit:
+            async with limit:
                 await self._until_caught_up()
         except TimeoutError:
             if not limit.expired():

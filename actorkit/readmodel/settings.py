@@ -35,7 +35,9 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     journal.
     """
     waiting_max: int = 10_000
-    """The maximum number of callers that wait for a version in one view. Further ones get `Overloaded`."""
+    """The maximum number of callers that wait for a version in one view, and of those that wait for a write token on
+    one node. Further ones get `Overloaded`.
+    """
     subscribers_max: int = 1_000
     """The maximum number of open `changes()` subscriptions to one view. Further ones get `Overloaded`."""
     adoption_wait_s: float = 2.0

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
+from actorkit.errors import ConfigurationError
 from actorkit.readmodel.changes import Changes
 from actorkit.readmodel.conditions import is_condition
 from actorkit.readmodel.index import Entry, Found
@@ -235,11 +236,11 @@ class View(Generic[V]):
             InvalidToken: The token is damaged.
             JournalUnavailable: The outcome of a write is unknown, and the journal cannot be read.
             Overloaded: `ReadModelSettings.waiting_max` callers are already waiting.
-            TypeError: The view does not show entities, as with `Presence`.
+            ConfigurationError: The view does not show entities, as with `Presence`.
         """
         self._check(self._name)
         if self._caught_up is None:
-            raise TypeError(f"{self._name} does not show stored entities, so no token covers it. Read it without one.")
+            raise ConfigurationError(f"{self._name} shows no entities, so no token covers it. Read it without one.")
         await self._caught_up(token, deadline_s)
 
     async def wait_for(self, id: str, *, version: int, deadline_s: float) -> None:

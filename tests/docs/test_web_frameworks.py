@@ -20,7 +20,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[2] / "docs" / "how-to" / "web-frameworks.md").read_text()
-TICKETS, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
+TICKETS, RATINGS, WITH_AIOHTTP, SCRIPT, REVIEWS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 
 
 @asynccontextmanager
@@ -133,3 +133,24 @@ def test_a_script_ends_at_a_signal_without_a_traceback(tmp_path: Path, number: i
             process.kill()
     assert process.returncode == 128 + number
     assert errors == ""
+
+
+async def test_a_cookie_carries_a_write_token_to_any_worker(tmp_path: Path) -> None:
+    (tmp_path / "tickets.py").write_text(TICKETS)
+    (tmp_path / "ratings.py").write_text(RATINGS)
+    port = free_port()
+    async with served(tmp_path, port, "-m", "uvicorn", "ratings:app", "--workers=2", f"--port={port}") as session:
+        headers = {"Connection": "close"}
+
+        async def songs() -> list[dict[str, int]]:
+            async with session.get("/songs", headers=headers) as response:
+                assert response.status in (200, 503), await response.text()
+                return [await response.json()] if response.ok else []
+
+        for likes in range(1, 11):
+            async with session.post("/songs/bicycle/likes", headers=headers) as response:
+                assert response.status == 200, await response.text()
+                headers["Cookie"] = f"token={response.cookies['token'].value}"
+            assert await until(songs) == [{"bicycle": likes}]
+        async with session.get("/songs", headers={"Cookie": "token=damaged"}) as response:
+            assert response.status == 400

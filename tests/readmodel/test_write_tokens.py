@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 import actorkit
 from actorkit import OutcomeUnknown, Rejected, Run, View, command, query, step, workflow
-from actorkit.errors import InvalidToken
+from actorkit.errors import ConfigurationError, InvalidToken
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.problems import Problem
 from actorkit.readmodel.lww_map import LwwMap
@@ -226,5 +226,5 @@ async def test_a_token_activates_no_entity(actor_system):
 
 
 async def test_a_view_of_something_other_than_entities_refuses_tokens():
-    with pytest.raises(TypeError, match="online"):
+    with pytest.raises(ConfigurationError, match="online"):
         await View(LwwMap(), "online").caught_up(actorkit.writes().token, deadline_s=1)
