@@ -31,6 +31,8 @@ _JOURNAL_HELP = (
     "journal form one cluster."
 )
 _NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+_LOG_LEVELS = click.Choice(("debug", "info", "warning", "error", "critical"), case_sensitive=False)
+_LOG_LEVEL_HELP = "The lowest level that is logged. Lines are JSON unless stderr is a terminal."
 
 
 @click.group()
@@ -135,6 +137,7 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     default=0,
     help="The maximum number of idempotency keys that a pool takes in a day. 0 sets no limit.",
 )
+@option("--log-level", type=_LOG_LEVELS, default="info", help=_LOG_LEVEL_HELP)
 @option("--seeds", type=click.UNPROCESSED, hidden=True, help="Deprecated and ignored.")
 @option("--secret-file", hidden=True, help="Deprecated and ignored.")
 @option(
@@ -143,7 +146,7 @@ def _check_name(context: click.Context, param: click.Parameter, value: str) -> s
     hidden=True,
     help="Deprecated: a file with the bearer tokens for POST /cluster/drain.",
 )
-def node(seeds: object, secret_file: str | None, **options: Any) -> None:
+def node(seeds: object, secret_file: str | None, log_level: str, **options: Any) -> None:
     """Run one node until SIGTERM or SIGINT.
 
     On a signal the node hands off its shards and exits with status 0. A second signal stops it at once. Each option can
@@ -152,7 +155,7 @@ def node(seeds: object, secret_file: str | None, **options: Any) -> None:
     settings = NodeSettings(**options)
     # A node that cannot start says one line and no more, so what it logs while it starts is held back until it has.
     early = io.StringIO()
-    logs.configure(json=not sys.stderr.isatty(), stream=early)
+    logs.configure(json=not sys.stderr.isatty(), level=log_level, stream=early)
     if seeds is not None:
         warn("--seeds", "it is ignored, because nodes find each other through --journal")
     if secret_file is not None:
@@ -165,7 +168,7 @@ def node(seeds: object, secret_file: str | None, **options: Any) -> None:
         written = LogWriter(sys.stderr)
         written.write(early.getvalue())
         written.drain()
-        logs.configure(json=not sys.stderr.isatty())
+        logs.configure(json=not sys.stderr.isatty(), level=log_level)
         LogWriter(sys.stdout).write(f"{settings.name} serves http://{started.http_address}\n")
 
     try:
@@ -183,14 +186,17 @@ def node(seeds: object, secret_file: str | None, **options: Any) -> None:
     help="The first node's HTTP port. The other nodes use the ports after it.",
 )
 @option("--journal", metavar="URL", default="sqlite:///capacity.db", help=_JOURNAL_HELP)
+@option("--log-level", type=_LOG_LEVELS, default="warning", help=_LOG_LEVEL_HELP)
 @click.pass_obj
-def cluster(program: Program | None, nodes: int, base_http: int, journal: str) -> None:
+def cluster(program: Program | None, nodes: int, base_http: int, journal: str, log_level: str) -> None:
     """Start several nodes as processes on this machine.
 
     Ctrl-C or SIGTERM stops them all gracefully. A second signal stops them at once.
     """
     log = LogWriter(sys.stderr)
-    running = run_local_cluster(nodes, base_http, journal, lambda line: log.write(f"{line}\n"), program or IN_A_CLONE)
+    running = run_local_cluster(
+        nodes, base_http, journal, lambda line: log.write(f"{line}\n"), program or IN_A_CLONE, log_level
+    )
     try:
         status = asyncio.run(running)
     except ValueError as error:

@@ -37,6 +37,8 @@ from examples.capacity_service.entity import Pool, describe
 from examples.capacity_service.hints import OWNER_HEADER, SERVED_BY_HEADER, node_token
 from examples.capacity_service.ids import ID_WORDS, RESERVATION_WORDS, is_id, split_full_id
 from examples.capacity_service.openapi import document
+from examples.capacity_service.page import FILES, PageState, serve_file
+from examples.capacity_service.page_access import cors_headers, is_own_page
 from examples.capacity_service.requests import (
     AvailabilityRequest,
     Body,
@@ -102,6 +104,9 @@ def application(
 
     @web.middleware
     async def answered(request: web.Request, handler: Handler) -> web.StreamResponse:
+        from_own_page = "Origin" in request.headers and is_own_page(request, system.node.incarnation)
+        if from_own_page and request.method == "OPTIONS":
+            return web.Response(status=204, headers=cors_headers(request, system.node.incarnation))
         begun_s = time.perf_counter()
         traffic.in_progress += 1
         problem_name = ""
@@ -109,9 +114,9 @@ def application(
         resource = match_info.route.resource
         route = "" if resource is None else resource.canonical
         try:
-            if not (route or request.path).startswith("/health/"):
-                _admit(request, tokens)
-            if stage() is Stage.STARTING and route != "/health/live":
+            if not (route or request.path).startswith("/health/") and route not in FILES:
+                _admit(request, tokens, from_own_page)
+            if stage() is Stage.STARTING and route != "/health/live" and route not in FILES:
                 raise Problem(503, "unavailable", "The node is starting. Retry later.", retryable=True)
             if traffic.in_progress > REQUESTS_MAX:
                 raise Overloaded("the table of requests in progress", limit=REQUESTS_MAX, setting="REQUESTS_MAX")
@@ -129,6 +134,8 @@ def application(
             pool_id = match_info.get(_POOL_ID)
             if pool_id is not None and (owner := system.owner_of(Pool, pool_id)) is not None:
                 response.headers[OWNER_HEADER] = node_token(owner)
+            if from_own_page:
+                response.headers.update(cors_headers(request, system.node.incarnation))
         status = response.status
         _duration_of(request.method, route, status).observe(time.perf_counter() - begun_s)
         traffic.ended[request.method, route, status, problem_name] += 1
@@ -149,20 +156,24 @@ def application(
     app.router.add_get("/rpc/availability/changes", calls.changes)
     app.router.add_get("/rpc/pools/{pool_id}", calls.pool)
     app.router.add_get("/rpc/reservations/{reservation_id}", calls.reservation)
+    app.router.add_get("/page/state", PageState(system).serve)
+    for path in FILES:
+        app.router.add_get(path, serve_file)
     app[STREAMS] = set()
     app[TRAFFIC] = traffic
     app.on_shutdown.append(end_streams)
     return app
 
 
-def _admit(request: web.Request, tokens: BearerTokens | None) -> None:
+def _admit(request: web.Request, tokens: BearerTokens | None, from_own_page: bool) -> None:
     """Raises ``Problem`` for whoever may not ask."""
     if tokens is not None:
         if not tokens.has(request.headers.get("Authorization", "")):
             detail = "Send a valid token in the header Authorization: Bearer <token>."
             raise Problem(401, "unauthenticated", detail, headers={"WWW-Authenticate": "Bearer"})
         return
-    if is_foreign_page(request.headers.get("Host", ""), request.headers.get("Origin")):
+    origin = None if from_own_page else request.headers.get("Origin")
+    if is_foreign_page(request.headers.get("Host", ""), origin):
         own = request.get_extra_info("sockname")
         if own is not None and is_local(str(own[0])):
             raise Problem(

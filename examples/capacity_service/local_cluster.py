@@ -41,25 +41,25 @@ def _operations_address() -> Address:
     return wanted  # the nodes report what is wrong with it
 
 
-def _things_to_try(program: Program, urls: list[str], operations: Address) -> str:
-    post = "-H 'content-type: application/json' -d"
+def _things_to_try(program: Program, urls: list[str], operations: Address, processes: dict[str, Process]) -> str:
+    kills = ", ".join(f"kill -9 {process.pid} ({name})" for name, process in processes.items())
     return f"""\
-Starting {len(urls)} node{"s" * (len(urls) > 1)}; stop with Ctrl-C. Try in another terminal:
+Open {urls[0]} in a browser. Stop with Ctrl-C.
 
-  curl {urls[0]}/rpc/pools {post} '{{"pool_id": "gpu-a100", "capacity": 8}}'
-  curl {urls[-1]}/rpc/reserve {post} '{{"pool_id": "gpu-a100", "quantity": 3}}'
-  curl {urls[0]}/rpc/pools/gpu-a100
-
-Or replay 119,390 real hotel bookings, and end a node with kill -9 meanwhile:
-
+Replay 119,390 real hotel bookings from another terminal:
   {program.hint("replay", "--url", ",".join(urls))}
-
-Watch it all in the web console: http://{operations}/console
+Kill a node meanwhile: {kills}
+Look inside with the console: http://{operations}/console
 """
 
 
 async def run_local_cluster(
-    nodes: int, base_http: int, journal: str, say: Callable[[str], None], program: Program = IN_A_CLONE
+    nodes: int,
+    base_http: int,
+    journal: str,
+    say: Callable[[str], None],
+    program: Program = IN_A_CLONE,
+    log_level: str = "warning",
 ) -> int:
     """Returns once all nodes have ended: the first status that is not 0, if there is one.
 
@@ -99,7 +99,6 @@ async def run_local_cluster(
     loop.add_signal_handler(signal.SIGHUP, pass_on, signal.SIGTERM)
     addresses = [Address(_HOST, base_http + number) for number in range(nodes)]
     operations = _operations_address()
-    say(_things_to_try(program, [f"http://{address}" for address in addresses], operations))
     for number, http in enumerate(addresses, 1):
         name = f"n{number}"
         commands[name] = ["node", "--name", name, "--http", str(http)]
@@ -108,6 +107,7 @@ async def run_local_cluster(
             **os.environ,
             "ACTORKIT_JOURNAL": _from_anywhere(journal),
             "ACTORKIT_OPERATIONS": str(operations),
+            "ACTORKIT_LOG_LEVEL": log_level,
         }
         arguments = list(commands[name])
         commands[name] += ["--journal", redact(_from_anywhere(journal))]
@@ -119,5 +119,6 @@ async def run_local_cluster(
             with suppress(ProcessLookupError):
                 processes[name].terminate()
             break
+    say(_things_to_try(program, [f"http://{address}" for address in addresses], operations, processes))
     statuses = await asyncio.gather(*(ended(name, process, commands[name]) for name, process in processes.items()))
     return next((status for status in statuses if status), 0)

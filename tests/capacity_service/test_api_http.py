@@ -103,7 +103,7 @@ async def test_methods(service: Client, method: str) -> None:
             assert set(reply.headers["Allow"].lower().split(",")) - {"head"} == set(operations)
 
 
-@pytest.mark.parametrize("path", ["/", "/rpc", "/rpc/", "/rpc/pools/", "/rpc/pools/a/b", "/rpc/nothing", "/health"])
+@pytest.mark.parametrize("path", ["/page", "/rpc", "/rpc/", "/rpc/pools/", "/rpc/pools/a/b", "/rpc/nothing", "/health"])
 async def test_unknown_paths(service: Client, path: str) -> None:
     assert (await service.get(path)).problem == "not-found"
 

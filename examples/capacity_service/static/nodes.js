@@ -1,0 +1,86 @@
+// Calls the service, and turns to another node when one fails. page_access.py says how a node admits these calls.
+
+const READ_TIMEOUT_MS = 2500;
+const WRITE_TIMEOUT_MS = 7000;
+const WRITE_ATTEMPTS = 12;
+
+const home = { url: "" };
+let targets = [home];
+let current = home;
+let isDirect = false;
+
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+export const randomId = () => crypto.getRandomValues(new BigUint64Array(2)).reduce((id, part) => id + part.toString(36), "");
+const hostOf = (node) => node.http.replace(/:\d+$/, "");
+const portOf = (node) => Number(node.http.split(":").at(-1));
+
+// Remembers the nodes on the page's machine. Behind a load balancer there are none, and the balancer fails over.
+export function learn(state) {
+  const source = state.nodes.find((node) => node.name === state.node);
+  if (!source) return;
+  isDirect ||= location.port !== "" && portOf(source) === Number(location.port);
+  const others = state.nodes.filter((node) => isDirect && hostOf(node) === hostOf(source) && portOf(node) !== Number(location.port));
+  const target = (node) => targets.find((each) => each.pass === node.pass) ?? { ...node, url: `http://${location.hostname}:${portOf(node)}/` };
+  targets = [home, ...others.map(target)];
+}
+
+export const urls = () => targets.map((target) => new URL(target.url || ".", location).href.slice(0, -1));
+
+// Returns the status and the body. The status is 0 if no node of the service has answered.
+async function request(target, path, timeoutMs, init = {}) {
+  const pass = target.pass ? { [target.pass]: "1" } : {};
+  const token = sessionStorage.getItem("token");
+  const signal = AbortSignal.timeout(timeoutMs);
+  try {
+    if (target.pass && !target.isVerified) {
+      // Another program may have this port, and must not get the token.
+      const probe = await fetch(`${target.url}health/live`, { headers: pass, signal });
+      if (probe.headers.get("Served-By") !== target.served_by) return { status: 0 };
+      target.isVerified = true;
+    }
+    const headers = { ...init.headers, ...pass, ...(token && { Authorization: `Bearer ${token}` }) };
+    const response = await fetch(target.url + path, { ...init, headers, signal });
+    return { status: response.status, body: await response.json() };
+  } catch {
+    target.isVerified = false;
+    return { status: 0 };
+  }
+}
+
+function passOver(target) {
+  if (current === target) current = targets[(targets.indexOf(target) + 1) % targets.length];
+}
+
+// Returns the first useful answer, or the last failure.
+export async function readState(query) {
+  let answer;
+  for (let left = targets.length; left > 0; left--) {
+    const target = current;
+    answer = await request(target, `page/state?${query}`, READ_TIMEOUT_MS);
+    if ([200, 400, 401].includes(answer.status)) break;
+    passOver(target);
+  }
+  return answer;
+}
+
+// Asks one of the other nodes, in turn, for its own state.
+let turn = 0;
+export async function readOther() {
+  const others = targets.filter((target) => target !== current);
+  turn += 1;
+  return others.length ? request(others[turn % others.length], "page/state", READ_TIMEOUT_MS) : { status: 0 };
+}
+
+export const isUndecided = (answer) => answer.status === 0 || answer.status === 429 || answer.status >= 500;
+
+// Every attempt has the same idempotency key, so the command takes effect once, whichever nodes receive it.
+export async function write(call, body, key) {
+  const init = { method: "POST", body: JSON.stringify(body), headers: { "Content-Type": "application/json", "Idempotency-Key": key } };
+  for (let attempt = 1; ; attempt++) {
+    const target = current;
+    const answer = await request(target, `rpc/${call}`, WRITE_TIMEOUT_MS, init);
+    if (!isUndecided(answer) || attempt === WRITE_ATTEMPTS) return answer;
+    passOver(target);
+    await sleep(attempt * 100);
+  }
+}

@@ -1,0 +1,102 @@
+"""The page's routes: what they answer, and to whom."""
+
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from examples.capacity_service import page
+from examples.capacity_service.page_access import page_pass
+from tests.capacity_service.service import serving, settings
+
+
+@pytest.fixture
+async def session():
+    async with aiohttp.ClientSession() as opened:
+        yield opened
+
+
+async def state_of(session, service, **query):
+    async with session.get(f"{service.base}/page/state", params=query) as response:
+        assert response.status == 200
+        return await response.json()
+
+
+def ids(state):
+    return [row["pool"]["pool_id"] for row in state["pools"]]
+
+
+async def test_the_state_is_one_page_of_pools_with_the_totals_of_all(service, session, monkeypatch):
+    monkeypatch.setattr(page, "MAPPED_POOLS", 4)
+    names = [f"p{number:02}" for number in range(12)]
+    for name in [*names, "q"]:
+        await service.pool(name, 5)
+    await service.reserve("p11", 2)
+
+    first = await state_of(session, service, prefix="p")
+    assert ids(first) == names[:10]
+    assert first["matching"] == 12
+    assert first["owners"] == ["n1"] * 4
+    assert first["totals"].items() >= {"pools": 13, "capacity": 65, "remaining": 63, "events": 14}.items()
+    second = await state_of(session, service, prefix="p", cursor=first["next"])
+    assert ids(second) == names[10:]
+    assert second["next"] is None
+    async with session.get(f"{service.base}/page/state?cursor=x") as response:
+        assert response.status == 400
+
+
+def test_viewers_share_a_part_for_longer_the_more_it_costs(monkeypatch):
+    class Clock:
+        now_s = 0.0
+        monotonic = thread_time = classmethod(lambda cls: cls.now_s)
+
+    def compute():
+        Clock.now_s += 0.1
+        return Clock.now_s
+
+    monkeypatch.setattr(page, "time", Clock)
+    shared = page._Shared(compute)
+    first = shared.get()
+    Clock.now_s += 4.9
+    assert shared.get() == first
+    Clock.now_s += 0.2
+    assert shared.get() != first
+
+
+@pytest.mark.verifies("P13")
+async def test_the_files_need_no_token_and_the_state_does(tmp_path: Path, session):
+    (tmp_path / "tokens").write_text("secret\n")
+    async with serving(settings(tmp_path, http_tokens=tmp_path / "tokens")) as service:
+        for path in page.FILES:
+            async with session.get(service.base + path) as response:
+                assert response.status == 200
+                assert "default-src 'none'; script-src 'self';" in response.headers["Content-Security-Policy"]
+        with_pass = {"Origin": "http://127.0.0.1:1", page_pass(service.node.system.node.incarnation): "1"}
+        for headers in ({}, with_pass):
+            assert (await service.get("/page/state", headers=headers)).status == 401
+
+
+@pytest.mark.parametrize(
+    ("origin", "host", "has_pass", "is_admitted"),
+    [
+        ("http://127.0.0.1:1", "127.0.0.1:2", True, True),
+        ("http://127.0.0.1:1", "127.0.0.1:2", False, False),
+        ("http://shop.example:1", "127.0.0.1:2", True, False),
+        ("null", "127.0.0.1:2", True, False),
+    ],
+)
+async def test_only_a_page_of_this_host_with_the_pass_may_call(service, session, origin, host, has_pass, is_admitted):
+    [node] = (await state_of(session, service))["nodes"]
+    name = node["pass"] if has_pass else page_pass("an earlier incarnation")
+    preflight = {"Access-Control-Request-Headers": f"content-type,{name}"}
+    for method, headers in (("OPTIONS", preflight), ("GET", {name: "1"})):
+        headers |= {"Origin": origin, "Host": host}
+        async with session.request(method, f"{service.base}/page/state", headers=headers) as response:
+            assert response.ok == is_admitted
+            assert response.headers.get("Access-Control-Allow-Origin") == (origin if is_admitted else None)
+
+
+async def test_the_pass_does_not_admit_a_foreign_name_for_this_machine(service):
+    name = page_pass(service.node.system.node.incarnation)
+    headers = {"Origin": "http://shop.example:1", "Host": "shop.example:2", name: "1"}
+    assert (await service.get("/page/state", headers=headers)).status == 403
