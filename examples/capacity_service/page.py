@@ -5,10 +5,10 @@ The state has a bounded size. The parts that are the same for all viewers are co
 
 from __future__ import annotations
 
+import asyncio
 import math
 import time
-from collections.abc import Callable
-from contextlib import closing
+from functools import cached_property
 from importlib.resources import files
 from pathlib import Path
 from typing import Final
@@ -29,9 +29,8 @@ __all__ = ["FILES", "PageState", "serve_file"]
 ROWS: Final = 10
 MAPPED_POOLS: Final = 240
 LATEST_POOLS: Final = 5
-_LATEST_CHANGES: Final = 100
-_SHARED_MIN_S: Final = 0.25
-_CPU_SHARE_MAX: Final = 0.02
+CHANGES_AT_ONCE: Final = 500
+SHARED_S: Final = 0.25
 
 _OWN: Final = Path(__file__).parent / "static"
 _CONSOLE: Final = files("actorkit.console") / "static"
@@ -56,21 +55,44 @@ async def serve_file(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=media_type, charset="utf-8", headers=headers)
 
 
-class _Shared:
-    """JSON that all viewers get. The more it costs to compute, the longer it is kept."""
+class _Totals:
+    """The sums over all pools, and the pools that have changed last.
 
-    def __init__(self, compute: Callable[[], object]) -> None:
-        self._compute = compute
-        self._json = msgspec.Raw()
-        self._expires_s = -math.inf
+    ``Query.sum`` would read every pool each time, and commands would wait meanwhile. This reads only the changes.
+    """
 
-    def get(self) -> msgspec.Raw:
-        if time.monotonic() >= self._expires_s:
-            begun_s = time.thread_time()
-            self._json = msgspec.Raw(msgspec.json.encode(self._compute()))
-            cost_s = time.thread_time() - begun_s
-            self._expires_s = time.monotonic() + max(_SHARED_MIN_S, cost_s / _CPU_SHARE_MAX)
-        return self._json
+    def __init__(self, view: View[PoolView]) -> None:
+        self._changes = view.changes(present=True)
+        self._counted: dict[str, PoolView] = {}
+        """The value of each pool that the sums include."""
+        self._latest: list[str] = []
+        self.sums = {"pools": 0, "capacity": 0, "remaining": 0, "events": 0}
+
+    async def catch_up(self) -> None:
+        is_behind = True
+        while is_behind:
+            is_loading = self._changes.position is None
+            changes = self._changes.ready(CHANGES_AT_ONCE)
+            for id, entry in changes:
+                if id in self._counted:
+                    self._add(self._counted.pop(id), -1)
+                if entry is not None:
+                    self._counted[id] = entry.value
+                    self._add(entry.value, 1)
+            if not is_loading:
+                newest = [*(id for id, _ in reversed(changes)), *self._latest]
+                self._latest = list(dict.fromkeys(newest))[:LATEST_POOLS]
+            is_behind = is_loading or len(changes) == CHANGES_AT_ONCE
+            await asyncio.sleep(0)
+
+    def latest(self) -> list[PoolView]:
+        return [self._counted[id] for id in self._latest if id in self._counted]
+
+    def _add(self, pool: PoolView, sign: int) -> None:
+        self.sums["pools"] += sign
+        self.sums["capacity"] += sign * pool.capacity
+        self.sums["remaining"] += sign * pool.remaining
+        self.sums["events"] += sign * pool.version
 
 
 class PageState:
@@ -78,19 +100,24 @@ class PageState:
 
     def __init__(self, system: ActorSystem) -> None:
         self._system = system
-        self._shared = {
-            "nodes": _Shared(self._nodes),
-            "totals": _Shared(self._totals),
-            "owners": _Shared(self._owners),
-            "latest": _Shared(self._latest),
-        }
+        self._shared: dict[str, msgspec.Raw] = {}
+        self._shared_until_s = -math.inf
+        self._computing = asyncio.Lock()
 
-    @property
+    @cached_property
     def _view(self) -> View[PoolView]:
         return self._system.view(Pool.availability)
 
+    @cached_property
+    def _totals(self) -> _Totals:
+        """It is created for the first viewer, so a node without viewers does no work for the page."""
+        return _Totals(self._view)
+
     async def serve(self, request: web.Request) -> web.Response:
         """Return the shared parts, and one page of the pools whose ids start with ``prefix``."""
+        async with self._computing:
+            if time.monotonic() >= self._shared_until_s:
+                await self._compute_shared()
         prefix = request.query.get("prefix", "")
         pools = self._view.select(pool_id=between(prefix, prefix + "\U0010ffff"))
         page = pools.page("pool_id", limit=ROWS, cursor=request.query.get("cursor") or None)
@@ -101,10 +128,21 @@ class PageState:
             "pools": [{"pool": entry.value, "owner": self._owner(id)} for id, entry in page.entries.items()],
             "matching": pools.count(),
             "next": page.next,
-            **{name: part.get() for name, part in self._shared.items()},
+            **self._shared,
         }
         headers = {"Cache-Control": "no-store"}
         return web.Response(body=msgspec.json.encode(state), content_type="application/json", headers=headers)
+
+    async def _compute_shared(self) -> None:
+        await self._totals.catch_up()
+        parts = {
+            "nodes": self._nodes(),
+            "totals": {**self._totals.sums, "time_s": time.time()},
+            "latest": self._totals.latest(),
+            "owners": [self._owner(id) for id in self._view.select().page(limit=MAPPED_POOLS).entries],
+        }
+        self._shared = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
+        self._shared_until_s = time.monotonic() + SHARED_S
 
     def _owner(self, pool_id: str) -> str | None:
         owner = self._system.owner_of(Pool, pool_id)
@@ -124,24 +162,3 @@ class PageState:
             for member, shown in zip(members, members_of(members).members, strict=True)
             if not member.client
         ]
-
-    def _totals(self) -> object:
-        pools = self._view.select()
-        return {
-            "pools": pools.count(),
-            "capacity": pools.sum("capacity"),
-            "remaining": pools.sum("remaining"),
-            "events": pools.sum("version"),
-            "time_s": time.time(),
-        }
-
-    def _owners(self) -> object:
-        return [self._owner(id) for id in self._view.select().page(limit=MAPPED_POOLS).entries]
-
-    def _latest(self) -> object:
-        """Return the pools that have changed last, newest first. No subscription outlives the call."""
-        with closing(self._view.changes()) as now:
-            start = max(0, (now.position or 0) - _LATEST_CHANGES)
-        with closing(self._view.changes(after=start)) as recent:
-            changes = recent.ready(_LATEST_CHANGES)[-LATEST_POOLS:]
-        return [change.entry.value for change in reversed(changes) if change.entry is not None]

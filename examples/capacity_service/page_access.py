@@ -1,9 +1,9 @@
 """Lets the page that one node has served call the other nodes on its machine, and keeps all other sites out.
 
 Each port is an origin of its own, so these calls need CORS. The origin alone proves nothing: any program can take the
-port of a dead node. So the page also sends the node's *pass*, which it has read from ``/page/state``, and which no other
-site can read. The pass is the name of a header, because a preflight request carries names but no values. It does not
-replace a bearer token.
+port of a dead node. So the page also sends the node's *pass*, which it has read from ``/page/state``, and which no
+other site can read. The pass is the name of a header, because a preflight request carries names but no values. It does
+not replace a bearer token.
 """
 
 from __future__ import annotations

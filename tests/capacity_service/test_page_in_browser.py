@@ -1,4 +1,4 @@
-"""The page in Chromium. With ``CONSOLE_SCREENSHOTS=docs/images``, the test of the replay renews the README's picture."""
+"""The page in Chromium. With ``CONSOLE_SCREENSHOTS=docs/images``, the last test renews the README's picture."""
 
 import os
 import re
@@ -9,8 +9,6 @@ from contextlib import AsyncExitStack
 import pytest
 from playwright.async_api import expect
 
-from examples.capacity_service.domain import PoolChange
-from examples.capacity_service.entity import Pool
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.service import serving, settings
 from tests.capacity_service.test_node_process import spawn
@@ -59,7 +57,6 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         await press(page, "Sign in")
         await expect(page.get_by_text("There are no pools yet")).to_be_visible()
 
-        # HTTP rejects markup in an id, but a program can create such a pool.
         await page.get_by_label("Id", exact=True).fill(MARKUP)
         await press(page, "Save pool")
         await expect(message).to_contain_text(f"Cannot save {MARKUP}")
@@ -68,7 +65,14 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         await press(page, "Save pool")
         gpu = page.locator("#pools tr", has_text="gpu")
         await expect(gpu).to_contain_text(f"note={MARKUP}")
-        await n1.node.system.get(Pool, MARKUP).change(PoolChange(capacity=1))
+
+        # The service rejects markup in an id, and the page does not rely on that.
+        async def add_markup(route):
+            response = await route.fetch()
+            await route.fulfill(response=response, body=(await response.text()).replace('"disk"', f'"{MARKUP}"'))
+
+        await page.route("**/page/state?*", add_markup)
+        await n1.pool("disk")
         await expect(page.locator("#pools span.id")).to_have_text([MARKUP, "gpu"])
         await expect(page.locator("#latest .id").first).to_have_text(MARKUP)
 
@@ -82,10 +86,11 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
             await page.emulate_media(color_scheme=scheme)
             await page.set_viewport_size(size)
             assert await page.evaluate(LAYOUT_FAULTS) == []
+        await page.unroute_all(behavior="wait")
 
         # n2 joins after the page has loaded. Then n1 executes a command, but its reply is lost.
         n2 = await second.enter_async_context(serving(nodes[1], token=TOKEN))
-        await expect(page.locator("#nodes li", has_text="n2")).to_contain_text("view under")
+        await expect(page.locator("#nodes li", has_text="n2")).to_contain_text("view lag ≤")
 
         async def lose_reply(route):
             assert (await route.fetch()).ok
@@ -143,8 +148,10 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
 
         is_for_readme = "CONSOLE_SCREENSHOTS" in os.environ
         await more_events(15_000 if is_for_readme else 1_000)
-        await page.get_by_role("searchbox").fill("city" if is_for_readme else "")
-        await expect(page.locator("#pools .owner", has_text="n1").first).to_be_visible()
+        while "n1" not in await page.locator("#pools .owner").all_inner_texts():
+            first_row = await page.locator("#pools span.id").first.inner_text()
+            await press(page, "Next")
+            await expect(page.locator("#pools span.id").first).not_to_have_text(first_row)
         os.kill(int(re.search(r"kill -9 (\d+) \(n1\)", terminal)[1]), signal.SIGKILL)
 
         await expect(page.locator("#nodes .badge")).to_have_text(["gone", "up", "up"])
@@ -152,7 +159,7 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         await expect(page.locator("#pools .owner")).to_have_text([re.compile("n[23]")] * 10)
         await more_events(5_000 if is_for_readme else 100)
         await expect(page.locator("#connection")).to_have_text(re.compile("Live from n[23]"))
-        await page.set_viewport_size({"width": 1280, "height": 820})
+        await page.set_viewport_size({"width": 1280, "height": 812})
         await page.evaluate("document.activeElement.blur()")
         await page.screenshot(path=screenshots(tmp_path) / "demo.png")
 

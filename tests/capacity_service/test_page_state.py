@@ -45,22 +45,29 @@ async def test_the_state_is_one_page_of_pools_with_the_totals_of_all(service, se
         assert response.status == 400
 
 
-def test_viewers_share_a_part_for_longer_the_more_it_costs(monkeypatch):
-    class Clock:
-        now_s = 0.0
-        monotonic = thread_time = classmethod(lambda cls: cls.now_s)
+async def test_the_totals_follow_more_changes_than_are_read_at_once(service, session, monkeypatch):
+    monkeypatch.setattr(page, "CHANGES_AT_ONCE", 2)
+    monkeypatch.setattr(page, "SHARED_S", 0)
+    for name in "abcde":
+        await service.pool(name, 5)
+    assert (await state_of(session, service))["latest"] == []
+    for name in "edcbab":
+        await service.reserve(name)
+    await service.pool("c", 0)
+    await service.pool("f", 7)
 
-    def compute():
-        Clock.now_s += 0.1
-        return Clock.now_s
+    state = await state_of(session, service)
+    assert state["totals"].items() >= {"pools": 6, "capacity": 27, "remaining": 22, "events": 13}.items()
+    assert [pool["pool_id"] for pool in state["latest"]] == list("fcbad")
 
-    monkeypatch.setattr(page, "time", Clock)
-    shared = page._Shared(compute)
-    first = shared.get()
-    Clock.now_s += 4.9
-    assert shared.get() == first
-    Clock.now_s += 0.2
-    assert shared.get() != first
+
+async def test_viewers_share_the_totals(service, session, monkeypatch):
+    monkeypatch.setattr(page, "SHARED_S", 3600)
+    first = await state_of(session, service)
+    await service.pool("p")
+    second = await state_of(session, service)
+    assert second["totals"] == first["totals"]
+    assert ids(second) == ["p"]
 
 
 @pytest.mark.verifies("P13")

@@ -66,7 +66,7 @@ function drawPools(state) {
   });
   const { skipped } = pages.at(-1);
   const last = skipped + state.pools.length;
-  const none = state.totals.pools ? "No pool's id starts with this text." : "There are no pools yet. Create one below, or start the replay.";
+  const none = $("prefix").value ? "No pool's id starts with this text." : "There are no pools yet. Create one below, or start the replay.";
   nextPage = state.next && { cursor: state.next, skipped: last };
   $("table").hidden = !state.pools.length;
   set($("no-pools"), state.pools.length ? "" : none);
@@ -81,9 +81,9 @@ function noteAge(state) {
 
 function describeAge({ report, status }) {
   if (status === "gone") return "";
-  if (!report || Date.now() - report.at > Math.max(SILENT_MS, 2 * POLL_MS * nodes.size)) return "no report of its view";
-  if (report.age === null) return "view of unknown age";
-  return `view under ${report.age < 1 ? `${Math.ceil(report.age * 1000) || 1} ms` : `${(Math.ceil(report.age * 10) / 10).toFixed(1)} s`} old`;
+  if (!report || Date.now() - report.at > Math.max(SILENT_MS, 2 * POLL_MS * nodes.size)) return "view lag not reported";
+  if (report.age === null) return "view lag unknown";
+  return `view lag ≤ ${number(Math.ceil(report.age * 1000))} ms`;
 }
 
 function drawNodes(state) {
