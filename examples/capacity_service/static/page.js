@@ -240,6 +240,7 @@ $("sign-in").onsubmit = (event) => {
   event.target.reset();
   refresh();
 };
+document.onvisibilitychange = () => document.hidden || refresh();
 $("prefix").oninput = () => showPages(pages.slice(0, 1));
 $("previous").onclick = () => pages.length > 1 && showPages(pages.slice(0, -1));
 $("next").onclick = () => nextPage && showPages([...pages, nextPage]);
