@@ -222,7 +222,13 @@ class Client:
 
         with ExitStack() as using:
             session = await asyncio.to_thread(using.enter_context, self._sessions.using(None))
-            return await asyncio.wrap_future(session.submit(run()))
+            answer = asyncio.wrap_future(session.submit(run()))
+            using.callback(answer.cancel)
+            while not answer.done() and session.is_alive():
+                await asyncio.wait([answer], timeout=1)
+            if answer.cancelled() or not answer.done():
+                session.check_open()
+            return answer.result()
 
     def each(self, items: AsyncIterable[T], *, timeout_s: float | None = None) -> Generator[T, None, None]:
         """Iterates over a stream, as in `for part in client.each(run.parts())`.

@@ -50,15 +50,22 @@ class _AiohttpExchange:
         self.stream: web.StreamResponse | None = None
         self._stopping = stopping
 
-    async def read(self, max_bytes: int) -> bytes:
-        body = bytearray()
+    async def read(self, max_bytes: int, timeout_s: float) -> bytes:
+        content = self.native.content
         try:
-            while len(body) <= max_bytes and not self.native.content.at_eof():
-                body += await self.native.content.readany()
+            # Most bodies arrive with their headers, and need no timer.
+            body = bytearray(content.read_nowait())
+            if not content.at_eof():
+                async with asyncio.timeout(timeout_s):
+                    while len(body) <= max_bytes and not content.at_eof():
+                        body += await content.readany()
         except web.RequestPayloadError as error:
             raise ConnectionResetError from error
         # If a middleware has read the body, the request has kept it.
-        return bytes(body) or await self.native.read()
+        whole = bytes(body) or await self.native.read()
+        if not whole and self.native.content_length:
+            raise RuntimeError("A middleware has consumed request.content. Let it use request.read() instead.")
+        return whole
 
     async def begin_stream(self, headers: dict[str, str]) -> None:
         self.stream = web.StreamResponse(headers=headers)

@@ -105,7 +105,7 @@ class Api:
         for cls, members in entities.items():
             entity_type_of(cls)
             for member in members:
-                name = getattr(member, "name" if isinstance(member, Published) else "__name__", "")
+                name = getattr(member, "__name__", "") or getattr(member, "name", "")
                 own = getattr(cls, name, None)
                 if isinstance(own, HandlerDeclaration) and own is member:
                     yield HandlerRoute(cls, name)
@@ -177,7 +177,7 @@ class Api:
 
     def _find(self, exchange: Exchange) -> tuple[Route, str]:
         try:
-            segments = [unquote(each, errors="strict") for each in exchange.segments]
+            segments = [unquote(each, errors="strict") if "%" in each else each for each in exchange.segments]
         except UnicodeError:
             raise invalid("The path is not percent-encoded UTF-8.") from None
         route = self._routes.get((segments[0], segments[-1]))
@@ -199,9 +199,8 @@ class Api:
             raise Problem(415, "unsupported-media-type", "Send Content-Type: application/json, without compression.")
         settings = self._settings
         try:
-            async with asyncio.timeout(settings.body_timeout_s):
-                body = await exchange.read(settings.body_max_bytes)
-        except (TimeoutError, ConnectionError):
+            body = await exchange.read(settings.body_max_bytes, settings.body_timeout_s)
+        except OSError:
             detail = f"The whole body did not arrive within {settings.body_timeout_s:g} s."
             raise Problem(408, "request-timeout", detail, retryable=True) from None
         if len(body) > settings.body_max_bytes:
@@ -224,7 +223,7 @@ class Api:
     async def _is_still_allowed(self, request: Admitted) -> bool:
         """Return whether ``authorize`` gives a stream the same user and conditions as before, and in time."""
         try:
-            async with asyncio.timeout(self._settings.body_timeout_s):
+            async with asyncio.timeout(self._settings.reauthorize_s):
                 allow = await self._allow(request.call)
         except Exception as error:  # noqa: BLE001 - it ends the stream, and is logged if it is unexpected
             problem_of(error, request.call.name, {}, wrote=False, keyed=False)

@@ -65,15 +65,16 @@ class _AsgiExchange:
         self._send = send
         self._is_streaming = False
 
-    async def read(self, max_bytes: int) -> bytes:
+    async def read(self, max_bytes: int, timeout_s: float) -> bytes:
         body = bytearray()
-        while len(body) <= max_bytes:
-            message = await self._receive()
-            if message["type"] == "http.disconnect":
-                raise ConnectionResetError
-            body += message.get("body", b"")
-            if not message.get("more_body"):
-                break
+        async with asyncio.timeout(timeout_s):
+            while len(body) <= max_bytes:
+                message = await self._receive()
+                if message["type"] == "http.disconnect":
+                    raise ConnectionResetError
+                body += message.get("body", b"")
+                if not message.get("more_body"):
+                    break
         return bytes(body)
 
     async def begin_stream(self, headers: dict[str, str]) -> None:
@@ -91,6 +92,7 @@ class _AsgiExchange:
                 async with asyncio.timeout(POLL_S):
                     if (await self._receive())["type"] == "http.disconnect":
                         return
+                    await asyncio.sleep(POLL_S)  # A middleware that replays the body may never block.
 
     async def finish(self, response: Response) -> None:
         if self._is_streaming:

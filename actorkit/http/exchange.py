@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
+
+import msgspec
 
 from actorkit._util.tasks import Tasks, log_crash
 
@@ -16,7 +18,7 @@ POLL_S: Final = 1.0
 """The interval at which an adapter checks whether a long request has to end."""
 
 
-class Response(NamedTuple):
+class Response(msgspec.Struct):
     status: int
     headers: dict[str, str]
     body: bytes
@@ -34,8 +36,8 @@ class Exchange(Protocol):
     headers: Mapping[str, str]
     native: Any
 
-    async def read(self, max_bytes: int) -> bytes:
-        """Return the body, or more than ``max_bytes`` of it. Raises ``ConnectionError`` if it is incomplete."""
+    async def read(self, max_bytes: int, timeout_s: float) -> bytes:
+        """Return the body, or more than ``max_bytes`` of it. Raises ``OSError`` if it is late or incomplete."""
         ...
 
     async def begin_stream(self, headers: dict[str, str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from decimal import Decimal
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qs
 
@@ -64,17 +65,6 @@ def read_query(query: str, parameters: Mapping[str, Parameter]) -> dict[str, Any
     return values
 
 
-def arguments_schema(signature: Signature, where: str, schemas: Schemas) -> Schema:
-    """Return the schema of an object that has a member for each parameter."""
-    properties: Schema = {}
-    for field in signature.parameters:
-        properties[field.name] = schemas.of(field.type, where, is_input=True)
-        if callable(field.default_factory):
-            properties[field.name]["default"] = msgspec.json.decode(encode(field.default_factory()))
-    required = [field.name for field in signature.parameters if field.required]
-    return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
-
-
 class Body:
     """The JSON body of one route.
 
@@ -121,6 +111,8 @@ class Body:
         allowed = [schema["const"]] if "const" in schema else schema.get("enum")
         if allowed is not None and value not in allowed:
             return f": expected one of {allowed}."
+        if kind is str and schema.get("format") == "decimal" and "n" in value.lower():  # NaN or Infinity
+            return ": expected a finite number."
         if kind is not dict and kind is not list:
             return ""
         if not depth:
@@ -135,6 +127,31 @@ class Body:
             if name not in value:
                 return f".{name}: it is missing."
         return ""
+
+
+class Arguments(Body):
+    """A body with a member for each parameter of a function. They are decoded in the order of the parameters."""
+
+    def __init__(self, signature: Signature, where: str) -> None:
+        self._signature = signature
+        self._where = where
+        self._names = [field.name for field in signature.parameters]
+        super().__init__(self._describe, lambda text: dict(zip(self._names, signature.from_json(text), strict=True)))
+
+    def read(self, body: bytes, depth_max: int) -> dict[str, Any]:
+        values = self._signature.plain_from_json(body)
+        if values is None or Decimal in map(type, values):
+            return super().read(body, depth_max)
+        return dict(zip(self._names, values, strict=True))
+
+    def _describe(self, schemas: Schemas) -> Schema:
+        properties: Schema = {}
+        for field in self._signature.parameters:
+            properties[field.name] = schemas.of(field.type, self._where, is_input=True)
+            if callable(field.default_factory):
+                properties[field.name]["default"] = msgspec.json.decode(encode(field.default_factory()))
+        required = [field.name for field in self._signature.parameters if field.required]
+        return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
 
 
 def _schema_of_part(schema: Schema, name: str | int) -> Any:

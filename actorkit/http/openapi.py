@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from collections import Counter
 from collections.abc import Collection
 from typing import Any, Final
 from urllib.parse import quote
@@ -54,11 +55,14 @@ def document(routes: Collection[Route], title: str, version: str) -> dict[str, A
     schemas.components["Problem"] = _PROBLEM
     # The answers come first, so that they get the plain name of a class whose input has another schema.
     responses = [_responses(route, schemas) for route in routes]
+    ids = Counter("_".join(route.path) for route in routes)
     paths: dict[str, Any] = {}
     for route, answers in zip(routes, responses, strict=True):
         owner, name = (quote(segment, safe="") for segment in route.path)
         path = f"/{owner}/{{id}}/{name}" if route.has_id else f"/{owner}/{name}"
-        paths[path] = {route.method.lower(): _operation(route, schemas) | {"responses": answers}}
+        id = "_".join(route.path)
+        named = {"operationId": id if ids[id] == 1 else ".".join(route.path), "tags": [route.path[0]]}
+        paths[path] = {route.method.lower(): named | _operation(route, schemas) | {"responses": answers}}
     info = {"title": title, "version": version}
     return {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": schemas.components}}
 
@@ -74,7 +78,7 @@ def _operation(route: Route, schemas: Schemas) -> Schema:
     if route.writes:
         parameters.append(_KEY)
     parameters.append({"in": "header", "name": TOKEN_HEADER} | _TOKEN)
-    operation: Schema = {"operationId": "_".join(route.path), "tags": [route.path[0]], "parameters": parameters}
+    operation: Schema = {"parameters": parameters}
     if doc := inspect.cleandoc(route.doc):
         operation["summary"] = re.sub(r"\s+", " ", doc.partition("\n\n")[0])
         operation["description"] = doc

@@ -5,18 +5,19 @@ from __future__ import annotations
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
-from typing import Any, ClassVar, NamedTuple
+from functools import cached_property
+from typing import Any, ClassVar
+
+import msgspec
 
 from actorkit.http.access import Allow, ApiCall, Kind, scoped_key
 from actorkit.http.exchange import Exchange
-from actorkit.http.inputs import Body, Parameter, arguments_schema
+from actorkit.http.inputs import Arguments, Body, Parameter
 from actorkit.node import ActorSystem
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.signatures import Signature
 
 
-class Admitted(NamedTuple):
+class Admitted(msgspec.Struct, frozen=True):
     """A request that ``authorize`` has allowed."""
 
     call: ApiCall
@@ -49,11 +50,11 @@ class Route(ABC):
         self.path = _snake_case(owner), _snake_case(name)
         """The segments before and after the id."""
 
-    @property
+    @cached_property
     def method(self) -> str:
         return "GET" if self.body is None else "POST"
 
-    @property
+    @cached_property
     def writes(self) -> bool:
         return self.kind in ("command", "start", "signal", "request")
 
@@ -72,26 +73,18 @@ class HandlerRoute(Route):
         self._signature = handler.signature
         self.kind = "command" if handler.kind.writes else "query"
         self.returns = handler.signature.returns
-        self.body = body_of(handler.signature, self.where)
+        self.body = Arguments(handler.signature, self.where)
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         key = request.key if self.kind == "command" else None
 
-        def send(system: ActorSystem) -> Awaitable[Any]:
-            method = getattr(system.get(self.target, request.call.id), self.name).options(idempotency_key=key)
+        def send(system: ActorSystem) -> Any:
+            method = getattr(system.get(self.target, request.call.id), self.name)
+            if key is not None:
+                method = method.options(idempotency_key=key)
             return self._signature.taking_bound(method)(*request.call.arguments.values())
 
         return 200, await request.run(send)
-
-
-def body_of(signature: Signature, where: str) -> Body:
-    """Return the body that holds a function's arguments. They are decoded in the order of its parameters."""
-    names = [field.name for field in signature.parameters]
-
-    def decode(text: str) -> dict[str, Any]:
-        return dict(zip(names, signature.from_json(text), strict=True))
-
-    return Body(partial(arguments_schema, signature, where), decode)
 
 
 def _snake_case(name: str) -> str:

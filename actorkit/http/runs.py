@@ -5,6 +5,7 @@ A run's id is its idempotency key, but all users share the ids. So a run belongs
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Collection, Iterator
 from typing import Annotated, Any, Final, Literal
 
@@ -13,8 +14,8 @@ import msgspec
 from actorkit.errors import CallError, DeclarationError, OutcomeUnknown
 from actorkit.http.access import check_secret
 from actorkit.http.exchange import until_first
-from actorkit.http.inputs import Body, Parameter
-from actorkit.http.routes import Admitted, Route, body_of
+from actorkit.http.inputs import Arguments, Body, Parameter
+from actorkit.http.routes import Admitted, Route
 from actorkit.http.settings import ApiSettings
 from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
@@ -43,9 +44,9 @@ def run_routes(workflow: Workflow[..., Any], messages: Collection[Any], settings
         raise DeclarationError(f"{workflow!r} cannot be in an Api. List functions that are marked with @workflow.")
     signals: dict[str, str] = {}
     for cls in messages:
-        if not isinstance(cls, type):
+        if not inspect.isclass(cls):
             raise DeclarationError(f"{workflow.name} lists {cls!r}. List the classes of its signals and requests.")
-        if issubclass(cls, Request):
+        if Request in cls.__mro__:
             yield _Request(workflow, cls, settings.wait_max_s)
         else:
             route = _Signal(workflow, cls)
@@ -79,12 +80,12 @@ class _Start(_RunRoute):
 
     def __init__(self, workflow: Workflow[..., Any]) -> None:
         super().__init__(workflow, "start", workflow.__doc__)
-        self.body = body_of(workflow.signature, self.where)
+        self.body = Arguments(workflow.signature, self.where)
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         check_secret(request.allow, "a run's id", request.call.id)
 
-        def start(system: ActorSystem) -> Awaitable[bool]:
+        def start(system: ActorSystem) -> Any:
             run = system.get(self.target, request.call.id).with_attributes(**{_OWNER: request.allow.user})
             return self.target.signature.taking_bound(run.start)(*request.call.arguments.values())
 
@@ -175,7 +176,7 @@ class _Request(_Message):
         key, call = request.key, request.call
         await self.status(request)
 
-        def ask(system: ActorSystem) -> Awaitable[Any]:
+        def ask(system: ActorSystem) -> Any:
             return system.get(self.target, call.id).ask(call.arguments["value"], idempotency_key=key)
 
         async with until_first(self._wait_max_s, request.exchange.ended):

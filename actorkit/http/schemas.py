@@ -68,9 +68,9 @@ class Schemas:
         import pydantic
 
         # Only a nested model gets a named definition.
-        adapter = pydantic.TypeAdapter[Any](GenericAlias(list, cls.declared if issubclass(cls, Choice) else cls))
-        mode = "validation" if is_input else "serialization"
-        schema = adapter.json_schema(mode=mode, ref_template=_UNNAMED + "{model}")
+        nested: Any = GenericAlias(list, cls.declared if issubclass(cls, Choice) else cls)
+        mode: Any = "validation" if is_input else "serialization"
+        schema = pydantic.TypeAdapter[Any](nested).json_schema(mode=mode, ref_template=_UNNAMED + "{model}")
         return self._adopt(schema["items"], schema.get("$defs", {}), where, is_input)
 
     def _adopt(self, root: Schema, named: dict[str, Schema], where: str, is_input: bool) -> Schema:
@@ -87,11 +87,11 @@ class Schemas:
                     break
             else:
                 self.components.update(merged)
-                return _renamed(root, chosen)
+                return dict(_renamed(root, chosen))
 
 
 def _names(name: str, where: str, is_input: bool) -> Iterator[str]:
-    name = name.rstrip("_")
+    name = name.rstrip("_") or "Record"
     yield name
     if is_input:
         name += "Input"
@@ -105,7 +105,7 @@ def _renamed(part: Any, names: dict[str, str]) -> Any:
     if isinstance(part, dict):
         return {key: _renamed(each, names) for key, each in cast("Schema", part).items()}
     if isinstance(part, list):
-        return [_renamed(each, names) for each in cast("list[Any]", part)]
+        return [_renamed(each, names) for each in cast("list[object]", part)]
     if isinstance(part, str) and part.startswith(_UNNAMED):
         return REF + names[part.removeprefix(_UNNAMED)]
     return part

@@ -184,6 +184,16 @@ class Signature:
         except (*UNDECODABLE, TypeError) as error:
             raise TypeError(self._describe_error(error)) from error
 
+    def plain_from_json(self, arguments: bytes) -> tuple[Any, ...] | None:
+        """A fast form of ``from_json`` for scalars of exactly the declared types. Return ``None`` for anything else."""
+        if self.has_records:
+            return None
+        try:
+            values = msgspec.structs.astuple(msgspec.json.decode(arguments, type=self._struct))
+        except UNDECODABLE:
+            return None
+        return values if are_plain(values, self._plain) else None
+
     def decode_sent(self, arguments: bytes, digest: bytes) -> tuple[Any, ...]:
         """Decode the arguments of a call from a release that may have more parameters or nested fields.
 

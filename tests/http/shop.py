@@ -140,6 +140,10 @@ class Cart(PersistentActor[Items, Put]):
         return Quote(lines, to)
 
     @query
+    def double(self, price: Decimal) -> Decimal:
+        return price + price
+
+    @query
     def echo(self, value: Any = None) -> Any:
         return value
 
@@ -227,7 +231,7 @@ def by_header(call):
 
 
 def shop_api(system, authorize=by_header, **options):
-    cart = [Cart.put, Cart.put_one, Cart.read, Cart.name, Cart.quote, Cart.echo, Cart.rows]
+    cart = [Cart.put, Cart.put_one, Cart.read, Cart.name, Cart.quote, Cart.double, Cart.echo, Cart.rows]
     listed = {
         "entities": {Cart: cart, Faulty: [Faulty.crash, Faulty.grid, Faulty.tell, Faulty.read]},
         "workflows": {checkout: [Approval, Discount], failing: []},

@@ -42,6 +42,7 @@ def resolved(document, schema):
     return document["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
 
 
+@pytest.mark.slow
 def test_importing_actorkit_does_not_import_the_api():
     code = "import sys, actorkit; sys.exit('actorkit.http' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
@@ -127,6 +128,16 @@ def test_the_document_has_names_defaults_and_docstrings():
     assert schemas["Address"]["properties"]["zipCode"]["description"] == "The postal code."
     assert schemas["Row"]["description"] == "A cart in a list."
     assert "/cart/{id}/clear" not in document["paths"]
+
+
+def test_operation_ids_are_unique():
+    class CartPut(PersistentActor[Items, Put]):
+        @query
+        def one(self) -> int:
+            return 1
+
+    paths = api_of(entities={Cart: [Cart.put_one], CartPut: [CartPut.one]}).openapi()["paths"]
+    assert [each["post"]["operationId"] for each in paths.values()] == ["cart.put_one", "cart_put.one"]
 
 
 def test_classes_with_one_name_keep_their_own_schemas():

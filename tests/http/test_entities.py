@@ -12,6 +12,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.http import Allow, ApiSettings
 from tests.http.servers import problem
 from tests.http.shop import SECRET, Approval, Cart, Faulty, Gift, Line, checkout
+from tests.support.waiting import until
 
 JSON = {"Content-Type": "application/json"}
 APPLE = {"item": "apple"}
@@ -177,6 +178,12 @@ async def test_invalid_bodies_are_refused(http, system):
     assert await system.get(Cart, "1").read() == {}
 
 
+async def test_a_decimal_must_be_finite(http):
+    assert (await http.post("/cart/1/double", json={"price": "0.10"})).json() == "0.20"
+    for price in ("NaN", "-Infinity", "inf", 0.1):
+        assert problem(await http.post("/cart/1/double", json={"price": price}))[0] == 400
+
+
 async def test_the_size_and_depth_of_a_body_are_limited(serve):
     http = await serve(settings=ApiSettings(body_max_bytes=30, depth_max=3))
     assert (await http.post("/cart/1/echo", json={"value": [[1]]})).json() == [[1]]
@@ -280,3 +287,14 @@ async def test_a_client_serves_entities_and_runs(serve, tmp_path):
             assert (await http.get("/checkout/1/result")).json() == "5 approved by ann"
         finally:
             await asyncio.to_thread(client.close)
+
+
+@pytest.mark.slow
+async def test_a_request_gets_an_answer_when_its_client_is_closed(serve, tmp_path):
+    client = Client(lambda: ActorSystem(f"sqlite:///{tmp_path}/shop.db", shards=1))
+    http = await serve(client, entities={}, settings=ApiSettings(wait_max_s=1000))
+    await http.post("/checkout/1/start", json={"cents": 5})
+    result = asyncio.create_task(http.get("/checkout/1/result"))
+    await until(lambda: asyncio.to_thread(client.run, lambda system: bool(system.runner.ends._waiting)))
+    await asyncio.to_thread(client.close)
+    assert problem(await result)[0] in (500, 503)

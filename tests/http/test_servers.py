@@ -3,11 +3,14 @@
 import httpx
 import pytest
 from aiohttp import web
+from fastapi import FastAPI
+from fastapi.middleware.gzip import GZipMiddleware
 
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
-from tests.http.servers import client_of, uvicorn_of, with_aiohttp
-from tests.http.shop import shop_api
+from actorkit.http import Allow
+from tests.http.servers import client_of, ids, next_page, stream, uvicorn_of, with_aiohttp
+from tests.http.shop import Cart, shop_api
 
 
 @pytest.mark.slow
@@ -67,3 +70,40 @@ async def test_a_middleware_of_aiohttp_may_read_the_body_first(system):
     async with with_aiohttp(shop_api(system), [audit]) as base, client_of(base) as http:
         assert (await http.post("/cart/1/echo", json={"value": 1})).json() == 1
         assert (await http.post("/cart/a%0Ab/name", json={})).json() == "a\nb"
+
+
+async def test_a_body_that_a_middleware_has_consumed_is_not_taken_for_an_empty_one(system):
+    @web.middleware
+    async def consume(request, handler):
+        await request.content.read()
+        return await handler(request)
+
+    async with with_aiohttp(shop_api(system), [consume]) as base, client_of(base) as http:
+        assert (await http.post("/cart/1/echo", json={"value": 1})).status_code == 500
+
+
+@pytest.mark.slow
+async def test_a_stream_works_behind_the_middleware_of_fastapi(system):
+    app = FastAPI()
+    app.add_middleware(GZipMiddleware, minimum_size=1)
+
+    @app.middleware("http")
+    async def sign_in(request, call_next):
+        request.state.user = "cy"
+        return await call_next(request)
+
+    app.mount("/rpc", shop_api(system, lambda call: Allow(call.request["state"]["user"])))
+    async with uvicorn_of(app) as base, client_of(base) as http, stream(http, "/rpc/cart/rows") as (_, lines):
+        assert ids(await next_page(lines)) == []
+        await http.post("/rpc/cart/1/put", json={"item": "fig"})
+        assert (await next_page(lines))["entries"][0]["value"]["owner"] == "cy"
+
+
+async def test_an_api_works_on_virtual_time(actor_system):
+    system = await actor_system(Cart)
+    transport = httpx.ASGITransport(shop_api(system))
+    async with httpx.AsyncClient(transport=transport, base_url="http://shop", headers={"X-User": "ann"}) as http:
+        await http.post("/checkout/o-1/start", json={"cents": 1})
+        began_s = system.loop.time()
+        assert (await http.get("/checkout/o-1/result")).status_code == 202
+        assert system.loop.time() - began_s == pytest.approx(20, abs=1)

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from actorkit import ActorSystem, View
-from actorkit.http import Allow, ApiSettings, aiohttp_app
+from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
 from actorkit.readmodel import before, one_of
 from tests.http.servers import client_of, ids, next_page, problem, stream
 from tests.http.shop import Cart, shop_api
@@ -82,6 +82,7 @@ async def test_a_client_can_narrow_the_forced_conditions_but_not_widen_them(serv
 
 async def test_a_forced_condition_never_fails_open(serve):
     forced = [{"owner": None}, {"labels": {}}, {"price": before(None)}, {"onwer": "ann"}, {"price": "high"}]
+    forced += [{"labels": {"fig": None}}, {"items": []}, {"items": ()}]
     http = await serve(authorize=lambda call: Allow("ann", forced.pop()) if call.kind == "view" else Allow("ann"))
     await fill(http)
     while forced:
@@ -114,9 +115,11 @@ async def test_a_stream_sends_the_users_page_whenever_it_changes(serve):
             assert shown == ["a"]
 
 
-@pytest.mark.parametrize("later", [None, Allow("bob"), Allow("ann", {"owner": "ann"})], ids=["denied", "user", "only"])
+@pytest.mark.parametrize(
+    "later", [None, Allow("bob", {"owner": one_of(["ann", "cy"])}), Allow("ann")], ids=["denied", "user", "only"]
+)
 async def test_a_stream_ends_when_its_authorization_changes(serve, later):
-    answers = [later, Allow("ann"), Allow("ann")]
+    answers = [later, *(Allow("ann", {"owner": one_of(["ann", "cy"])}) for _ in range(2))]
     http = await serve(authorize=lambda call: answers.pop(), settings=ApiSettings(reauthorize_s=0.01))
     async with stream(http, "/cart/rows") as (_, lines):
         assert await next_page(lines)
@@ -140,6 +143,7 @@ async def test_a_stream_ends_with_its_system(http, system):
 
 async def test_streams_are_limited_and_a_client_that_hangs_up_frees_its_place(serve, monkeypatch):
     monkeypatch.setattr(aiohttp_app, "POLL_S", 0.01)
+    monkeypatch.setattr(asgi, "POLL_S", 0.01)
     http = await serve(settings=ApiSettings(streams_max=2, user_streams_max=1, heartbeat_s=1e4, reauthorize_s=1e4))
 
     async def is_admitted(user):
