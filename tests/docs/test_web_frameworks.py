@@ -109,7 +109,9 @@ async def test_the_same_with_aiohttp_and_in_a_script(tmp_path: Path) -> None:
     (tmp_path / "office.py").write_text(WITH_AIOHTTP.replace("port=8000", f"port={port}"))
     (tmp_path / "job.py").write_text(SCRIPT)
     async with served(tmp_path, port, "office.py") as session:
-        assert await sold(session, 10) == list(range(1, 11))
+        for number in range(1, 11):
+            async with session.post("/rpc/concert/queen/buy", json={"buyer": "cy"}) as response:
+                assert await response.json() == number
         job = [sys.executable, "job.py", "ann", "bob"]
         done = await asyncio.to_thread(subprocess.run, job, cwd=tmp_path, capture_output=True, text=True, timeout=60)
         assert done.stdout == "ann 11\nbob 12\n", done.stderr

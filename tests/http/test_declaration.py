@@ -223,7 +223,7 @@ async def test_schemathesis_finds_no_server_error_and_no_answer_outside_the_sche
         *(sys.executable, "-c", "from schemathesis.cli import schemathesis; schemathesis()"),
         *("run", f"{http.base_url}openapi.json", "--seed=1", "--max-examples=20", "--phases=coverage,fuzzing"),
         *(f"--checks={checks}", "--header=X-User: ann", "--header=X-Consistency-Token: "),
-        "--suppress-health-check=all",
+        *("--suppress-health-check=all", "--request-timeout=100"),
         cwd=tmp_path,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -2,11 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from actorkit import RunReference, Unavailable
 from actorkit.http import ApiSettings
 from tests.http.servers import problem
 from tests.http.shop import SECRET, Approval, checkout
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
 
 BOB = {"X-User": "bob"}
 BOSS = {"X-User": "boss"}

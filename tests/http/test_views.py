@@ -12,6 +12,8 @@ from tests.http.servers import client_of, ids, next_page, problem, stream
 from tests.http.shop import Cart, shop_api
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.slow
+
 
 async def fill(http):
     for id, user, item, count in [
@@ -179,7 +181,6 @@ async def test_a_server_stops_although_a_stream_and_a_wait_are_open(server, syst
         assert (await result).status_code == 202
 
 
-@pytest.mark.slow
 async def test_two_nodes_share_retries_tokens_and_cursors(serve, tmp_path):
     url = f"sqlite:///{tmp_path}/shop.db"
     async with ActorSystem(url, shards=8) as one, ActorSystem(url, shards=8) as other:

@@ -9,11 +9,13 @@ from contextlib import suppress
 from datetime import timedelta
 from itertools import count
 
+import httpx
 import sqlalchemy as sa
 
 import actorkit
 from actorkit import Rejected, Schedule, atomically
 from actorkit.errors import JournalError, Unavailable
+from actorkit.http import Allow, Api, ApiSettings
 from actorkit.ids import shard_of
 from actorkit.journal.archive import archive_journal
 from tests.support.waiting import until
@@ -124,6 +126,26 @@ async def read_own_writes(model: Model, real: Deployment, payer: str, payee: str
         async with projections.engine.connect() as db:
             rows = await db.execute(sa.select(projections.table(balances)))
         assert {row.shopper: row.cents for row in rows if row.shopper in expected} == expected
+
+
+@operation(shopper=SHOPPERS)
+async def deposit_over_http(model: Model, real: Deployment, shopper: str) -> None:
+    """The request is repeated on every node, and the next node's view shows it."""
+    headers = {"Idempotency-Key": model.request}
+    body = {"cents": 10, "note": model.request}
+    cents = model.deposit(shopper, 10, model.request)
+    for number, node in enumerate(real.nodes):
+        await until(lambda node=node: not node.system.read_model.not_ready)
+        listed = {app.Shopper: [app.Shopper.deposit, app.Shopper.balance]}
+        settings = ApiSettings(catch_up_s=PATIENCE_S)
+        api = Api(node.system, entities=listed, authorize=lambda call: Allow(shopper), settings=settings)
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://shop") as http:
+            if number:
+                page = (await http.get("/shopper/balance", headers=headers)).json()
+                assert {entry["id"]: entry["value"] for entry in page["entries"]}[shopper] == cents
+            response = await http.post(f"/shopper/{shopper}/deposit", json=body, headers=headers)
+        assert response.json() == cents
+        headers["X-Consistency-Token"] = response.headers["X-Consistency-Token"]
 
 
 @operation(shopper=SHOPPERS, to=SHOPPERS, cents=[1, 50])
