@@ -66,6 +66,12 @@ async def nodes_are_ready(model: Model, real: Deployment) -> None:
 
 
 @eventually
+async def one_node_runs_the_cluster_task(model: Model, real: Deployment) -> None:
+    assert len(real.task_nodes) == 1
+    assert real.task_nodes[0] in [node.system for node in real.nodes]
+
+
+@eventually
 async def nodes_reach_every_partition(model: Model, real: Deployment) -> None:
     for node in real.nodes:
         if (router := parts_of(node.system.store).router) is not None:

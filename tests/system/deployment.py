@@ -115,6 +115,8 @@ class Deployment:
         self.outside = Outside()
         self.vault = Vault(f"sqlite:///{directory}/keys.db")
         self.nodes: list[Node] = []
+        self.task_nodes: list[ActorSystem] = []
+        """The nodes on which the cluster task is running."""
         self.release = 1
         self.has_projections = True
         self.has_workers = False
@@ -177,6 +179,13 @@ class Deployment:
             for node in self.nodes:
                 stack.push_async_callback(node.stop)
 
+    async def _watch(self, system: ActorSystem, fence: int) -> None:
+        self.task_nodes.append(system)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            self.task_nodes.remove(system)
+
     async def _start_node(self, *, owns: bool) -> Node:
         release = _load(self.release)
         network = Network()
@@ -195,6 +204,7 @@ class Deployment:
                 app.keys.override(self.vault),
                 app.books.override(self.books),
             ],
+            tasks={"watch": self._watch} if owns else {},
             listen="127.0.0.1:0",
             operations="",
             owns=owns,
