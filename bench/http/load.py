@@ -71,11 +71,11 @@ class Load:
 
 
 async def generate(port: int, path: str, bodies: list[str], connections: int, seconds: float) -> dict[str, float]:
-    """Requests a second, and how long they took."""
+    """Requests a second, and how long they took. ``{}`` in the path stands for the number of the body."""
     requests = [
-        f"POST {path} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Type: application/json\r\n"
+        f"POST {path.format(number)} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nContent-Type: application/json\r\n"
         f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
-        for body in bodies
+        for number, body in enumerate(bodies)
     ]
     load = Load()
     loop = asyncio.get_running_loop()
