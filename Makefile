@@ -276,7 +276,7 @@ $(VENV)/.ready-to-run: pyproject.toml $(LOCK) | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[postgres]'
 	@touch $@
 
-$(VENV)/.ready-to-develop: pyproject.toml $(LOCK) | $(BIN)/python
+$(VENV)/.ready-to-develop: pyproject.toml $(LOCK) tests/support/typescript/package-lock.json | $(BIN)/python
 	$(if $(UV),$(UV) pip install --quiet --compile-bytecode --python $(BIN)/python --constraint $(LOCK) -e '.[dev]' ||) \
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
 	$(BIN)/python -m tests.support.programs

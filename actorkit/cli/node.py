@@ -13,10 +13,12 @@ from typing import Any
 
 import click
 import structlog
+from click.core import ParameterSource
 
 from actorkit import logs
 from actorkit._util.terminal import printable
 from actorkit.built_in import JOB_TYPES
+from actorkit.cli.api_server import ApiServer
 from actorkit.cli.modules import import_user_module
 from actorkit.cli.opened import journal_option
 from actorkit.cli.serving import (
@@ -49,6 +51,8 @@ _log = structlog.get_logger("actorkit.node")
     metavar="MODULE:NAME",
     help="A function that runs on one node at a time, such as shop.feeds:consume. Repeat the option for several tasks.",
 )
+@env_option("--api", metavar="MODULE:NAME", help="A function that takes the system and returns the Api to serve.")
+@env_option("--http", metavar="HOST:PORT", default="127.0.0.1:8080", help="The address at which --api is served.")
 @env_option("--shards", type=click.IntRange(1, 65_536), help="The number of shards of a new journal; 256 by default.")
 @env_option(
     "--console",
@@ -74,6 +78,8 @@ def node(
     modules: tuple[str, ...],
     schedules: str | None,
     task: tuple[str, ...],
+    api: str | None,
+    http: str,
     leave_delay_s: float,
     serve: tuple[str, ...],
     slots: int,
@@ -87,16 +93,23 @@ def node(
     """
     if math.isnan(leave_delay_s):
         raise click.BadParameter("Give a number of seconds.", param_hint="--leave-delay-s")
+    if api is None and click.get_current_context().get_parameter_source("http") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--http is the address of an API. Name the API with --api MODULE:NAME.")
     # Before the imports, so that a module may configure structlog in its own way.
     logs.configure(json=not os.isatty(2), level=options["log_level"])
     pools, settings, tls = slots_by_pool(serve, slots), pop_pool_options(options), pop_tls(options)
     import_modules(modules)
     plans = None if schedules is None else _named(schedules, "--schedules", "dict", lambda it: isinstance(it, Mapping))
     tasks = [_named(each, "--task", "function", callable) for each in task]
+    make_api = None if api is None else _named(api, "--api", "function", callable)
     types = _entity_types(modules)
-    system = ActorSystem(schedules=plans, tasks=tasks, tls=tls, **options)
+    labels: dict[str, str] = {}
+    system = ActorSystem(schedules=plans, tasks=tasks, labels=labels, tls=tls, **options)
     worker = Worker(system, pools, modules=[module_name(each) for each in modules], **settings) if pools else None
-    run(_serve(system, worker, types, leave_delay_s))
+    server = None if make_api is None else ApiServer(make_api, system, http)
+    if server is not None:
+        labels["http"] = server.address
+    run(_serve(system, worker, server, types, leave_delay_s))
 
 
 def import_modules(modules: tuple[str, ...]) -> None:
@@ -172,18 +185,26 @@ def _entity_types(modules: tuple[str, ...]) -> list[str]:
     return sorted(types or JOB_TYPES)
 
 
-async def _serve(system: ActorSystem, worker: Worker | None, types: list[str], leave_delay_s: float) -> None:
+async def _serve(
+    system: ActorSystem, worker: Worker | None, server: ApiServer | None, types: list[str], leave_delay_s: float
+) -> None:
     lifetime = Lifetime(system, worker)
     try:
         if not await lifetime.started():
             return
+        served = ""
+        if server is not None:
+            await server.start()
+            served = f", and serves its API at http://{server.address}"
         _log.info("node.started", name=system.node.name, types=types, console=system.console_url)
         with suppress(OSError):  # a closed pipe is no reason to stop
-            click.echo(printable(f"{system.node.name} runs {', '.join(types)}"))
+            click.echo(printable(f"{system.node.name} runs {', '.join(types)}{served}"))
         await lifetime.stopping.wait()
         _log.info("node.stopping", name=system.node.name)
         await lifetime.stop_worker()  # First, so that this node can still store the results.
         await system.leave(after_s=leave_delay_s)
+        if server is not None:
+            await server.stop()
     finally:
         await system.stop()
     _log.info("node.stopped", name=system.node.name)

@@ -1,15 +1,17 @@
-"""Installs what tests and checks run beside Python's packages: the builds of conda-forge, into the environment."""
+"""Installs what tests and checks run beside Python's packages: builds of conda-forge, and npm packages."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import shutil
+import subprocess
 import sys
 from pathlib import Path
 
 from rattler import Channel, Subdir, VirtualPackage, install, solve
 
-__all__ = ["directory_of"]
+__all__ = ["directory_of", "node_environment"]
 
 _VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "redis-server": "8.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
 _VERSIONS["python"] = f"{sys.version_info.major}.{sys.version_info.minor}.*"
@@ -20,6 +22,23 @@ _ON_DEMAND = {"etcd", "python", "seaweedfs"}
 def directory_of(program: str) -> Path:
     """Where the program is installed, if conda-forge could be reached."""
     return Path(sys.prefix) / "programs" / program
+
+
+def node_environment() -> dict[str, str]:
+    """This process's environment, with Node.js and the programs of the npm packages first on the PATH."""
+    first = directory_of("nodejs") / "bin", directory_of("typescript") / "node_modules" / ".bin"
+    return {**os.environ, "PATH": os.pathsep.join([*map(str, first), os.environ["PATH"]])}
+
+
+def _install_typescript() -> None:
+    """Installs the locked npm packages, from the registry that npm is configured with."""
+    directory = directory_of("typescript")
+    shutil.copytree(Path(__file__).with_name("typescript"), directory, dirs_exist_ok=True)
+    command = ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier", "--loglevel=error"]
+    try:
+        subprocess.run(command, cwd=directory, env=node_environment(), check=True, timeout=600)
+    except (OSError, subprocess.SubprocessError) as error:
+        print(f"npm: {error} The test of the TypeScript client will be skipped.", flush=True)
 
 
 async def _install(program: str, directory: Path, version: str = "") -> None:
@@ -47,5 +66,7 @@ if __name__ == "__main__":
         asyncio.run(_main(sys.argv[1:]))
     except Exception as error:  # noqa: BLE001 - whatever it is, there may be programs on the PATH
         print(f"conda-forge: {error}. Programs are taken from the PATH instead.", flush=True)
+    if not sys.argv[1:]:
+        _install_typescript()
     # Without Python's own end, which the library's threads can run into and abort.
     os._exit(0)

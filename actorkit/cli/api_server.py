@@ -1,0 +1,52 @@
+"""The HTTP server of ``actorkit node --api``."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from typing import Final
+
+import click
+from aiohttp import web
+
+from actorkit._util.introspection import signature_of
+from actorkit.http import Api
+from actorkit.node import ActorSystem
+from actorkit.operations.guard import bracketed
+from actorkit.remoting.security import host_and_port
+
+_IDLE_MAX_S: Final = 75.0
+_SHUTDOWN_S: Final = 5.0
+_BACKLOG: Final = 1024
+_FORM: Final = "--api must name a plain function such as `def api(system): return Api(system, ...)`."
+
+
+class ApiServer:
+    """Builds the API and binds its address at once, so that a mistake ends the command before the node joins."""
+
+    def __init__(self, make_api: Callable[..., object], system: ActorSystem, address: str) -> None:
+        try:
+            signature_of(make_api).bind(system)
+        except TypeError:
+            raise click.ClickException(_FORM) from None
+        api = make_api(system)
+        if not isinstance(api, Api) or api.system is not system:
+            raise click.ClickException(f"{_FORM} This one returned no Api of the system that it was given.")
+        host, port = host_and_port(address)
+        try:
+            self._socket = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+        except OSError as error:
+            raise click.ClickException(f"Cannot serve the API at {address}: {error}. Give another --http.") from error
+        self.address = f"{bracketed(host)}:{self._socket.getsockname()[1]}"
+        self._api = api
+
+    async def start(self) -> None:
+        self._runner = web.AppRunner(
+            self._api.aiohttp(), access_log=None, keepalive_timeout=_IDLE_MAX_S, shutdown_timeout=_SHUTDOWN_S
+        )
+        await self._runner.setup()
+        await web.SockSite(self._runner, self._socket, backlog=_BACKLOG).start()
+
+    async def stop(self) -> None:
+        """Stop listening, end the streams, and let the requests in progress finish."""
+        await self._runner.cleanup()
