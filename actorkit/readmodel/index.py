@@ -25,8 +25,10 @@ from actorkit.readmodel.conditions import OneOf, Range, lacks_bound
 from actorkit.readmodel.ordered import Pairs, SortedKeys, Span, keys_in_order, keys_of
 
 V = TypeVar("V")
+_Presorted: TypeAlias = SortedKeys[tuple[Any, str]]
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
+_NOT_PRESORTED: Final[Mapping[Any, Any]] = {}
 _ABSENT: Final = object()
 """Stands for the fields of an entry that does not exist."""
 _SORTING: Final = 3
@@ -39,6 +41,10 @@ _LISTED_PER_CHECK: Final = 16
 """Listing this many keys of a range costs about as much as checking whether one key is in it."""
 _CHECKED_UNPLANNED_MAX: Final = 32
 """Checking up to this many keys is faster than looking for a better plan."""
+_PRESORTED_MAX: Final = 50_000
+"""Sorting more keys of one term would block the loop for too long. So many keys are also quick to find in a walk."""
+_PRESORTED_PER_PAGE: Final = 2_000
+"""A term's keys are sorted once it has served one page for each this many keys."""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -75,7 +81,8 @@ class Condition(NamedTuple):
 class _Selection(Protocol):
     """The keys of the entries that meet one condition of a query."""
 
-    def has(self, key: str, /) -> bool: ...
+    @property
+    def has(self) -> Callable[[str], bool]: ...
 
     def steps(self) -> int:
         """Estimate the cost of going through all keys in order. Checking one key costs 1."""
@@ -89,11 +96,14 @@ class _Selection(Protocol):
 class _Keys:
     """A mutable set of keys. Implements ``_Selection``."""
 
-    __slots__ = ("_members", "_order")
+    __slots__ = ("_members", "_order", "pages", "presorted")
 
     def __init__(self, keys: Iterable[str] = ()) -> None:
         self._members = set(keys)
         self._order = SortedKeys(self._members)
+        self.pages = 0
+        self.presorted: Mapping[ByRange, _Presorted] = _NOT_PRESORTED
+        """The keys in the orders by which pages have listed them. ``Indexes`` keeps them current."""
 
     def add(self, key: str) -> None:
         if key not in self._members:
@@ -105,8 +115,9 @@ class _Keys:
             self._members.remove(key)
             self._order.remove(key)
 
-    def has(self, key: str, /) -> bool:
-        return key in self._members
+    @property
+    def has(self) -> Callable[[str], bool]:
+        return self._members.__contains__
 
     def steps(self) -> int:
         return len(self._members)
@@ -124,9 +135,6 @@ class _Keys:
 
     def unordered(self) -> Collection[str]:
         return self._members
-
-    def keep(self, keys: set[str]) -> set[str]:
-        return self._members & keys
 
     def after(self, key: str | None) -> Iterator[str]:
         return self._order.after(key)
@@ -150,10 +158,6 @@ class _KeysInSpans:
     def unordered(self) -> list[str]:
         return keys_of(self._spans)
 
-    def keep(self, keys: set[str]) -> set[str]:
-        """Keep all keys: plain spans are only candidates, which other conditions narrow down."""
-        return keys
-
 
 class _KeysInRange(_KeysInSpans):
     """The keys of the entries whose indexed field lies in a range. Implements ``_Selection``."""
@@ -175,12 +179,21 @@ class _KeysInRange(_KeysInSpans):
             return False
         return high is None or value < high or (high_included and value == high)
 
-    def keep(self, keys: set[str]) -> set[str]:
-        return keys.intersection(self.unordered()) if self.size < len(keys) else set(filter(self.has, keys))
+
+class Union:
+    """The keys in any of several parts. ``size`` counts a key once for each part that has it."""
+
+    def __init__(self, parts: Collection[_Keys | _KeysInSpans], has: Callable[[str], bool]) -> None:
+        self._parts = parts
+        self.size = sum(part.size for part in parts)
+        self.has = has
+
+    def unordered(self) -> set[str]:
+        return set[str]().union(*[part.unordered() for part in self._parts])
 
 
-Part: TypeAlias = _Keys | _KeysInSpans
-"""The keys that have one term of a ``Condition``."""
+Matches: TypeAlias = _Keys | _KeysInRange | Union
+"""The keys that meet one ``Condition``, until the view changes."""
 
 
 class _ByValue:
@@ -324,6 +337,12 @@ class ByRange:
 
     def terms_of(self, value: Any) -> set[Any]:
         return {None} if value is None else {_term(self.field, value)} - {None}
+
+    def unsorted(self) -> Matches:
+        """Return the keys that have no value to sort by."""
+        return (
+            Union([self.unset, self.invalid], lambda key: key not in self.values) if self.invalid.size else self.unset
+        )
 
     def _bound(self, value: Any) -> Any:
         if value is None:
@@ -477,6 +496,8 @@ class Indexes(Generic[V]):
         self._indexes: tuple[_ByValue | ByRange, ...] = (*values.values(), *ranges.values())
         self._fields_of: Callable[[Any], Any] = attrgetter(*self._by_field) if self._by_field else id
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
+        self._presorted: dict[tuple[str, ByRange], _ByValue] = {}
+        """The equality indexes in which some term is presorted, by their field and that order."""
 
     def put(self, key: str, before: V | None, after: V | None) -> None:
         """Update all indexes for an entry whose value changes from ``before`` to ``after``. ``None`` means no entry."""
@@ -485,10 +506,42 @@ class Indexes(Generic[V]):
         elif after is None and before is not None:
             self._order.remove(key)
         if self._indexes and not self._indexed_alike(before, after):
+            if self._presorted and before is not None:
+                self._update_presorted(key, before, _Presorted.remove)
             for index in self._indexes:
                 index.put(key, before, after)
+            if self._presorted and after is not None:
+                self._update_presorted(key, after, _Presorted.add)
             for window in self._windows:
                 window.refresh(key)
+
+    def _update_presorted(self, key: str, value: V, update: Callable[[Any, tuple[Any, str]], None]) -> None:
+        for (field, order), index in self._presorted.items():
+            if key in order.values:
+                for term in index.terms_of(getattr(value, field, _ABSENT)):
+                    if (pairs := index.part(term).presorted.get(order)) is not None:
+                        update(pairs, (order.values[key], key))
+
+    def presorted(self, conditions: Iterable[Condition], order: ByRange) -> tuple[_Presorted | None, int]:
+        """Return the keys of the rarest required term in this order, if sorting them has become worthwhile.
+
+        Also return the number of keys that this call has sorted.
+        """
+        required = [
+            (index.part(*terms), field, index)
+            for field, terms in conditions
+            if len(terms) == 1 and isinstance(index := self._by_field[field], _ByValue)
+        ]
+        if not required:
+            return None, 0
+        keys, field, index = min(required, key=lambda each: each[0].size)
+        keys.pages += 1
+        if order not in keys.presorted and keys.size <= min(_PRESORTED_MAX, keys.pages * _PRESORTED_PER_PAGE):
+            pairs = SortedKeys([(order.values[key], key) for key in keys.unordered() if key in order.values])
+            keys.presorted = {**keys.presorted, order: pairs}
+            self._presorted[field, order] = index
+            return pairs, keys.size
+        return keys.presorted.get(order), 0
 
     def _indexed_alike(self, before: V | None, after: V | None) -> bool:
         """Return whether all indexed fields are equal in both values. This is the fast path for most changes."""
@@ -555,18 +608,28 @@ class Indexes(Generic[V]):
             )
         return [Condition(field, frozenset([term])) for term in terms]
 
-    def parts(self, conditions: Iterable[Condition]) -> list[list[Part]]:
-        """Return lists of parts. A key meets the conditions if it is in some part of each list, until a change."""
-        parts = [list(map(self.index(field).part, terms)) for field, terms in conditions]
-        candidates = self._overlapping([each[0] for each in parts if len(each) == 1])
-        return [*map(list[Part], parts), *([] if candidates is None else [[candidates]])]
+    def matches(self, conditions: Iterable[Condition]) -> list[Matches]:
+        """Return the sets that a key must all be in."""
+        matches = [self._matches(*condition) for condition in conditions]
+        candidates = self._overlapping(matches) if self._windows else None
+        return matches if candidates is None else [*matches, Union([candidates], self._entries.__contains__)]
 
-    def keys_after(self, key: str | None, parts: list[list[Part]]) -> Iterator[str]:
-        """Iterate in order over the keys above ``key``. Some that are not in the ``parts`` may be left out."""
-        sets = [each[0] for each in parts if len(each) == 1 and isinstance(each[0], _Keys)]
+    def _matches(self, field: str, terms: frozenset[Any]) -> Matches:
+        index = self.index(field)
+        parts = [index.part(term) for term in terms]
+        if len(parts) == 1:
+            return parts[0]
+        if isinstance(index, ByRange):
+            points = {term.low for term in terms if term is not None}
+            return Union(parts, lambda key: index.values.get(key) in points or (None in terms and index.unset.has(key)))
+        return Union(parts, lambda key: not terms.isdisjoint(index.terms_of(getattr(self._entries[key].value, field))))
+
+    def keys_after(self, key: str | None, matches: list[Matches]) -> Iterator[str]:
+        """Iterate in order over the keys above ``key``. Some that are not among the ``matches`` may be left out."""
+        sets = [each for each in matches if isinstance(each, _Keys)]
         return min(sets, key=_Keys.steps, default=self._order).after(key)
 
-    def _overlapping(self, selections: Iterable[_Selection]) -> _KeysInSpans | None:
+    def _overlapping(self, selections: Iterable[object]) -> _KeysInSpans | None:
         ranges = {each.field: each.range for each in selections if isinstance(each, _KeysInRange)}
         for window in self._windows:
             if window.start in ranges and window.end in ranges:

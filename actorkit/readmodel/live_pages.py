@@ -1,7 +1,7 @@
 """Live pages: the followers of equal queries share one feed, and one timer for each view refreshes the feeds.
 
 After each slice of work, the timer pauses in proportion to that work. That bounds a view's share of the event loop.
-Each feed is due once its equal part of that share has paid for its last refresh, so cheap feeds go first.
+An outdated feed is due once its equal part of that share has paid for a refresh, so cheap feeds go first.
 
 Only followers hold a feed, so an abandoned follower frees everything. Nothing runs while the view does not change.
 """
@@ -9,6 +9,7 @@ Only followers hold a feed, so an abandoned follower frees everything. Nothing r
 from __future__ import annotations
 
 import asyncio
+import math
 import weakref
 from collections.abc import Callable, Hashable
 from contextvars import Context
@@ -29,34 +30,38 @@ _WAKE_S: Final = 12e-6
 
 
 class _Feed(Generic[V]):
-    def __init__(self, compute: _Compute[V], due_s: float) -> None:
+    def __init__(self, query: Hashable, compute: _Compute[V]) -> None:
+        self.query = query
         self._compute = compute
-        self.due_s = due_s
+        self.cost_s = 0.0
+        self.due_s = math.inf
         self.revision = -1
         self.page: Page[V] | None = None
         self.error: Exception | None = None
         self.waiting: dict[asyncio.Event, bool] = {}
         """The event of each waiting follower. True means that it waits for its first page, changed or not."""
 
-    def refresh(self, revision: int) -> float:
-        """Compute the page, wake the followers for which it is new, and return the cost in seconds."""
+    def refresh(self, revision: int) -> None:
+        """Compute the page, and wake the followers for which it is new."""
         self.revision = revision
-        self.error = None
+        self.due_s = math.inf
         try:
             page, cost_s = self._compute()
             differs = page != self.page
         except Exception as error:  # noqa: BLE001 - the followers raise it
             self.error = error
-            return _SLICE_S + self.wake(everyone=True)
+            self.wake(everyone=True)
+            return
         if differs:
             self.page = page
-        return cost_s + self.wake(everyone=differs)
+        woken = self.wake(everyone=differs)
+        self.cost_s = cost_s + woken * _WAKE_S
 
-    def wake(self, *, everyone: bool) -> float:
+    def wake(self, *, everyone: bool) -> int:
         events = [event for event, is_first in self.waiting.items() if everyone or is_first]
         for event in events:
             event.set()
-        return len(events) * _WAKE_S
+        return len(events)
 
 
 class Feeds:
@@ -87,7 +92,7 @@ class Feeds:
             if len(self._feeds) >= self._queries_max:
                 what = "the view's list of distinct live pages"
                 raise Overloaded(what, limit=self._queries_max, setting="ReadModelSettings.subscribers_max")
-            feed = _Feed(compute, self._loop.time())
+            feed = _Feed(query, compute)
             self._feeds[query] = feed
             self.wake()
         return LivePage(self, feed, require)
@@ -113,11 +118,15 @@ class Feeds:
         if not outdated:
             self.awaits_change = bool(self._feeds)
             return
+        now_s = loop.time()
+        for feed in outdated:
+            feed.due_s = min(feed.due_s, now_s + feed.cost_s * _PAUSE_PER_WORK * len(outdated))
         spent_s = 0.0
         for feed in sorted(outdated, key=lambda feed: feed.due_s):
-            cost_s = feed.refresh(revision)
-            feed.due_s = loop.time() + cost_s * _PAUSE_PER_WORK * len(outdated)
-            spent_s += cost_s
+            feed.refresh(revision)
+            if feed.error is not None:
+                del self._feeds[feed.query]
+            spent_s += feed.cost_s
             if spent_s >= _SLICE_S:
                 break
         self._timer = loop.call_later(max(_PAUSE_MIN_S, spent_s * _PAUSE_PER_WORK), self._work, loop)
@@ -146,12 +155,12 @@ class LivePage(Generic[V]):
         try:
             while (feed := self._feed) is not None and not self._feeds.closed:
                 self._require()
-                if feed.revision >= self._revision_min:
-                    if feed.error is not None:
-                        raise feed.error
-                    if feed.page is not None and feed.page is not self._last and feed.page != self._last:
-                        self._last = feed.page
-                        return feed.page
+                if feed.error is not None:
+                    raise feed.error
+                page = feed.page if feed.revision >= self._revision_min else None
+                if page is not None and page is not self._last and page != self._last:
+                    self._last = page
+                    return page
                 await self._refreshed(feed)
             raise StopAsyncIteration
         except Exception:

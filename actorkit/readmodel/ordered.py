@@ -6,11 +6,11 @@ Both split their members into short lists. A list is halved when it grows too lo
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
-from itertools import accumulate, chain, islice, repeat
+from itertools import chain, islice, repeat
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 _CHUNK_MAX: Final = 512
 _NODE_MAX: Final = 64
@@ -19,33 +19,45 @@ _first: Final = itemgetter(0)
 _second: Final = itemgetter(1)
 
 _Pair: TypeAlias = tuple[Any, str]
+_K = TypeVar("_K", str, _Pair)
+_Direction: TypeAlias = Callable[[list[Any]], Iterator[Any]]
+"""``iter`` or ``reversed``."""
 _Node: TypeAlias = "_Leaf | _Branch"
 _Heads: TypeAlias = Iterator[tuple[str, "_Node | None"]]
 """Ascending keys. A key that comes with a node stands for all keys of that node, and is the least of them."""
 
 
-class SortedKeys:
-    """Distinct keys in ascending order."""
+class SortedKeys(Generic[_K]):
+    """Distinct keys, or pairs of a value and a key, in ascending order."""
 
     __slots__ = ("_bounds", "_chunks")
 
-    def __init__(self, keys: Iterable[str] = ()) -> None:
-        self._chunks = [sorted(keys)]
-        self._bounds: list[str] = []
+    def __init__(self, keys: Iterable[_K] = ()) -> None:
+        members: list[_K] = sorted(keys)
+        self._chunks: list[list[_K]] = [members[at : at + _CHUNK_MAX] for at in range(0, len(members) or 1, _CHUNK_MAX)]
+        self._bounds: list[_K] = members[_CHUNK_MAX::_CHUNK_MAX]
         """For each chunk but the first, the least key that belongs in it."""
 
-    def __iter__(self) -> Iterator[str]:
+    def __iter__(self) -> Iterator[_K]:
         return chain.from_iterable(self._chunks)
 
-    def after(self, key: str | None) -> Iterator[str]:
+    def after(self, key: _K | None) -> Iterator[_K]:
         """Iterate over the keys above ``key``, which need not be a member. ``None`` starts at the first."""
         if key is None:
             return iter(self)
         at = bisect_right(self._bounds, key)
-        keys = chain.from_iterable(islice(self._chunks, at, None))
-        return islice(keys, bisect_right(self._chunks[at], key), None)
+        chunk = self._chunks[at]
+        return chain(chunk[bisect_right(chunk, key) :], chain.from_iterable(self._chunks[at + 1 :]))
 
-    def add(self, key: str) -> None:
+    def before(self, key: _K | None) -> Iterator[_K]:
+        """Iterate backwards over the keys below ``key``. ``None`` starts at the last."""
+        chunks = self._chunks
+        if key is not None:
+            at = bisect_right(self._bounds, key)
+            chunks = [*chunks[:at], chunks[at][: bisect_left(chunks[at], key)]]
+        return chain.from_iterable(map(reversed, reversed(chunks)))
+
+    def add(self, key: _K) -> None:
         """Add a key that is not yet a member."""
         at = bisect_right(self._bounds, key)
         chunk = self._chunks[at]
@@ -55,11 +67,13 @@ class SortedKeys:
             self._chunks.insert(at + 1, upper)
             self._bounds.insert(at, upper[0])
 
-    def remove(self, key: str) -> None:
-        """Remove a member."""
+    def remove(self, key: _K) -> None:
+        """Remove a key, if it is a member."""
         at = bisect_right(self._bounds, key)
         chunk = self._chunks[at]
-        del chunk[bisect_left(chunk, key)]
+        place = bisect_left(chunk, key)
+        if chunk[place : place + 1] == [key]:
+            del chunk[place]
         if not chunk and self._bounds:
             del self._chunks[at]
             del self._bounds[max(0, at - 1)]
@@ -106,8 +120,9 @@ class Pairs:
             last = min(last, self._root.rank(after, after_equal=False, key=None))
         elif after is not None:
             first = max(first, self._root.rank(after, after_equal=True, key=None))
-        runs = self._root.runs(first, last, -1 if descending else 1) if first < last else ()
-        return map(_second, chain.from_iterable(runs))
+        skipped = len(self) - last if descending else first
+        runs = self._root.runs(skipped, reversed if descending else iter)
+        return map(_second, islice(chain.from_iterable(runs), max(0, last - first)))
 
 
 class Span:
@@ -204,9 +219,9 @@ class _Leaf:
         """Count the pairs whose ``key`` is below ``value``, and with ``after_equal`` also those where it is equal."""
         return (bisect_right if after_equal else bisect_left)(self._pairs, value, key=key)
 
-    def runs(self, first: int, last: int, step: int) -> Iterator[list[_Pair]]:
-        """Yield the pairs at these positions, leaf by leaf. A ``step`` of -1 reverses the order."""
-        yield self._pairs[max(0, first) : last][::step]
+    def runs(self, skipped: int, direction: _Direction) -> Iterator[Iterator[_Pair]]:
+        """Yield the pairs leaf by leaf, without the first ones in that direction."""
+        yield islice(direction(self._pairs), skipped, None)
 
     def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
         """Collect the keys at these positions: as whole ``nodes`` where possible, and otherwise in ``loose``."""
@@ -284,10 +299,11 @@ class _Branch:
         at = (bisect_right if after_equal else bisect_left)(self._bounds, value, key=key)
         return sum(self._sizes[:at]) + self.children[at].rank(value, after_equal=after_equal, key=key)
 
-    def runs(self, first: int, last: int, step: int) -> Iterator[list[_Pair]]:
-        starts = list(accumulate(self._sizes[:-1], initial=0))
-        for at in range(max(0, bisect_right(starts, first) - 1), bisect_left(starts, last))[::step]:
-            yield from self.children[at].runs(first - starts[at], last - starts[at], step)
+    def runs(self, skipped: int, direction: _Direction) -> Iterator[Iterator[_Pair]]:
+        for child in direction(self.children):
+            if skipped < child.size:
+                yield from child.runs(max(0, skipped), direction)
+            skipped -= child.size
 
     def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
         start = 0

@@ -124,10 +124,9 @@ class Query(Generic[V]):
         if order_by is None:
             return Order(self._name, None, None)
         name = order_by.removeprefix("-")
-        if not any(field.name == name and field.ordered for field in self._values.indexed.fields):
-            raise DeclarationError(f"{self._name} cannot be sorted by {name!r}. Declare by_range({name!r}).")
         index = self._values.indexes.index(name)
-        assert isinstance(index, ByRange)
+        if not isinstance(index, ByRange):
+            raise DeclarationError(f"{self._name} cannot be sorted by {name!r}. Declare by_range({name!r}).")
         return Order(self._name, order_by, index)
 
     def _page(self, order: Order, limit: int, cursor: str | None) -> tuple[Page[V], float]:

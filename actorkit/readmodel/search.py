@@ -1,8 +1,8 @@
 """Runs the queries of ``View.select`` on the indexes of a view.
 
-A page walks its order from the cursor and checks the keys in growing batches, with set operations. Once the walk has
-cost as much as sorting the most selective condition's keys would, it sorts those instead. So a page costs at most
-about twice as much as the better of the two plans.
+A page walks its order from the cursor, and checks each key. Once the walk has cost as much as sorting the keys of the
+most selective condition would, it sorts those instead. So a page costs about twice the better plan at most. A
+term that pages ask for, such as a tag, keeps its keys presorted, so that its walks meet no other keys.
 """
 
 from __future__ import annotations
@@ -13,18 +13,20 @@ import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import timedelta
 from decimal import Decimal
-from itertools import islice
+from itertools import compress, count, islice
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
-from actorkit.readmodel.index import ByRange, Condition, Entry, Indexes, Part
+from actorkit.readmodel.index import ByRange, Condition, Entry, Indexes, Matches, Union
 from actorkit.readmodel.pages import Order, Place
 
 _SORTING_STEPS: Final = 3
 """The cost of sorting one key. A step is the cost of checking one key in a walk."""
-_PART_STEPS: Final = 5
-_GROUPING_STEPS: Final = 20
+_TERMS_STEPS: Final = 10
+"""The cost of looking up a term, or of computing the terms of one entry."""
 _EXACT: Final = decimal.Context(prec=2_000, traps=[decimal.Inexact])
 """Has enough digits for any sum of floats."""
+_size: Final = attrgetter("size")
 
 
 class Search:
@@ -34,18 +36,18 @@ class Search:
         self._entries = entries
         self._indexes = indexes
         self._conditions = conditions
-        self._parts = sorted(indexes.parts(conditions), key=_size)
-        self.steps = _PART_STEPS * sum(map(len, self._parts))
+        self._matches = sorted(indexes.matches(conditions), key=_size)
+        self.steps = _TERMS_STEPS * sum([len(terms) for _, terms in conditions])
         """The work done so far. Unlike a measured time, it is the same in each run of a simulation."""
 
     def keys(self) -> Collection[str]:
         """Return the keys of all matches, in any order."""
-        return self._matching(self._parts) if self._parts else self._entries
+        return self._matching(self._matches) if self._matches else self._entries
 
     def count(self) -> int:
         """Count the matches."""
-        if len(self._parts) == 1 and len(self._parts[0]) == 1:
-            return _size(self._parts[0])
+        if len(self._matches) == 1 and not isinstance(self._matches[0], Union):
+            return self._matches[0].size
         return len(self.keys())
 
     def groups(self, field: str) -> dict[Any, Collection[str]]:
@@ -53,13 +55,13 @@ class Search:
         index = self._indexes.index(field)
         keys = self.keys()
         groups: dict[Any, Any] = {}
-        if isinstance(index, ByRange) or len(keys) * _GROUPING_STEPS < len(self._entries):
+        if isinstance(index, ByRange) or len(keys) * _TERMS_STEPS < len(self._entries):
             for key in keys:
                 for term in index.terms_of(getattr(self._entries[key].value, field)):
                     groups.setdefault(term, []).append(key)
-        elif self._parts:
-            matches = set(keys)
-            groups = {term: matches.intersection(members) for term, members in index.groups()}
+        elif self._matches:
+            found = set(keys)
+            groups = {term: found.intersection(members) for term, members in index.groups()}
         else:
             groups = dict(index.groups())
         return {term: groups[term] for term in sorted(groups, key=_group_order) if groups[term]}
@@ -88,67 +90,73 @@ class Search:
         index = order.index
         after_key = after.key if after is not None and after.value is None else None
         if index is None:
-            return self._by_key(wanted, after_key, self._parts)
+            return self._by_key(wanted, after_key, self._matches)
         limits = [terms for field, terms in self._conditions if field == index.field.name]
         found = self._by_value(wanted, index, limits, after, order.descending) if after_key is None else []
         if len(found) < wanted and all(None in terms for terms in limits):
-            unsorted: list[Part] = [part for part in (index.unset, index.invalid) if part.size]
-            found += self._by_key(wanted - len(found), after_key, sorted([unsorted, *self._parts], key=_size))
+            found += self._by_key(wanted - len(found), after_key, sorted([index.unsorted(), *self._matches], key=_size))
         return found
 
-    def _by_key(self, wanted: int, after: str | None, parts: list[list[Part]]) -> list[str]:
-        found = self._walk(wanted, self._indexes.keys_after(after, parts), parts)
+    def _by_key(self, wanted: int, after: str | None, matches: list[Matches]) -> list[str]:
+        found = self._walk(wanted, self._indexes.keys_after(after, matches), matches)
         if found is None:
-            found = heapq.nsmallest(wanted, (key for key in self._matching(parts) if after is None or key > after))
+            found = heapq.nsmallest(wanted, (key for key in self._matching(matches) if after is None or key > after))
         return found
 
     def _by_value(
         self, wanted: int, index: ByRange, limits: list[frozenset[Any]], after: Place | None, descending: bool
     ) -> list[str]:
-        spans = [[index.pairs.span(*term) for term in terms if term is not None] for terms in limits]
-        first = max((min((span.first for span in each), default=0) for each in spans), default=0)
-        last = min((max((span.last for span in each), default=0) for each in spans), default=len(index.pairs))
-        found = self._walk(wanted, index.pairs.walk(first, last, after, descending=descending), self._parts)
+        presorted, sorted_now = self._indexes.presorted(() if limits else self._conditions, index)
+        self.steps += _SORTING_STEPS * sorted_now
+        if presorted is None:
+            keys = index.pairs.walk(*_positions(index, limits), after, descending=descending)
+        else:
+            keys = map(itemgetter(1), presorted.before(after) if descending else presorted.after(after))
+        is_exact = presorted is not None and len(self._matches) == 1
+        found = self._walk(wanted, keys, [] if is_exact else self._matches)
         if found is not None:
             return found
         values = index.values
-        pairs = ((values[key], key) for key in self._matching(self._parts) if key in values)
+        pairs = ((values[key], key) for key in self._matching(self._matches) if key in values)
         if after is not None:
             pairs = (pair for pair in pairs if (pair < after if descending else pair > after))
         return [key for _, key in (heapq.nlargest if descending else heapq.nsmallest)(wanted, pairs)]
 
-    def _walk(self, wanted: int, keys: Iterator[str], parts: list[list[Part]]) -> list[str] | None:
+    def _walk(self, wanted: int, keys: Iterator[str], matches: list[Matches]) -> list[str] | None:
         """Return the first ``keys`` that match, or ``None`` if sorting the matches has become the cheaper plan."""
-        if not parts:
+        if not matches:
             return list(islice(keys, wanted))
-        give_up_at = self.steps + _SORTING_STEPS * _size(parts[0])
-        found: list[str] = []
-        size = wanted
-        while self.steps < give_up_at:
-            batch = list(islice(keys, min(size, give_up_at - self.steps)))
-            kept = self._keep(set(batch), parts)
-            found += filter(kept.__contains__, batch)
-            if len(found) >= wanted or not batch:
-                return found[:wanted]
-            size *= 2
-        return None
+        most = _SORTING_STEPS * matches[0].size // _checking_steps(matches[:1])
+        walked = count(1)
+        found = list(islice(_filtered(compress(islice(keys, most), walked), matches), wanted))
+        self.steps += next(walked) * _checking_steps(matches)
+        return found if len(found) == wanted or next(keys, None) is None else None
 
-    def _matching(self, parts: list[list[Part]]) -> Collection[str]:
-        smallest, *others = parts
-        self.steps += _SORTING_STEPS * _size(smallest)
-        if len(smallest) == 1 and not others:
-            return smallest[0].unordered()
-        return self._keep(set[str]().union(*[part.unordered() for part in smallest]), others)
-
-    def _keep(self, keys: set[str], parts: list[list[Part]]) -> set[str]:
-        for each in parts:
-            self.steps += sum(_PART_STEPS + min(len(keys), part.size) for part in each)
-            keys = each[0].keep(keys) if len(each) == 1 else set[str]().union(*[part.keep(keys) for part in each])
-        return keys
+    def _matching(self, matches: list[Matches]) -> Collection[str]:
+        smallest, *others = matches
+        self.steps += (_SORTING_STEPS + _checking_steps(others)) * smallest.size
+        return list(_filtered(smallest.unordered(), others)) if others else smallest.unordered()
 
 
-def _size(parts: list[Part]) -> int:
-    return sum(part.size for part in parts)
+def _positions(index: ByRange, limits: list[frozenset[Any]]) -> tuple[int, int]:
+    """Return the positions in an index between which the conditions on its own field can be met."""
+    first = 0
+    last = len(index.pairs)
+    for terms in limits:
+        spans = [index.pairs.span(*term) for term in terms if term is not None]
+        first = max(first, min((span.first for span in spans), default=0))
+        last = min(last, max((span.last for span in spans), default=0))
+    return first, last
+
+
+def _filtered(keys: Iterable[str], matches: list[Matches]) -> Iterable[str]:
+    for each in matches:
+        keys = filter(each.has, keys)
+    return keys
+
+
+def _checking_steps(matches: list[Matches]) -> int:
+    return sum([_TERMS_STEPS if isinstance(each, Union) else 1 for each in matches])
 
 
 def _group_order(term: Any) -> tuple[int, Any]:

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import enum
+import math
+import re
 from collections.abc import Iterator
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
 from fractions import Fraction
+from itertools import cycle, permutations
 from typing import Any
 
 import msgspec
@@ -11,58 +17,246 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from actorkit.persistence.indexes import by, by_each, by_range, by_window, declared_indexes
-from actorkit.readmodel import OneOf, Query, Range, View, after, at_least, at_most, before, between, one_of, ordered
-from actorkit.readmodel.lww_map import LwwMap
-
-
-class Post(msgspec.Struct, frozen=True):
-    author: str | None = None
-    score: float | None = None
-    tags: tuple[str, ...] | None = ()
-    labels: dict[str, int] = {}
-    start: int | None = None
-    end: int | None = None
-    likes: float | None = None
-
-
-INDEXED = declared_indexes(
-    "Post", Post, [by("author"), by_range("score"), by_each("tags", "labels"), by_window("start", "end")]
+from actorkit.errors import DeclarationError, InvalidCursor
+from actorkit.persistence.indexes import by, by_range, declared_indexes
+from actorkit.problems import Problem
+from actorkit.readmodel import (
+    Entry,
+    OneOf,
+    Query,
+    Range,
+    after,
+    at_least,
+    at_most,
+    before,
+    between,
+    index,
+    one_of,
+    ordered,
 )
+from tests.readmodel.blog import Post, Posts, all_ids
+
+BLOG = {
+    "a": Post("ann", 3, ("python", "sql"), {"floor": 1}, likes=1),
+    "b": Post("bob", None, ("python",), likes=2),
+    "c": Post("ann", 5, ("rust",), likes=4),
+    "d": Post(None, 3, ("python",), likes=None),
+    "e": Post("cy", float("nan"), (), likes=8),
+}
 
 
-class Posts:
-    def __init__(self, posts: dict[str, Any], indexed: Any = INDEXED, name: str = "Blog.post", **limits: int) -> None:
-        self.values: LwwMap[Any] = LwwMap(indexed=indexed, **limits)
-        self.view = View(self.values, name)
-        for id, post in posts.items():
-            self.put(id, post)
-
-    def put(self, id: str, post: Any) -> None:
-        self.values.publish(id, self.values.version(id) + 1, post)
+def test_pages_are_sorted_and_entries_without_a_value_come_last() -> None:
+    everything = Posts(BLOG).view.select()
+    assert all_ids(everything) == ["a", "b", "c", "d", "e"]
+    assert all_ids(everything, "score") == ["a", "d", "c", "b", "e"]
+    assert all_ids(everything, "-score") == ["c", "d", "a", "b", "e"]
+    assert everything.select(tags="python").page("-score", limit=1).entries == {"d": Entry(BLOG["d"], 1)}
+    assert everything.page(limit=10**30).next is None
 
 
-def all_ids(query: Query[Any], order_by: str | None = None, limit: int = 1) -> list[str]:
-    page = query.page(order_by, limit=limit)
-    ids = list(page.entries)
-    while page.next is not None:
-        assert len(page.entries) == limit
-        page = query.page(order_by, limit=limit, cursor=page.next)
-        assert page.entries
-        ids += page.entries
-    return ids
+def test_counts_and_sums_by_group() -> None:
+    everything = Posts(BLOG).view.select()
+    assert everything.select(author=one_of(["ann", "bob"])).count() == 3
+    assert list(everything.count(by="tags").items()) == [("python", 3), ("rust", 1), ("sql", 1)]
+    assert everything.sum("likes") == 15
+    assert everything.sum("likes", by="author") == {"ann": 5, "bob": 2, "cy": 8, None: 0}
+    with pytest.raises(TypeError, match="author"):
+        everything.sum("author")
+
+
+@pytest.mark.parametrize(
+    ("values", "total"),
+    [
+        ([1e16, 1.0, -1e16], 1.0),
+        ([1e308, 1e308, -1e308], 1e308),
+        ([1e308, 1e308], math.inf),
+        ([math.inf, -math.inf, 1.0], math.nan),
+        ([10**30, 1], 10**30 + 1),
+        ([Decimal("1e30"), Decimal("0.01"), Decimal("-1e30")], Decimal("0.01")),
+        ([timedelta(days=1), None, timedelta(microseconds=1)], timedelta(days=1, microseconds=1)),
+    ],
+)
+def test_a_sum_is_exact_in_any_order(values: list[Any], total: Any) -> None:
+    for order in permutations(values):
+        blog = Posts({str(number): Post(likes=value) for number, value in enumerate(order)})
+        assert repr(blog.view.select().sum("likes")) == repr(total)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "found"),
+    [
+        ({"author": None}, ["d"]),
+        ({"score": None}, ["b"]),
+        ({"tags": None}, []),
+        ({"author": one_of([])}, []),
+        ({"author": one_of([None, "bob"])}, ["b", "d"]),
+        ({"author": ""}, []),
+    ],
+)
+def test_no_value_means_everything(conditions: dict[str, Any], found: list[str]) -> None:
+    assert all_ids(Posts(BLOG).view.select(**conditions)) == found
+
+
+@pytest.mark.parametrize(
+    "conditions",
+    [
+        {"labels": {}},
+        {"labels": {"floor": None}},
+        {"labels": one_of([{}])},
+        {"author": {}},
+        {"author": []},
+        {"tags": ()},
+        {"score": one_of([Range()])},
+        {"score": math.nan},
+        *[{"score": each(None)} for each in (after, at_least, at_most, before)],
+        {"score": between(None, 4)},
+        {"score": between(4, None)},
+    ],
+    ids=repr,
+)
+def test_a_condition_that_could_widen_a_query_is_refused(conditions: dict[str, Any]) -> None:
+    with pytest.raises(TypeError, match=next(iter(conditions))):
+        Posts(BLOG).view.select(**conditions)
+
+
+def test_mistakes_are_refused() -> None:
+    view = Posts(BLOG).view
+    with pytest.raises(TypeError, match="one_of"):
+        one_of("ann")
+    with pytest.raises(TypeError, match="author"):
+        view.find(author=one_of(["ann"]))
+    with pytest.raises(DeclarationError, match="likes"):
+        view.select(likes=None)
+    for order_by in ("author", "-likes", "", "--score"):
+        with pytest.raises(DeclarationError):
+            view.select().page(order_by)
+    with pytest.raises(ValueError, match="limit"):
+        view.select().page(limit=0)
+
+
+def test_a_query_only_narrows_and_does_not_change_with_its_arguments() -> None:
+    labels = {"floor": 1}
+    by_ann = Posts(BLOG).view.select(author="ann")
+    labelled = by_ann.select(labels=labels)
+    labels.clear()
+    assert all_ids(labelled) == ["a"]
+    assert all_ids(by_ann.select(author="bob")) == []
+    assert all_ids(by_ann.select(author=one_of(["ann", "bob", None]))) == ["a", "c"]
+
+
+@pytest.mark.parametrize("name", ["self", "cursor", "order_by", "by", "conditions"])
+def test_a_field_may_have_the_name_of_a_parameter(name: str) -> None:
+    record = msgspec.defstruct("Record", [(name, int)])
+    view = Posts({"a": record(1), "b": record(2)}, declared_indexes("it", record, [by_range(name)])).view
+    assert all_ids(view.select(**{name: after(0)}).select(**{name: 2}), name) == ["b"]
+
+
+def test_nan_does_not_find_the_entries_without_a_value() -> None:
+    view = Posts(BLOG, declared_indexes("it", Post, [by("score")])).view
+    assert view.select(score=math.nan).count() == 0
+    assert view.find(score=math.nan).entries == {}
+
+
+# ------------------------------------------------------------------------------------------------------------- cursors
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+
+
+class Colour(enum.StrEnum):
+    RED = "red"
+
+
+def sorted_by_value(kind: Any, values: list[Any], name: str = "Blog.post") -> Posts:
+    """Return a view that has each value twice. The ids rise with the position in ``values``."""
+    record = msgspec.defstruct("Record", [("value", kind | None)])
+    records = {f"{number}/é {copy}": record(value) for number, value in enumerate(values) for copy in "ab"}
+    return Posts(records, declared_indexes("it", record, [by_range("value")]), name)
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        (int, [-(10**5_000), -(2**64), False, Level.LOW, 2**53, 2**53 + 1, 2**64]),
+        (float, [-math.inf, -0.0, 5e-324, 0.1, 0.1 + 2**-56, 1, math.inf]),
+        (Decimal, [Decimal("-Inf"), Decimal("0.1"), Decimal("0.1" + "0" * 40 + "1"), Decimal("1e400")]),
+        (str, ["", "\0", "a&b=/+", Colour.RED, "x" * 60_000, "x" * 60_000 + "y", "\ud800", "😀"]),
+        (bytes, [b"", b"\0", b"\xff" * 512]),
+        (date, [date.min, date(2024, 2, 29), date.max]),
+        (datetime, [datetime.min, datetime(2024, 1, 1, tzinfo=timezone.max), datetime(2024, 1, 1), datetime.max]),  # noqa: DTZ001, DTZ901
+        (timedelta, [timedelta.min, timedelta(), timedelta.max - timedelta.resolution, timedelta.max]),
+    ],
+    ids=lambda each: getattr(each, "__name__", ""),
+)
+def test_a_cursor_carries_any_sort_value_to_another_node(kind: Any, values: list[Any]) -> None:
+    nodes = cycle([sorted_by_value(kind, [*values, None]).view.select() for _ in range(2)])
+    *valued, none_a, none_b = next(nodes).page(limit=99).entries
+    for order_by, expected in [("value", valued), ("-value", valued[::-1])]:
+        cursor = None
+        for id in [*expected, none_a, none_b]:
+            page = next(nodes).page(order_by, limit=1, cursor=cursor)
+            assert list(page.entries) == [id]
+            cursor = page.next
+            assert cursor is None or re.fullmatch(r"[\w-]{1,800}", cursor, re.ASCII)
+        assert cursor is None
+
+
+def test_a_damaged_cursor_is_refused() -> None:
+    query = Posts(BLOG).view.select()
+    cursor = query.page("score", limit=1).next
+    assert cursor is not None
+    truncated = [cursor[:length] for length in range(len(cursor))]
+    altered = [cursor[:at] + chr(ord(cursor[at]) ^ 1) + cursor[at + 1 :] for at in range(len(cursor))]
+    others: list[Any] = [cursor + "A", cursor + "=", f" {cursor}", "é", "A" * 1_000_000, cursor.encode(), 7]
+    for damaged in [*truncated, *altered, *others]:
+        with pytest.raises(InvalidCursor, match=r"Blog\.post") as raised:
+            query.page("score", cursor=damaged)
+        assert Problem.of(raised.value).status == 400
+
+
+def test_a_cursor_of_another_order_view_or_field_type_is_refused() -> None:
+    days = [date(2024, 1, 1)]
+    cursor = sorted_by_value(date, days).view.select().page("value", limit=1).next
+    for blog, order_by in [
+        (sorted_by_value(date, days), "-value"),
+        (sorted_by_value(date, days), None),
+        (sorted_by_value(date, days, "Blog.draft"), "value"),
+        (sorted_by_value(datetime, []), "value"),
+    ]:
+        with pytest.raises(InvalidCursor):
+            blog.view.select().page(order_by, cursor=cursor)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [("s", b"a", "a"), ("f", b"nan", "a"), ("d", b"sNaN", "a"), ("f", b"0x1p9999", "a"), ("?", b"", "a"), ("i",), 5],
+    ids=repr,
+)
+def test_a_cursor_with_a_right_checksum_and_a_wrong_content_is_refused(content: Any) -> None:
+    query = Posts(BLOG).view.select()
+    cursor = query._order("score", 1)._text(msgspec.msgpack.encode(content))
+    with pytest.raises(InvalidCursor):
+        query.page("score", cursor=cursor)
+
+
+def test_a_cursor_at_a_very_long_value_is_refused_once_that_has_changed() -> None:
+    blog = sorted_by_value(str, ["x" * 1_000])
+    page = blog.view.select().page("value", limit=1)
+    blog.put(*page.entries, None)
+    with pytest.raises(InvalidCursor, match="changed"):
+        blog.view.select().page("value", cursor=page.next)
 
 
 # ------------------------------------------------------------------------------------------------- against brute force
 
-NAN = float("nan")
 ids = st.integers(0, 59).map(str)
 names = st.sampled_from("abcd")
 numbers = st.integers(0, 6)
 posts = st.builds(
     Post,
     author=names | st.sampled_from([None, 7]),
-    score=numbers | st.sampled_from([None, NAN, "text", 2.5, float("inf")]),
+    score=numbers | st.sampled_from([None, math.nan, "text", 2.5, float("inf")]),
     tags=st.none() | st.lists(names, max_size=3).map(tuple),
     labels=st.dictionaries(names, st.integers(0, 1), max_size=3),
     start=st.none() | numbers,
@@ -140,10 +334,11 @@ def exact(found: list[Post]) -> float:
 
 @pytest.fixture(autouse=True, scope="module")
 def small_nodes() -> Iterator[None]:
-    """Make a few entries fill several levels of the sorted collections."""
+    """Make a few entries fill several levels of the sorted collections, and use every plan."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ordered, "_NODE_MAX", 3)
         patch.setattr(ordered, "_CHUNK_MAX", 3)
+        patch.setattr(index, "_PRESORTED_PER_PAGE", 2)
         yield
 
 
@@ -175,6 +370,19 @@ def test_pages_counts_and_sums_equal_brute_force(history: Any, queries: Any) -> 
                     groups.setdefault(group, []).append(post)
             assert query.count(by=field) == {group: len(members) for group, members in groups.items()}
             assert query.sum("likes", by=field) == {group: exact(members) for group, members in groups.items()}
+
+
+@settings(max_examples=12)
+@given(histories, st.lists(changes, min_size=6, max_size=6))
+def test_the_order_of_a_term_follows_changes(history: Any, rounds: Any) -> None:
+    blog = blog_after(history)
+    for changed in rounds:
+        for id, post in changed:
+            blog.put(id, post)
+        for wanted in [("tags", "a"), ("tags", "b"), ("author", "a"), ("author", None), ("labels", {"a": 1})]:
+            for order_by in ("-score", "score", "start"):
+                expected = in_order(list(matching(blog, [wanted]).items()), order_by)
+                assert all_ids(selected(blog, [wanted]), order_by, 2) == [id for id, _ in expected]
 
 
 @settings(max_examples=20)
