@@ -40,7 +40,7 @@ class OneOf:
 def one_of(values: Iterable[Any]) -> OneOf:
     """Return a condition for `View.select` that matches any of `values`. Without values, it matches nothing."""
     if isinstance(values, str | bytes | bytearray | Mapping | Range):
-        raise TypeError(f"one_of takes a collection of values, not a {type(values).__name__}. Write one_of([a, b]).")
+        raise TypeError("one_of takes a collection of values, not a text, a mapping or a range. Write one_of([a, b]).")
     return OneOf(tuple(values))
 
 

@@ -660,6 +660,6 @@ class Indexes(Generic[V]):
             known = ", ".join(self._by_field) or "none"
             raise DeclarationError(
                 f"There is no index on {field!r}, only on {known}. Declare one with @published(indexes=...), or filter "
-                "with where=...."
+                "with find(where=...)."
             )
         return index

@@ -37,7 +37,7 @@ _CODECS: Final[dict[str, tuple[type[Any], Callable[[Any], bytes], Callable[[byte
     "b": (bytes, bytes, bytes),
 }
 """The types of the values in a range index, each with its exact encoding. Dates and datetimes are integers there."""
-_decode: Final = msgspec.msgpack.Decoder(tuple[str, bytes, str]).decode
+_decode: Final = msgspec.msgpack.Decoder(tuple[str, bytes, bytes]).decode
 
 
 @dataclass(frozen=True)
@@ -56,7 +56,7 @@ class Page(Generic[V]):
 class ReadOnlyEntries(dict[str, Entry[V]]):
     """The entries of a page. Unlike a mapping proxy, it is a dict for JSON encoders. Its copies are plain dicts."""
 
-    def _refuse(self, *args: Any, **kwargs: Any) -> NoReturn:
+    def _refuse(self: Any, /, *args: Any, **kwargs: Any) -> NoReturn:
         raise TypeError("The entries of a page are read-only. Change a copy: dict(page.entries).")
 
     __setitem__ = __delitem__ = __ior__ = clear = pop = popitem = setdefault = update = _refuse
@@ -87,7 +87,7 @@ class Order:
         if len(data) > _VALUE_MAX_BYTES:
             code = _DIGEST
             data = blake2b(data).digest()
-        return self._text(msgspec.msgpack.encode((code, data, key)))
+        return self._text(msgspec.msgpack.encode((code, data, key.encode())))
 
     def place(self, cursor: object) -> Place:
         """Return the place that a cursor stands for. Raises ``InvalidCursor``."""
@@ -103,7 +103,8 @@ class Order:
         payload = urlsafe_b64decode(cursor + "==")[_CHECKSUM_BYTES:]
         if self._text(payload) != cursor:
             raise ValueError
-        code, data, key = _decode(payload)
+        code, data, encoded_key = _decode(payload)
+        key = encoded_key.decode()
         if code == _DIGEST:
             if blake2b(_encode(self._value(key))[1]).digest() != data:
                 raise InvalidCursor("It depends on a very long sort value, which has changed.")

@@ -36,10 +36,12 @@ class ReadModelSettings(RetiredReadModelSettings, frozen=True, kw_only=True):
     """
     waiting_max: int = 10_000
     """The maximum number of callers that wait for a version in one view, and of those that wait for a write token on
-    one node. Further ones get `Overloaded`.
+    one node. It also limits the followers of one view's live pages. Further ones get `Overloaded`.
     """
     subscribers_max: int = 1_000
-    """The maximum number of open `changes()` subscriptions to one view. Further ones get `Overloaded`."""
+    """The maximum number of open `changes()` subscriptions to one view, and of its distinct live pages. Further ones
+    get `Overloaded`.
+    """
     adoption_wait_s: float = 2.0
     """How long the new owner of a shard waits for another node's copy of the shard's published values, if it has none.
     With a copy, it replays only the entities that have changed since. If no copy arrives before this time or before the

@@ -11,7 +11,7 @@ import pytest
 
 from actorkit import View, by, by_each, by_range, by_window
 from actorkit.persistence.indexes import declared_indexes
-from actorkit.readmodel import after, at_least, before, between
+from actorkit.readmodel import after, at_least, before, between, one_of
 from actorkit.readmodel.lww_map import LwwMap
 from tests.costs.counting import counted_calls
 
@@ -47,12 +47,18 @@ class Offer:
     price: float
     starts: int
     ends: int
+    pinned: int | None = None
 
 
 INDEXED = declared_indexes(
     "it",
     Offer,
-    [by("serial", "group", "half"), by_each("tags", "labels"), by_range("price"), by_window("starts", "ends")],
+    [
+        by("serial", "group", "half"),
+        by_each("tags", "labels"),
+        by_range("price", "pinned"),
+        by_window("starts", "ends"),
+    ],
 )
 
 QUERIES = {
@@ -73,6 +79,17 @@ QUERIES = {
     "a long window of the last ids": lambda size: {"starts": before(size), "ends": after(size // 2)},
     "a rare value in a wide range": lambda size: {"group": 7, "price": at_least(0)},
     "some ids in a wide range": lambda size: {"ids": [Id(f"{n:06}") for n in range(10)], "price": at_least(0)},
+}
+
+PAGES = {
+    "no condition": lambda size: ({}, "-price"),
+    "by id": lambda size: ({"half": True}, None),
+    "a common item": lambda size: ({"tags": "all"}, "-price"),
+    "a rare item": lambda size: ({"tags": one_of(["group-7", "group-8", "group-9"])}, "price"),
+    "matches that all sort last": lambda size: ({"half": True}, "starts"),
+    "a range of the sort field": lambda size: ({"starts": after(size // 2)}, "starts"),
+    "a range of another field": lambda size: ({"price": at_least(0)}, "-starts"),
+    "a field that is mostly None": lambda size: ({}, "-pinned"),
 }
 
 
@@ -116,6 +133,22 @@ class Offers:
                 costs[name] = calls.total(), len(found.entries)
         return costs
 
+    def page_costs(self):
+        """Return the cost of each query's first page and of one from its middle, after earlier pages and changes."""
+        costs = {}
+        for name, describe in PAGES.items():
+            conditions, order_by = describe(self.size)
+            query = View(self.values).select(**conditions)
+            for _ in range(5):
+                middle = query.page(order_by, limit=query.count() // 2).next
+            self.change(5)
+            with counted_calls() as calls:
+                assert len(query.page(order_by, limit=LIMIT).entries) == LIMIT
+                assert query.page(order_by, limit=LIMIT, cursor=middle).entries
+                query.count()
+            costs[name] = calls.total()
+        return costs
+
 
 @cache
 def costs_at(size):
@@ -126,6 +159,10 @@ def costs_at(size):
     with counted_calls() as calls:
         offers.change(100)
     costs["changes"] = calls.total()
+    costs["pages"] = offers.page_costs()
+    with counted_calls() as calls:
+        offers.change(100)
+    costs["changes after pages"] = calls.total()
     return costs
 
 
@@ -139,5 +176,11 @@ def test_a_query_costs_what_it_returns(query, when):
     assert large <= (SCATTERED_GROWTH_MAX if query == SCATTERED else GROWTH_MAX) * small
 
 
-def test_a_change_costs_the_same_in_a_larger_view():
-    assert costs_at(10 * N)["changes"] <= GROWTH_MAX * costs_at(N)["changes"]
+@pytest.mark.parametrize("query", PAGES)
+def test_a_page_and_its_count_cost_the_same_in_a_larger_view(query):
+    assert costs_at(10 * N)["pages"][query] <= GROWTH_MAX * costs_at(N)["pages"][query]
+
+
+@pytest.mark.parametrize("changes", ["changes", "changes after pages"])
+def test_a_change_costs_the_same_in_a_larger_view(changes):
+    assert costs_at(10 * N)[changes] <= GROWTH_MAX * costs_at(N)[changes]

@@ -80,6 +80,8 @@ async def test_a_view_that_lacks_the_partition_gives_no_answer_that_could_be_wro
     await until(lambda: system.ready is None)
     view, unused = system.view(AlertShelf.cents), id_in(0, entity_type_of(AlertShelf).name, "b")
     reads = [view.items, view.find, partial(view.scan, bool), partial(len, view), partial(view.get, THERE)]
+    query = view.select()
+    reads += [query.page, query.count, query.follow, partial(query.sum, "real")]
     for read in (*reads, partial(view.find, ids=[HERE, THERE])):
         with pytest.raises(JournalUnavailable, match="Partition 1"):
             read()
@@ -88,6 +90,7 @@ async def test_a_view_that_lacks_the_partition_gives_no_answer_that_could_be_wro
     assert view.get(unused) is None
     assert list(view.find(ids=[HERE, unused]).entries) == [HERE]
     assert list(view.partial().items()) == [HERE]
+    assert list((await anext(view.partial().select().follow())).entries) == [HERE]
     assert view.partial().incomplete
     databases[1].fault = ""
     while view.incomplete:

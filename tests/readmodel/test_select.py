@@ -17,6 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from actorkit import Sealed
 from actorkit.errors import DeclarationError, InvalidCursor
 from actorkit.persistence.indexes import by, by_range, declared_indexes
 from actorkit.problems import Problem
@@ -202,6 +203,11 @@ def test_a_cursor_carries_any_sort_value_to_another_node(kind: Any, values: list
         assert cursor is None
 
 
+def test_a_sealed_value_cannot_be_a_sort_value_and_so_never_enters_a_cursor() -> None:
+    with pytest.raises(DeclarationError, match="mail"):
+        declared_indexes("it", msgspec.defstruct("Record", [("mail", Sealed[str])]), [by_range("mail")])
+
+
 def test_a_damaged_cursor_is_refused() -> None:
     query = Posts(BLOG).view.select()
     cursor = query.page("score", limit=1).next
@@ -230,7 +236,15 @@ def test_a_cursor_of_another_order_view_or_field_type_is_refused() -> None:
 
 @pytest.mark.parametrize(
     "content",
-    [("s", b"a", "a"), ("f", b"nan", "a"), ("d", b"sNaN", "a"), ("f", b"0x1p9999", "a"), ("?", b"", "a"), ("i",), 5],
+    [
+        ("s", b"a", b"a"),
+        ("f", b"nan", b"a"),
+        ("d", b"sNaN", b"a"),
+        ("f", b"0x1p9999", b"a"),
+        ("?", b"", b"a"),
+        ("i",),
+        5,
+    ],
     ids=repr,
 )
 def test_a_cursor_with_a_right_checksum_and_a_wrong_content_is_refused(content: Any) -> None:

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import Any, assert_type
 
 from actorkit import ActorSystem, Past, PersistentActor, Presence, View, command, published, query
+from actorkit.readmodel import Entry, Page, Query, one_of
 from tests.typing.snippets.pool import Noted, Pool, PoolState, Released, Reserved
 
 
@@ -66,6 +67,19 @@ async def the_rest_of_the_system(system: ActorSystem) -> None:
     entry = view.get("p")
     if entry is not None:
         assert_type(entry.value, int)
+
+
+async def lists(view: View[str]) -> None:
+    selected = view.select(author=one_of(["ann", None])).select(self=1)
+    assert_type(selected, Query[str])
+    page = selected.page("-created", limit=5)
+    assert_type(page.entries, dict[str, Entry[str]])
+    assert_type(selected.page(cursor=page.next).next, str | None)
+    assert_type(selected.count(), int)
+    assert_type(selected.count(by="tags"), dict[Any, int])
+    assert_type(selected.sum("likes", by="author"), dict[Any, Any])
+    async for live in selected.follow("-created"):
+        assert_type(live, Page[str])
 
 
 class Reusing(Pool, name="reusing"):
