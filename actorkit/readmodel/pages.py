@@ -56,7 +56,7 @@ class Page(Generic[V]):
 class ReadOnlyEntries(dict[str, Entry[V]]):
     """The entries of a page. Unlike a mapping proxy, it is a dict for JSON encoders. Its copies are plain dicts."""
 
-    def _refuse(self: Any, /, *args: Any, **kwargs: Any) -> NoReturn:
+    def _refuse(self: Any, *args: Any, **kwargs: Any) -> NoReturn:
         raise TypeError("The entries of a page are read-only. Change a copy: dict(page.entries).")
 
     __setitem__ = __delitem__ = __ior__ = clear = pop = popitem = setdefault = update = _refuse
