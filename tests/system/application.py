@@ -13,6 +13,7 @@ from actorkit import (
     Event,
     Limit,
     PersistentActor,
+    Presence,
     Rejected,
     Request,
     Retry,
@@ -51,6 +52,9 @@ REPAIR = "shop_repair"
 BOOKING = "shop_booking"
 PAYOUT = "shop_payout"
 KEEP_H = {"buy": 60, "dispatch": 12, "daily_summary": 30, "flyer": 5, REPAIR: 20, ENGRAVING: 5, BOOKING: 50, PAYOUT: 20}
+
+whereabouts = Presence("whereabouts", int)
+"""The request in which a shopper has come online, or in which a van has last reported."""
 
 
 class Deposited(Event):

@@ -179,6 +179,20 @@ async def indexes_find_the_living(model: Model, real: Deployment) -> None:
         assert list(view.find(cents=at_least(1)).entries) == [id for id, cents in balances if cents >= 1]
 
 
+@eventually
+async def presence_shows_the_entries_of_running_nodes(model: Model, real: Deployment) -> None:
+    systems = [node.system for node in real.nodes]
+    expected = {shopper: value for (system, shopper), value in model.online.items() if system in systems}
+    if model.van is not None and model.van[0] in systems:
+        expected["van"] = model.van[1]
+    for system in systems:
+        view = system.view(app.whereabouts)
+        assert {key: entry.value for key, entry in view.items().items()} == expected
+        # The view is rightly incomplete while a member that is not running is still listed.
+        if len(system.members) == len(systems):
+            assert view.incomplete is None
+
+
 def _view_of(node: Any) -> dict[str, int]:
     return {id: entry.value for id, entry in node.system.view(app.Shopper.balance).items().items()}
 

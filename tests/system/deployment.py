@@ -7,7 +7,7 @@ import shutil
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache, partial
 from importlib.util import module_from_spec, spec_from_file_location
 from itertools import count
@@ -27,6 +27,7 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections
+from actorkit.readmodel import Hold
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.workers import PoolStatus
 from actorkit.workflow.settings import WorkflowSettings
@@ -80,6 +81,7 @@ class Node:
     statement: app.Statement | None
     projections: Projections | None = None
     worker: Worker | None = None
+    sockets: dict[str, Hold[int]] = field(default_factory=dict)
 
     @property
     def outputs(self) -> dict[str, Any]:

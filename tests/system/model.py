@@ -237,6 +237,10 @@ class Model:
         """The shopper, cents, key and hour of the deposit that a client may retry."""
         self.last_payment: tuple[Payment, int] | None = None
         """The transaction that a client may retry, and its hour."""
+        self.online: dict[tuple[object, str], int] = {}
+        """The value that each node holds for a shopper, oldest first. Neither a backup nor a restart keeps it."""
+        self.van: tuple[object, int] | None = None
+        """The node that has last set the van's entry, and its value."""
         self.requests = 0
         self._serials = count()
 

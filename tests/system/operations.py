@@ -366,6 +366,27 @@ async def restart_while_busy(model: Model, real: Deployment) -> None:
     await restart.function(model, real, 0)
 
 
+@operation(shopper=SHOPPERS)
+async def toggle_socket(model: Model, real: Deployment, shopper: str) -> None:
+    node = real.node
+    if shopper in node.sockets:
+        await node.sockets.pop(shopper).__aexit__()
+        del model.online[node.system, shopper]
+    else:
+        node.sockets[shopper] = await app.whereabouts.hold(node.system, shopper, model.requests).__aenter__()
+        model.online[node.system, shopper] = model.requests
+
+
+@operation(how=["set", "remove"])
+async def report_van(model: Model, real: Deployment, how: str) -> None:
+    if how == "set":
+        app.whereabouts.set(real.node.system, "van", model.requests, ttl_s=1e9)
+        model.van = real.node.system, model.requests
+    else:
+        app.whereabouts.remove(real.node.system, "van")
+        model.van = None
+
+
 @operation()
 async def toggle_second_node(model: Model, real: Deployment) -> None:
     await (real.add_node() if len(real.nodes) == 1 else real.stop_oldest_node())

@@ -54,6 +54,11 @@ ON_SQLITE: dict[str, list[Step]] = {
     "a run keeps its time limit after its schedule is removed": [
         op.schedule_hanging_runs(), op.pass_time(31), op.toggle_schedule(), op.pass_time(37),
     ],
+    "presence leaves with its holder or its node, and no restore brings it back": [
+        op.toggle_socket("ann"), op.toggle_second_node(), op.toggle_socket("ann"), op.report_van("set"),
+        op.report_van("remove"), op.toggle_socket("ann"), op.report_van("set"), op.report_van("set"), op.back_up(),
+        op.crash_during(op.deposit("ann", 10), 1, "after"), op.toggle_socket("bob"), op.restore(),
+    ],
     "a view is complete after an outage of the archive": [
         op.deposit("ann", 10), op.deposit("ann", 10), op.pass_time(61), op.archive(),
         op.archive_outage("empty", "reads"),
