@@ -80,6 +80,10 @@ class ClusterTask:
         self._changed = asyncio.Event()
         self._supervisor = Tasks("actorkit.cluster_task", log_crash)
         self._calls = Tasks(name, self._failed)
+        module = getattr(self._function.func, "__module__", "")
+        self._module_fact = f"task_module.{name}/{module}"
+        self._has_warned = False
+        cluster.facts[self._module_fact] = ""
         self._publish("standby")
         cluster.subscribe(self._changed.set)
         self._supervisor.begin(self._supervise())
@@ -120,9 +124,18 @@ class ClusterTask:
                 continue
             if self._is_first() and any(each.status is Status.UP for each in self._cluster.others_with(self._fact)):
                 self._cluster.give_way(f"it cannot finish joining, and holds up the task {self._name}")
+            self._check_name()
             await self._next_change()
         del self._cluster.facts[self._fact]
         self._cluster.look()
+
+    def _check_name(self) -> None:
+        """Warn once if another node has a task of this name from another module. It may be a different task."""
+        same = self._cluster.others_with(self._module_fact)
+        nodes = [each.node.name for each in self._cluster.others_with(self._fact) if each not in same]
+        if nodes and not self._has_warned:
+            self._has_warned = True
+            _log.warning("cluster.task_name_shared", task=self._name, nodes=nodes)
 
     async def _take_turn(self, fence: int) -> None:
         _log.info("cluster.task_started", task=self._name, fence=fence)

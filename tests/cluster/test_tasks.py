@@ -191,6 +191,20 @@ async def test_a_task_runs_although_older_nodes_lack_it(simulated_cluster):
     assert await watch.first() == "node-3"
 
 
+@pytest.mark.parametrize(("module", "warnings"), [(__name__, 0), ("another_service", 1)])
+async def test_a_node_warns_if_it_waits_for_a_namesake_from_another_module(simulated_cluster, module, warnings):
+    async def namesake(system, fence): ...
+
+    namesake.__module__ = module
+    cluster = await simulated_cluster(TaskTally, tasks=[idle])
+    await asyncio.sleep(1)
+    cluster.world.add_nodes(1, NodeSettings(entities=[TaskTally], tasks={"idle": partial(namesake)}))
+    with capture_logs() as logs:
+        cluster.start("node-2")
+        await asyncio.sleep(5)
+    assert [line["nodes"] for line in logs if line["event"] == "cluster.task_name_shared"] == [["node-1"]] * warnings
+
+
 async def test_a_node_that_cannot_join_does_not_hold_a_task_up(simulated_cluster):
     watch = Watch()
     cluster = await simulated_cluster(TaskTally, nodes=1)
