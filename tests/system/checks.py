@@ -193,6 +193,25 @@ async def presence_shows_the_entries_of_running_nodes(model: Model, real: Deploy
             assert view.incomplete is None
 
 
+@eventually
+async def pages_list_the_living(model: Model, real: Deployment) -> None:
+    """Each page comes from the next node."""
+    richest = sorted(((shopper.cents, id) for id, shopper in model.living().items()), reverse=True)
+    for conditions in ({}, {"digits": "0"}):
+        queries = [node.system.view(app.Shopper.listing).select(**conditions) for node in real.nodes]
+        expected = {id: cents for cents, id in richest if conditions.get("digits", "") in str(cents)}
+        cursor = None
+        for at, id in enumerate(expected):
+            page = queries[at % len(queries)].page("-cents", limit=1, cursor=cursor)
+            assert list(page.entries) == [id]
+            cursor = page.next
+        assert cursor is None
+        for query in queries:
+            assert query.count() == len(expected)
+            assert query.sum("cents") == sum(expected.values())
+            assert list((await anext(query.follow("-cents", limit=2))).entries) == list(expected)[:2]
+
+
 def _view_of(node: Any) -> dict[str, int]:
     return {id: entry.value for id, entry in node.system.view(app.Shopper.balance).items().items()}
 
