@@ -42,6 +42,19 @@ async def test_a_held_entry_shows_until_its_block_ends(actor_system):
         held.update(Seen("lobby"))
 
 
+async def test_a_live_page_follows_joins_and_leaves(actor_system):
+    system = await actor_system()
+    lobby = system.view(online).select(room="lobby")
+    pages = lobby.follow()
+    for user in "ann", "bob":
+        assert (await anext(pages)).entries == {}
+        async with online.hold(system, user, Seen("lobby")):
+            assert list((await anext(pages)).entries) == [user]
+            assert lobby.count() == 1
+    await system.stop()
+    assert all(page.entries == {} for page in [each async for each in pages])
+
+
 async def test_a_cancelled_holder_leaves(actor_system):
     system = await actor_system()
 

@@ -212,13 +212,13 @@ async def test_nothing_is_sent_or_scheduled_while_presence_is_unused_or_idle(sim
 
 
 async def under_faults(clusters):
-    """Write during random faults. Afterwards all nodes must show the live holds, and the last write of each van."""
+    """Write during random faults. Afterwards all nodes must show the live holds, and no older value of a van."""
     random = Random(clusters.seed)
     cluster, *nodes = await three_nodes(clusters)
     holds = {}
-    for number in range(6):
+    kinds = ["partition", "one_way_partition", "flapping_links", "pause", "crash", "wall_jump"]
+    for number, kind in enumerate(random.sample(kinds, len(kinds))):
         victim = random.choice(nodes)
-        kind = random.choice(["partition", "one_way_partition", "flapping_links", "pause", "crash", "wall_jump"])
         cluster.begin(kind, victim.name, intensity=random.random())
         usable = [node for node in running(cluster) if node is not victim or kind != "pause"]
         ends_s = now() + random.choice([0.5, 4])
@@ -238,8 +238,10 @@ async def under_faults(clusters):
     assert shown(nodes[0]) == shown(nodes[1]) == shown(nodes[2])
     held = {key: value for key, (node, lives, _, value) in holds.items() if node.lives == lives}
     assert {key: value for key, value in shown(nodes[0]).items() if key.startswith("socket")} == held
+    put(nodes[0], "van-0", 0)
+    await asyncio.sleep(1)
     for number in range(3):
-        put(random.choice(nodes), f"van-{number}", 0, ttl_s=0.2)
+        put(random.choice(nodes[1:]), f"van-{number}", 0, ttl_s=0.2)
     await asyncio.sleep(1)
     assert [shown(node) for node in nodes] == [held] * 3
 
@@ -254,7 +256,7 @@ def test_nodes_agree_after_partitions_freezes_and_kills(sim_seed, seed):
 @pytest.mark.parametrize("method", ["disconnected", "_drop"])
 def test_the_simulation_catches_kept_entries_of_lost_peers_and_outdated_values(monkeypatch, method):
     monkeypatch.setattr(PresenceState, method, lambda *_: None)
-    with pytest.raises(AssertionError, match="socket|van|entries"):  # noqa: PT012, RUF043
-        for seed in range(1000, 1005):
-            clusters = SimulatedClusters(seed)
-            clusters.run(under_faults(clusters))
+    clusters = SimulatedClusters(1000)
+    with pytest.raises(AssertionError) as caught:
+        clusters.run(under_faults(clusters))
+    assert caught.traceback[-1].name == under_faults.__name__
