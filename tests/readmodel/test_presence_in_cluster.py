@@ -253,9 +253,10 @@ def test_nodes_agree_after_partitions_freezes_and_kills(sim_seed, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("method", ["disconnected", "_drop"])
-def test_the_simulation_catches_kept_entries_of_lost_peers_and_outdated_values(monkeypatch, method):
-    monkeypatch.setattr(PresenceState, method, lambda *_: None)
+@pytest.mark.parametrize("methods", [["disconnected"], ["_drop", "_note_end"]])
+def test_the_simulation_catches_kept_entries_of_lost_peers_and_outdated_values(monkeypatch, methods):
+    for method in methods:
+        monkeypatch.setattr(PresenceState, method, lambda *_: None)
     clusters = SimulatedClusters(1000)
     with pytest.raises(AssertionError) as caught:
         clusters.run(under_faults(clusters))
