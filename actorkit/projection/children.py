@@ -6,13 +6,17 @@ a page at a time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from actorkit.journal.protocols import Recorded
 from actorkit.projection.columns import Columns
 from actorkit.projection.events import Sources
 from actorkit.projection.table import DeletedKey
+
+_SLICE_CALLS: Final = 2_000
+_ALL_CHILDREN_CALLS: Final = 200
+"""What a call for all children counts as in a slice. It runs for a whole page of rows at a time."""
 
 
 class Call(NamedTuple):
@@ -24,9 +28,8 @@ class Call(NamedTuple):
     arguments: tuple[Any, ...] = ()
 
 
-def calls_of(columns: Columns, sources: Sources, records: Iterable[Recorded]) -> list[Call]:
-    """Returns the calls for these events, in order. Raises the error of an event that has no valid key."""
-    calls: list[Call] = []
+def calls_of(columns: Columns, sources: Sources, records: Iterable[Recorded]) -> Iterator[Call]:
+    """Yields the calls for these events, in order. Raises the error of an event that has no valid key."""
     for record in records:
         found = sources.read(record)
         if found is None:
@@ -34,17 +37,34 @@ def calls_of(columns: Columns, sources: Sources, records: Iterable[Recorded]) ->
         function, (event, *cause) = found
         children = columns.row.handlers[type(event)].children
         if children.replace:
-            calls.append(Call(None, None))
+            yield Call(None, None)
         if children.all:
-            calls.append(Call(None, function, (event, *cause)))
+            yield Call(None, function, (event, *cause))
         for child, arguments in children.named_by(event):
             columns.check_child(child)
-            calls.append(Call(child, function, (*arguments, *cause)))
-    return calls
+            yield Call(child, function, (*arguments, *cause))
+
+
+def slices_of(
+    columns: Columns, sources: Sources, by_id: Mapping[str, Sequence[Recorded]]
+) -> Iterator[dict[str, list[Call]]]:
+    """Yields a batch's calls by entity id, in slices that neither fill the memory nor block the event loop."""
+    calls: dict[str, list[Call]] = {}
+    size = 0
+    for id, records in by_id.items():
+        for call in calls_of(columns, sources, records):
+            calls.setdefault(id, []).append(call)
+            size += _ALL_CHILDREN_CALLS if call.child is None and call.function is not None else 1
+            if size >= _SLICE_CALLS:
+                yield calls
+                calls = {}
+                size = 0
+    if calls:
+        yield calls
 
 
 def fold_children(
-    columns: Columns, id: str, calls: Sequence[Call], before: dict[Any, dict[str, Any]]
+    columns: Columns, id: str, calls: Iterable[Call], before: dict[Any, dict[str, Any]]
 ) -> dict[Any, dict[str, Any]]:
     """Returns what the calls make of these stored rows, by child key. Raises the first error of a handler."""
     rows = dict(before)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -40,8 +40,8 @@ STATE: Final = sa.Table(
 """
 KEEPS_ROWS: Final = "!keeps-rows"
 """Among the ``events`` of a version that decides for itself what a deletion does to its rows."""
-HAS_CHILDREN: Final = "!child-rows"
-"""Among the ``events`` of a ``Table`` with a child key, whose primary key begins with the entity's id."""
+CHILDREN_OF: Final = "!children-of:"
+"""Among the ``events`` of a ``Table`` with a child key, followed by the column that holds the entity's id."""
 CURSOR: Final = sa.Table(
     "actorkit_cursor",
     OWN,
@@ -106,6 +106,11 @@ class Followed(NamedTuple):
 
     def __str__(self) -> str:
         return ("2:" if self.excludes_old else "") + self.journal + (f"!{self.stopped}" if self.stopped else "")
+
+
+def parent_key(events: Iterable[str]) -> str | None:
+    """Returns the column with the entity's id if these are the ``events`` of a ``Table`` with a child key."""
+    return next((each.removeprefix(CHILDREN_OF) for each in events if each.startswith(CHILDREN_OF)), None)
 
 
 def upsert(dialect: str, table: sa.Table, *, only_new: bool = False) -> sa.Insert:

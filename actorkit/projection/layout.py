@@ -17,7 +17,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.projection import postgres_names
 from actorkit.projection.json_columns import decoded
-from actorkit.projection.kept import STATE, Followed, exclusive
+from actorkit.projection.kept import STATE, Followed, exclusive, parent_key
 from actorkit.projection.names import folded, quoted
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress
@@ -168,6 +168,11 @@ def _check_kind(output: Output, row: sa.Row[Any]) -> None:
         raise ConfigurationError(
             f"Version {output.version} of a projection named {output.name} already exists with other tables "
             f"({', '.join(row.tables)}). Give this one another name=..., or raise the version of its class."
+        )
+    if parent_key(row.events) != parent_key(output.events):
+        raise ConfigurationError(
+            f"Version {output.version} of projection {output.name} was built with other key() and child_key() fields. "
+            "To change them, raise the version of its class."
         )
     if row.ordered != output.ordered:
         raise ConfigurationError(

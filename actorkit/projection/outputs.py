@@ -18,12 +18,12 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.journal.protocols import Recorded
-from actorkit.projection.children import calls_of, fold_children
+from actorkit.projection.children import Call, fold_children, slices_of
 from actorkit.projection.columns import Columns, is_text
 from actorkit.projection.events import FailedEvent, Sources
 from actorkit.projection.fold import fold
 from actorkit.projection.isolation import Isolation
-from actorkit.projection.kept import HAS_CHILDREN, KEEPS_ROWS, STATE, is_passing
+from actorkit.projection.kept import CHILDREN_OF, KEEPS_ROWS, STATE, is_passing
 from actorkit.projection.names import quoted
 from actorkit.projection.postgres_names import RUNNING
 from actorkit.projection.projection import AtLeastOnce, Projection, tables_in
@@ -240,15 +240,18 @@ class _ChildRows(Rows):
 
     @property
     def events(self) -> set[str]:
-        return super().events | {HAS_CHILDREN}
+        return super().events | {CHILDREN_OF + self.columns.key.name}
 
     async def _take(
         self, db: AsyncConnection, by_id: Mapping[str, list[Recorded]], failures: dict[str, FailedEvent]
     ) -> None:
+        for calls in slices_of(self.columns, self.sources, by_id):
+            await self._apply(db, calls)
+
+    async def _apply(self, db: AsyncConnection, calls: Mapping[str, list[Call]]) -> None:
         store = self._children = self._children or ChildStore(self.columns, db.dialect)
         columns = self.columns
         key, child_key = columns.key_names
-        calls = {id: calls_of(columns, self.sources, records) for id, records in by_id.items()}
         named = {(id, call.child) for id, some in calls.items() for call in some if call.child is not None}
         before: dict[str, dict[Any, dict[str, Any]]] = defaultdict(dict)
         for row in await store.named(db, list(named)):

@@ -104,6 +104,7 @@ async def _verify(
             streams[shard_of(last, store.shards)].append(last)
     problem = await stored_problem(store, engine, table.table_name, table.table_version)
     wrong = [f"{table.table_name} {table.table_version} is stopped: {problem}"] if problem else []
+    made = _made if table.__child_key__ is None else _made_children
     compared, left_out, total = 0, 0, sum(map(len, streams.values()))
     left = [shard for shard, names in streams.items() if names]
     for pauses_left in range(math.ceil(delay_max_s / _AGAIN_S), -1, -1):
@@ -113,22 +114,21 @@ async def _verify(
                 continue
             aside, dropped = await _put_aside(engine, table)
             names = [name for name in streams[shard] if name not in aside]
-            made = _made if table.__child_key__ is None else _made_children
-            expected = [
-                await made(columns, name.partition("/")[2], _events(store, table, entity_type, name, cursor, dropped))
-                for name in names
-            ]
-            rows = await _rows(engine, columns, [name.partition("/")[2] for name in names])
+            faults: list[str] = []
+            expected: dict[str, dict[Any, _Row]] = {}
+            held = 0
+            for name in names:
+                events = _events(store, table, entity_type, name, cursor, dropped)
+                expected[name] = await made(columns, name.partition("/")[2], events)
+                held += len(expected[name]) or 1
+                if held >= _PAGE or name == names[-1]:
+                    faults += await _differences(engine, columns, expected)
+                    expected = {}
+                    held = 0
             if cursor != await _cursor(engine, table, shard):
                 continue
             left.remove(shard)
-            for name, given in zip(names, expected, strict=True):
-                found = rows.get(name.partition("/")[2], {})
-                wrong += [
-                    f"{name}: the table has {has.shown}, and the journal gives {gives.shown}"
-                    for has, gives in ((found.get(key, _NO_ROW), given.get(key, _NO_ROW)) for key in given | found)
-                    if has.shown != gives.shown and has.meaning != gives.meaning
-                ]
+            wrong += faults
             compared += len(names)
             left_out += len(streams[shard]) - len(names)
             progress("compared", compared + left_out, total)
@@ -234,15 +234,20 @@ async def _cursor(engine: AsyncEngine, table: type[Table], shard: int) -> int:
         return (await db.execute(sa.select(CURSOR.c.position).where(own))).scalar() or 0
 
 
-async def _rows(engine: AsyncEngine, columns: Columns, ids: list[str]) -> dict[str, dict[Any, _Row]]:
-    found: dict[str, dict[Any, _Row]] = {}
+async def _differences(engine: AsyncEngine, columns: Columns, expected: dict[str, dict[Any, _Row]]) -> list[str]:
+    """Compares the stored rows of these entities with the expected ones, which are by stream and last key."""
+    found: dict[str, dict[Any, _Row]] = {name.partition("/")[2]: {} for name in expected}
     async with engine.connect() as db:
-        for begin in range(0, len(ids), _PAGE):
-            some = sa.select(columns.sql).where(columns.key.in_(ids[begin : begin + _PAGE]))
-            for values in (await db.execute(some.order_by(*columns.sql.primary_key))).mappings():
-                row = columns.of_sql(values)
-                found.setdefault(values[columns.key.name], {})[getattr(row, columns.key_names[-1])] = _comparable(row)
-    return found
+        some = sa.select(columns.sql).where(columns.key.in_(list(found)))
+        for values in (await db.execute(some.order_by(*columns.sql.primary_key))).mappings():
+            row = columns.of_sql(values)
+            found[values[columns.key.name]][getattr(row, columns.key_names[-1])] = _comparable(row)
+    return [
+        f"{name}: the table has {has.shown}, and the journal gives {gives.shown}"
+        for (name, given), stored in zip(expected.items(), found.values(), strict=True)
+        for has, gives in ((stored.get(key, _NO_ROW), given.get(key, _NO_ROW)) for key in given | stored)
+        if has.shown != gives.shown and has.meaning != gives.meaning
+    ]
 
 
 async def _put_aside(engine: AsyncEngine, table: type[Table]) -> tuple[set[str], set[tuple[str, int]]]:

@@ -39,6 +39,10 @@ class Box(PersistentActor[Nothing, Put | Other], name="trouble.box"):
     def other(self, number: int) -> None:
         self.emit(Other(number))
 
+    @command
+    def close(self) -> None:
+        self.delete()
+
 
 async def ask(projections: Projections, sql: str) -> list[tuple[Any, ...]]:
     async with projections.engine.connect() as db:

@@ -2,17 +2,31 @@
 
 import asyncio
 import random
+import shutil
 from datetime import date, datetime
 from enum import Enum
 from itertools import count
 from uuid import UUID
 
+import msgspec
 import pytest
 import sqlalchemy as sa
 
-from actorkit import ActorSystem, Deleted
-from actorkit.errors import DeclarationError
-from actorkit.projection import Projection, Projections, ProjectionSettings, Table, child_key, key, on, row_store
+from actorkit import ActorSystem, Deleted, Event, PersistentActor, Sealed, State, Vault, applies, command
+from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.projection import (
+    Projection,
+    Projections,
+    ProjectionSettings,
+    ProjectionStopped,
+    Table,
+    child_key,
+    children,
+    key,
+    on,
+    row_store,
+    verifying,
+)
 from actorkit.projection.verifying import verify_table
 from tests.projection.boxes import ask, is_soon
 from tests.projection.carts import BROKEN, Added, Cart, Cleared, Filled, Line, Lines, Reduced, Removed, Replaced, change
@@ -25,6 +39,9 @@ UNITS = "SELECT cart, sku, units FROM lines ORDER BY cart, sku"
 @pytest.fixture
 async def system(monkeypatch):
     monkeypatch.setattr(row_store, "_PAGE_ROWS", 2)
+    monkeypatch.setattr(children, "_SLICE_CALLS", 7)
+    monkeypatch.setattr(children, "_ALL_CHILDREN_CALLS", 2)
+    monkeypatch.setattr(verifying, "_PAGE", 5)
     async with ActorSystem("memory://", shards=2, entities=[Cart]) as system:
         yield system
     BROKEN.clear()
@@ -61,7 +78,7 @@ def test_the_fixture_gives_the_children(table_rows):
 
 
 def generated_event(rng):
-    skus = ["", "tea", "Tea", "1", "01", "é😀", '"\\', "NULL"]
+    skus = ["", "tea", "Tea", "tea ", "1", "01", "é😀", "e\u0301😀", '"\\', "NULL"]
     lines = [Line(rng.choice(skus), rng.randint(1, 9)) for _ in range(rng.randrange(6))]
     added = Added(rng.choice(skus), rng.randint(1, 9))
     events = [added, Filled(lines, ["filled"]), Removed(rng.choice(skus)), Reduced(2), Replaced(lines), Cleared()]
@@ -192,6 +209,151 @@ async def test_a_bad_key_is_a_dead_letter_that_says_why(system, url):
     assert await run(system, url, lenient, "SELECT count(*) FROM lines") == [(12,)]
 
 
+async def test_a_key_function_that_raises_stops_only_its_entity(system, url):
+    keys = {"raises": 0, "beyond 64 bits": 1, "a bool": 2, "good": 3}
+    for id, sku in keys.items():
+        await change(system, id, Added(sku, 1))
+    table = keyed_by(int, lambda event: {1: 2**63, 2: True, 3: 1}[event.sku])
+    assert await run(system, url, table, "SELECT child, id FROM lines") == [("good", 1)]
+    errors = dict(await run(system, url, table, "SELECT stream, error FROM actorkit_dead_letter"))
+    assert "KeyError" in errors[b"children.cart/raises"]
+    assert "64 bits" in errors[b"children.cart/beyond 64 bits"]
+    assert "is True" in errors[b"children.cart/a bool"]
+
+
+async def test_an_event_that_when_leaves_out_names_and_replaces_nothing(system, url):
+    class Last(Table):
+        cart: str = key()
+        sku: str = child_key()
+
+        @on(Added, when=lambda event: event.units > 0, child=lambda event: event.sku, replace=True)
+        def added(self, event: Added) -> None: ...
+
+    await change(system, "a", Added("tea", 1), Added("jam", 1), Added(None, 0))
+    async with Projections(system, url, [Last]) as tables:
+        await tables.caught_up(Last)
+        assert await ask(tables, "SELECT sku FROM last") == [("jam",)]
+        assert await differences(system, tables, Last) == []
+
+
+async def test_the_event_loop_runs_between_the_slices_of_a_large_batch(system, url):
+    turns = []
+    loop = asyncio.get_running_loop()
+    calls = []
+
+    class Counted(Table):
+        cart: str = key()
+        sku: str = child_key()
+
+        def count(self):
+            calls.append(len(turns))
+            loop.call_soon(turns.append, None)
+
+        @on(Filled, each=lambda event: event.lines, child=lambda line: line.sku)
+        def filled(self, event: Filled, line: Line) -> None:
+            self.count()
+
+        @on(Reduced, all_children=True)
+        def reduced(self, event: Reduced) -> None:
+            self.count()
+
+    await change(system, "a", Filled([Line(str(n % 2), 1) for n in range(50)]), *[Reduced(1)] * 25)
+    await run(system, url, Counted)
+    assert len(calls) == 100
+    assert max(map(calls.count, calls)) <= 8
+
+
+@pytest.mark.slow
+@pytest.mark.long_cases("postgresql")
+async def test_an_event_may_name_more_children_than_a_statement_has_parameters(url):
+    async with ActorSystem("memory://", entities=[Cart]) as system:
+        await change(system, "a", Filled([Line(str(n), 1) for n in range(33_000)]))
+        assert await run(system, url, Lines, "SELECT count(*) FROM lines") == [(33_000,)]
+
+
+def with_keys(**keys):
+    """A table with the columns a, b and n, of which these are keys."""
+    options = {"child": str} if "child" in keys.values() else {}
+    kinds = {"id": key, "version": lambda: key(int), "child": child_key}
+    body = {"a": "", "b": "", "n": 0} | {name: kinds[kind]() for name, kind in keys.items()}
+    body["added"] = on(Added, **options)(lambda self, event: None)
+    body["__annotations__"] = {"a": str, "b": str, "n": int}
+    return type(Table)("Keyed", (Table,), body)
+
+
+@pytest.mark.parametrize(
+    "tables",
+    [
+        (with_keys(a="id"), with_keys(a="id", b="child")),
+        (with_keys(a="id", n="version"), with_keys(a="id", n="child")),
+        (with_keys(a="id", n="child"), with_keys(a="id", n="version")),
+        (with_keys(a="id", b="child"), with_keys(a="child", b="id")),
+    ],
+    ids=["plain to child", "version to child", "child to version", "swapped"],
+)
+async def test_other_keys_need_a_new_version(system, url, tables):
+    await run(system, url, tables[0])
+    with pytest.raises(ConfigurationError, match="raise the version"):
+        await run(system, url, tables[1])
+
+
+class Invited(Event, name="children.invited"):
+    seat: int
+    mail: Sealed[str]
+
+
+class Guests(State):
+    @applies(Invited)
+    def invited(self, event: Invited) -> None: ...
+
+
+class Party(PersistentActor[Guests, Invited], name="children.party"):
+    @command
+    def invite(self, seat: int, mail: Sealed[str]) -> None:
+        self.emit(Invited(seat, mail))
+
+
+class Seats(Table):
+    party: str = key()
+    seat: int = child_key()
+    mail: Sealed[str] | None = None
+
+    @on(Invited, child=lambda event: event.seat)
+    def invited(self, event: Invited) -> None:
+        self.mail = self.mail or event.mail
+
+
+async def test_an_erasure_makes_the_sealed_column_of_one_child_unreadable(url, tmp_path):
+    async with ActorSystem("memory://", entities=[Party]) as system, Vault(f"sqlite:///{tmp_path}/keys.db") as vault:
+        for seat, name in [(1, "ann"), (2, "bob"), (1, "cyd")]:
+            await system.get(Party, "p").invite(seat, await vault.seal(name, f"{name}@example.org"))
+            await run(system, url, Seats)
+        await vault.erase("ann")
+        async with Projections(system, url, [Seats]) as tables, tables.engine.connect() as db:
+            stored = await db.scalars(sa.select(tables.table(Seats).c.mail).order_by("seat"))
+            mails = [await vault.open(msgspec.convert(each, Sealed[str])) for each in stored]
+            assert mails == [None, "bob@example.org"]
+            assert await differences(system, tables, Seats) == []
+
+
+@pytest.mark.slow
+async def test_a_rebuild_after_a_restore_removes_the_lost_children(url, tmp_path):
+    journal = f"sqlite:///{tmp_path}/journal.db"
+    async with ActorSystem(journal, shards=1, entities=[Cart]) as system:
+        await change(system, "a", Added("tea", 1))
+    shutil.copy(tmp_path / "journal.db", tmp_path / "backup.db")
+    async with ActorSystem(journal, entities=[Cart]) as system:
+        await change(system, "a", Added("lost", 1), Removed("tea"))
+        await run(system, url, Lines)
+    shutil.copy(tmp_path / "backup.db", tmp_path / "journal.db")
+    async with ActorSystem(journal, entities=[Cart]) as system:
+        await change(system, "a", Added("jam", 1), Added("jam", 1), Added("jam", 1))
+        with pytest.raises(ProjectionStopped, match="restore"):
+            await run(system, url, Lines)
+        assert (await cli(url, "rebuild", "lines")).exit_code == 0
+        assert await run(system, url, Lines, UNITS) == [("a", "jam", 3), ("a", "tea", 1)]
+
+
 class Size(Enum):
     S = 1
     M = 2
@@ -199,7 +361,7 @@ class Size(Enum):
 
 
 KEYS = {
-    "int": (int, lambda event: event.sku - 2**63),
+    "int": (int, lambda event: event.sku - 1 - 2**63),
     "uuid": (UUID, lambda event: UUID(int=event.sku)),
     "date": (date, lambda event: date(2026, 1, event.sku)),
     "enum": (Size, lambda event: Size(event.sku)),
@@ -261,7 +423,7 @@ def test_a_table_can_keep_the_children_of_a_deleted_entity_but_not_change_a_key(
         table_rows.given(Kept, Added("Tea", 1))
 
 
-@pytest.mark.parametrize("annotation", [float, datetime, str | None, tuple[str, int]])
+@pytest.mark.parametrize("annotation", [float, datetime, str | None, tuple[str, int], bool, Sealed[str]])
 def test_a_key_type_that_databases_compare_differently_is_refused(table_rows, annotation):
     with pytest.raises(DeclarationError, match=r"Lines\.id"):
         table_rows.given(keyed_by(annotation, str))
