@@ -228,7 +228,10 @@ async def test_the_recipes_of_the_manual_resume_after_a_reconnect(tmp_path):
                         await stream.content.readuntil(b"\n\n")
                         == b'id: 2\nevent: Posted\ndata: {"text":"a\\n\\nb"}\n\n'
                     )
-                async with http.ws_connect("/rooms/r/socket?after=1") as websocket:
+                for foreign in (None, "https://other.example"):
+                    with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+                        await http.ws_connect("/rooms/r/socket", origin=foreign)
+                async with http.ws_connect("/rooms/r/socket?after=1", origin="http://127.0.0.1:8000") as websocket:
                     assert (await websocket.receive_json())["version"] == 2
                     await http.post("/rooms/r", params={"text": "three"})
                     assert await websocket.receive_json() == {"version": 3, "event": {"text": "three"}}
