@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from actorkit import ActorSystem, Presence
-from actorkit.errors import IdempotencyKeyReused
+from actorkit.errors import IdempotencyKeyReused, OutcomeUnknown, Overloaded, Unavailable
 from examples.chat.rooms import Room, Seen, online, typing
 
 PORT = int(os.environ.get("PORT", "8000"))
@@ -73,7 +73,7 @@ async def receive(socket: web.WebSocketResponse, id: str, seen: Seen) -> None:
 
 
 async def connect(request: web.Request) -> web.WebSocketResponse:
-    """Any unexpected error closes the socket. The page then reconnects, and repeats its unconfirmed messages."""
+    """Any error closes the socket. The page then reconnects, and repeats its unconfirmed messages."""
     if request.headers.get("Origin") not in ORIGINS:  # A browser lets any site open a WebSocket.
         raise web.HTTPForbidden(text="The page's origin is not in ORIGINS.")
     socket = web.WebSocketResponse(heartbeat=10, max_msg_size=16_384, compress=False)
@@ -90,6 +90,8 @@ async def connect(request: web.Request) -> web.WebSocketResponse:
             await receive(socket, id, seen)
     except* (msgspec.DecodeError, IdempotencyKeyReused):
         await socket.close(code=WSCloseCode.POLICY_VIOLATION, message=b"The name, room or message is not valid.")
+    except* (Overloaded, Unavailable, OutcomeUnknown):
+        await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
     except* ConnectionError:
         pass
     return socket

@@ -18,19 +18,20 @@ pytestmark = pytest.mark.slow
 
 MARKUP = "<img src=x onerror=window.pwned=1>"
 ROOM = f'"/{MARKUP}'
-LOSE_CONFIRMATIONS = """
-  const { set } = Object.getOwnPropertyDescriptor(WebSocket.prototype, "onmessage");
-  Object.defineProperty(WebSocket.prototype, "onmessage", { set(handler) {
-    window.loses = false;
-    set.call(this, (event) => (window.loses && JSON.parse(event.data).type === "stored") || handler(event));
-  } });"""
-"""After ``window.loses = true``, the current connection loses the confirmations of messages."""
+BALANCER = """
+  window.WebSocket = class extends WebSocket {
+    constructor(url) { super(url.replace(location.port, window.port ?? location.port)); }
+    set onmessage(handler) {
+      super.onmessage = (event) => (window.loses && JSON.parse(event.data).type === "stored") || handler(event);
+    }
+  };"""
+"""New sockets go to ``window.port``, if it is set. While ``window.loses``, the confirmations of messages are lost."""
 
 
 @asynccontextmanager
-async def node(directory, port, name):
+async def node(directory, port, name, **variables):
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ACTORKIT_")}
-    environment |= {"PYTHONPATH": str(PROJECT), "PYTHONUNBUFFERED": "1", "PORT": str(port)}
+    environment |= {"PYTHONPATH": str(PROJECT), "PYTHONUNBUFFERED": "1", "PORT": str(port), **variables}
     log = directory / f"{name}.log"
     with log.open("w") as output:
         process = await asyncio.create_subprocess_exec(
@@ -72,22 +73,23 @@ async def bad_requests_are_refused(origin):
 async def test_messages_arrive_once_and_presence_follows_through_a_killed_node(tmp_path):
     from playwright.async_api import expect
 
-    port = free_port()
-    origin = f"http://127.0.0.1:{port}"
+    # Each node has its own port, so that a page that reconnects stays on its node.
+    ports = [free_port(), free_port()]
+    origins = [f"http://127.0.0.1:{port}" for port in ports]
     faults = []
 
-    async def join(name, room):
+    async def join(name, room, origin=origins[0]):
         context = await browser.new_context()
         context.set_default_timeout(PATIENCE_S * 1000)
         page = await context.new_page()
         page.on("pageerror", lambda error: faults.append(str(error)))
         page.on("request", lambda request: request.url.startswith(f"{origin}/?") or faults.append(request.url))
-        await page.add_init_script(LOSE_CONFIRMATIONS)
+        await page.add_init_script(BALANCER)
         await page.goto(f"{origin}/?{urlencode({'name': name, 'room': room})}")
         await node_of(page)
         return page
 
-    async with chromium() as browser, node(tmp_path, port, "first") as first:
+    async with chromium() as browser, node(tmp_path, ports[0], "first") as first:
         ann = await join(MARKUP, ROOM)
         await say(ann, MARKUP)
         cyd = await join("cyd", "quiet")
@@ -97,14 +99,9 @@ async def test_messages_arrive_once_and_presence_follows_through_a_killed_node(t
         await cyd.get_by_role("link", name=ROOM).click()
         await expect(ann.locator("#online")).to_have_text(f"{MARKUP}, cyd")
 
-        async with node(tmp_path, port, "second"):
-            bob = await join("bob", ROOM)
-
-            async def is_on_the_second_node():
-                await bob.reload()
-                return await node_of(bob) != await node_of(ann)
-
-            await until(is_on_the_second_node)
+        async with node(tmp_path, ports[1], "second", ORIGINS=" ".join(origins)):
+            bob = await join("bob", ROOM, origins[1])
+            assert await node_of(bob) != await node_of(ann)
             await expect(bob.locator("#online")).to_have_text(f"{MARKUP}, bob, cyd")
 
             async def shows_typing():
@@ -121,6 +118,7 @@ async def test_messages_arrive_once_and_presence_follows_through_a_killed_node(t
             await say(ann, "in flight")
             await expect(ann.locator("#pending p")).to_have_text(["Sending: stored", "Sending: in flight"])
             await cyd.close()  # Only the end of its node can remove this entry.
+            await ann.evaluate(f"window.port = {ports[1]}; window.loses = false")
             first.kill()
 
             await expect(ann.locator("#pending p")).to_have_count(0)
@@ -133,6 +131,24 @@ async def test_messages_arrive_once_and_presence_follows_through_a_killed_node(t
                 await expect(page.locator("#typing")).to_be_empty()
                 await expect(page.locator("#rooms a")).to_have_text([ROOM, "quiet"])
                 assert await page.evaluate(LAYOUT_FAULTS) == []
-            await bad_requests_are_refused(origin)
+            await bad_requests_are_refused(origins[1])
     assert faults == []
     assert "Error handling request" not in (tmp_path / "second.log").read_text()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux spreads connections over a shared port")
+async def test_two_nodes_share_one_port_as_in_the_tutorial(tmp_path):
+    port = free_port()
+    origin = f"http://127.0.0.1:{port}"
+    nodes = set()
+
+    async def has_reached_both():
+        async with aiohttp.ClientSession(origin) as http, http.ws_connect("/socket?room=r&name=n", origin=origin) as ws:
+            async for frame in ws:
+                if frame.type is aiohttp.WSMsgType.TEXT and "node" in frame.json():
+                    nodes.add(frame.json()["node"])
+                    break
+        return len(nodes) == 2
+
+    async with node(tmp_path, port, "first"), node(tmp_path, port, "second"):
+        await until(has_reached_both)
