@@ -199,7 +199,8 @@ ON_PARTITIONS: dict[str, list[Step]] = {
     "every feature outlasts an outage, a restore and a new number of partitions": [
         op.register("ann"), op.toggle_schedule(), op.buy("order-1", "ann"), op.ask("repair-1", "bob", 0),
         op.approve("order-1", "yes"), op.back_up_amid_payment("reminder"), op.partition_outage(1, "calls"),
-        op.post_fees(), op.restore(), op.repartition(2, 0), op.retry_payment(), op.erase("person-0"),
+        op.deposit("ann", 10), op.post_fees(), op.restore(), op.deposit("bob", 10), op.repartition(2, 0),
+        op.retry_payment(), op.erase("person-0"),
     ],
     "work goes on without home, and without the list of paused workflows": [
         op.ask("repair-1", "ann", 5), op.toggle_repairs(), op.ask("repair-1", "ann", 0),
