@@ -101,13 +101,12 @@ async def run_local_cluster(
     operations = _operations_address()
     for number, http in enumerate(addresses, 1):
         name = f"n{number}"
-        commands[name] = ["node", "--name", name, "--http", str(http)]
+        commands[name] = ["node", "--name", name, "--http", str(http), "--log-level", log_level]
         # By the environment, since every user of the machine can read a password in a command line.
         environment = {
             **os.environ,
             "ACTORKIT_JOURNAL": _from_anywhere(journal),
             "ACTORKIT_OPERATIONS": str(operations),
-            "ACTORKIT_LOG_LEVEL": log_level,
         }
         arguments = list(commands[name])
         commands[name] += ["--journal", redact(_from_anywhere(journal))]

@@ -124,7 +124,6 @@ class PageState:
         state = {
             "node": self._system.node.name,
             "age_s": self._system.read_model_age_s,  # infinity becomes null
-            "incomplete": self._view.incomplete,
             "pools": [{"pool": entry.value, "owner": self._owner(id)} for id, entry in page.entries.items()],
             "matching": pools.count(),
             "next": page.next,
@@ -134,8 +133,10 @@ class PageState:
         return web.Response(body=msgspec.json.encode(state), content_type="application/json", headers=headers)
 
     async def _compute_shared(self) -> None:
+        incomplete = self._view.incomplete  # before the totals, so that partial ones never pass for complete
         await self._totals.catch_up()
         parts = {
+            "incomplete": incomplete,
             "nodes": self._nodes(),
             "totals": {**self._totals.sums, "time_s": time.time()},
             "latest": self._totals.latest(),

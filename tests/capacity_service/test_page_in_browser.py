@@ -7,8 +7,11 @@ import signal
 from contextlib import AsyncExitStack
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from playwright.async_api import expect
 
+from examples.capacity_service.settings import Address
 from tests.capacity_service.ports import three_free_ports
 from tests.capacity_service.service import serving, settings
 from tests.capacity_service.test_node_process import spawn
@@ -19,6 +22,24 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 MARKUP = "<img src=x onerror=window.pwned=1>"
 TOKEN = "the-visitors-token"
+# Messages stay, however slow the machine is. ``window.tamper`` stands for the network: it gets each request's URL, and
+# a function that sends the request.
+INSTRUMENTS = """
+const [setTimer, send] = [setTimeout, fetch];
+window.setTimeout = (call, ms, ...rest) => ms < 10_000 && setTimer(call, ms, ...rest);
+window.fetch = (url, init) =>
+    window.tamper?.(new URL(url, location).href, () => send(url, init), init) ?? send(url, init);
+"""
+SHOW_DISK_AS_MARKUP = """markup => { window.tamper = async (url, send) => {
+    const response = await send();
+    return new Response((await response.text()).replaceAll('"disk"', `"${markup}"`), response);
+}}"""
+LOSE_REPLIES = """start => { window.tamper = (url, send) => {
+    if (url.startsWith(start)) return send().then(() => Promise.reject(new TypeError()));
+}}"""
+HANG = """start => { window.tamper = (url, send, { signal }) => {
+    if (url.startsWith(start)) return new Promise((_, reject) => signal.addEventListener("abort", reject));
+}}"""
 
 
 async def open_page(browser, url):
@@ -34,6 +55,7 @@ async def open_page(browser, url):
     page.on("pageerror", lambda error: faults.append(str(error)))
     page.on("console", lambda line: "Content Security Policy" in line.text and faults.append(line.text))
     page.on("request", check)
+    await page.add_init_script(INSTRUMENTS)
     await page.goto(url)
     return page, faults
 
@@ -44,7 +66,11 @@ async def press(page, name):
 
 async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop(tmp_path):
     (tmp_path / "tokens").write_text(TOKEN)
-    nodes = [settings(tmp_path, name=name, http_tokens=tmp_path / "tokens") for name in ("n1", "n2")]
+    port = three_free_ports()
+    nodes = [
+        settings(tmp_path, name=name, http=Address("127.0.0.1", port + number), http_tokens=tmp_path / "tokens")
+        for number, name in enumerate(("n1", "n2"))
+    ]
     async with chromium() as browser, AsyncExitStack() as first, AsyncExitStack() as second:
         n1 = await first.enter_async_context(serving(nodes[0], token=TOKEN))
         page, faults = await open_page(browser, n1.base)
@@ -67,11 +93,7 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         await expect(gpu).to_contain_text(f"note={MARKUP}")
 
         # The service rejects markup in an id, and the page does not rely on that.
-        async def add_markup(route):
-            response = await route.fetch()
-            await route.fulfill(response=response, body=(await response.text()).replace('"disk"', f'"{MARKUP}"'))
-
-        await page.route("**/page/state?*", add_markup)
+        await page.evaluate(SHOW_DISK_AS_MARKUP, MARKUP)
         await n1.pool("disk")
         await expect(page.locator("#pools span.id")).to_have_text([MARKUP, "gpu"])
         await expect(page.locator("#latest .id").first).to_have_text(MARKUP)
@@ -79,6 +101,7 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
         await page.get_by_label("Units to reserve").fill("5")
         await press(page, "Reserve gpu")
         await expect(gpu).to_contain_text("3 of 8")
+        await expect(message).to_contain_text("Reserved 5 units of gpu")
         await expect(gpu.get_by_role("button")).to_be_focused()
         await press(page, "Reserve gpu")
         await expect(message).to_contain_text("Cannot reserve 5 units of gpu")
@@ -86,30 +109,77 @@ async def test_a_visitor_signs_in_creates_reserves_and_releases_while_nodes_stop
             await page.emulate_media(color_scheme=scheme)
             await page.set_viewport_size(size)
             assert await page.evaluate(LAYOUT_FAULTS) == []
-        await page.unroute_all(behavior="wait")
 
         # n2 joins after the page has loaded. Then n1 executes a command, but its reply is lost.
         n2 = await second.enter_async_context(serving(nodes[1], token=TOKEN))
         await expect(page.locator("#nodes li", has_text="n2")).to_contain_text("view lag ≤")
-
-        async def lose_reply(route):
-            assert (await route.fetch()).ok
-            await route.abort()
-
-        await page.route(f"{n1.base}/rpc/reserve", lose_reply)
+        await page.evaluate(LOSE_REPLIES, f"{n1.base}/rpc/reserve")
         await page.get_by_label("Units to reserve").fill("1")
         await press(page, "Reserve gpu")
         await expect(page.locator("#held .id")).to_have_text(["5 units of gpu", "1 unit of gpu"])
         assert (await n2.get("/rpc/pools/gpu")).body["reserved"] == 6
 
+        # The node that the page reads from freezes.
+        for frozen, other in ((n2, "n1"), (n1, "n2")):
+            await page.evaluate(HANG, f"{frozen.base}/page/state")
+            await expect(page.locator("#connection")).to_have_text(f"Live from {other}")
+        await page.evaluate("window.tamper = null")
+
         await first.aclose()
-        await press(page, "Release 5 units of gpu")
-        await expect(gpu).to_contain_text("7 of 8")
-        await expect(page.locator("#connection")).to_have_text("Live from n2")
+        await expect(page.locator("#nodes .badge")).to_have_text(["gone", "up"])
+        authorizations = []
+
+        async def other_program(request):
+            authorizations.append(request.headers.get("Authorization"))
+            return web.json_response({})
+
+        async with RawTestServer(other_program, port=port):
+            await until(lambda: len(authorizations) >= 2, within_s=PATIENCE_S)
+            await press(page, "Release 5 units of gpu")
+            await expect(gpu).to_contain_text("7 of 8")
+            await expect(page.locator("#connection")).to_have_text("Live from n2")
+        assert set(authorizations) == {None}
 
         await second.aclose()
         await expect(page.get_by_role("alert")).to_contain_text("The numbers are from")
         await expect(page.locator("#connection")).to_have_text("Disconnected")
+        assert faults == []
+
+
+async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_the_service(tmp_path):
+    node = settings(tmp_path, http=Address("127.0.0.1", three_free_ports()))
+    async with chromium() as browser:
+        async with serving(node) as service:
+            await service.pool("gpu", 8)
+            page, faults = await open_page(browser, service.base)
+            held = page.locator("#held .id")
+            reserve = page.get_by_role("button", name="Reserve gpu")
+
+            # The reply comes between the two clicks of a double click.
+            await reserve.click()
+            await expect(held).to_have_count(1)
+            await reserve.dispatch_event("click", {"detail": 2})
+
+            # The replies are lost. The visitor clicks again, reloads, and retries.
+            await page.evaluate(LOSE_REPLIES, f"{service.base}/rpc/reserve")
+            await page.get_by_label("Units to reserve").fill("3")
+            await reserve.evaluate("button => { button.click(); button.click(); }")
+            await expect(page.locator("#pools")).to_contain_text("4 of 8")
+            await page.reload()
+            await expect(page.locator("#undecided li")).to_have_text([re.compile("reserve 3 units of gpu")])
+            await press(page, "Retry")
+            await expect(held).to_have_text(["1 unit of gpu", "3 units of gpu"])
+            await expect(page.locator("#undecided li")).to_have_count(0)
+            assert (await service.get("/rpc/pools/gpu")).body["reserved"] == 4
+
+            # Another client releases.
+            for each in await page.evaluate("JSON.parse(sessionStorage.held)"):
+                await service.release(each["reservation_id"], quantity=1)
+            await expect(held).to_have_text(["2 units of gpu"])
+
+        async with serving(settings(tmp_path, http=node.http, journal=f"sqlite:///{tmp_path}/empty.db")):
+            await expect(page.get_by_text("There are no pools yet")).to_be_visible()
+            await expect(held).to_have_count(0)
         assert faults == []
 
 
@@ -129,25 +199,27 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         for _ in range(3):
             assert b" serves " in await demo.stdout.readline()
         browser = await stack.enter_async_context(chromium())
-        page, faults = await open_page(browser, re.match(r"Open (\S+)", terminal)[1])
+        page, faults = await open_page(browser, re.search(r"Open (\S+)", terminal)[1])
         await expect(page.locator("#nodes .badge")).to_have_text(["up"] * 3)
         command = shlex.split(await page.locator("#replay").inner_text())[2:]
         assert shlex.join(command) in terminal
         await start(*command)
 
-        async def events():
-            return int((await page.locator("#total-events").inner_text()).replace(",", ""))
+        async def sales():
+            """The replay creates all pools first. From the first sale on, the table's rows stay the same."""
+            pools, events = await page.locator("#total-pools, #total-events").all_inner_texts()
+            return int(events.replace(",", "")) - int(pools.replace(",", ""))
 
-        async def more_events(count):
-            goal = await events() + count
+        async def more_sales(count):
+            goal = await sales() + count
 
             async def is_reached():
-                return await events() >= goal
+                return await sales() >= goal
 
             await until(is_reached, within_s=120)
 
         is_for_readme = "CONSOLE_SCREENSHOTS" in os.environ
-        await more_events(15_000 if is_for_readme else 1_000)
+        await more_sales(15_000 if is_for_readme else 100)
         while "n1" not in await page.locator("#pools .owner").all_inner_texts():
             first_row = await page.locator("#pools span.id").first.inner_text()
             await press(page, "Next")
@@ -157,7 +229,7 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         await expect(page.locator("#nodes .badge")).to_have_text(["gone", "up", "up"])
         await expect(page.get_by_text("moved from n1").first).to_be_visible()
         await expect(page.locator("#pools .owner")).to_have_text([re.compile("n[23]")] * 10)
-        await more_events(5_000 if is_for_readme else 100)
+        await more_sales(5_000 if is_for_readme else 100)
         await expect(page.locator("#connection")).to_have_text(re.compile("Live from n[23]"))
         await page.set_viewport_size({"width": 1280, "height": 812})
         await page.evaluate("document.activeElement.blur()")
@@ -168,3 +240,4 @@ async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_pa
         await expect(page.get_by_role("heading", name="Overview")).to_be_visible()
         rest = await demo.stderr.readuntil(b"n1 exited")
         assert b'"level": "info"' not in rest
+        assert b" --log-level warning " in await demo.stderr.readline()

@@ -18,7 +18,7 @@ const portOf = (node) => Number(node.http.split(":").at(-1));
 export function learn(state) {
   const source = state.nodes.find((node) => node.name === state.node);
   if (!source) return;
-  isDirect ||= location.port !== "" && portOf(source) === Number(location.port);
+  isDirect ||= location.protocol === "http:" && location.port !== "" && portOf(source) === Number(location.port);
   const others = state.nodes.filter((node) => isDirect && hostOf(node) === hostOf(source) && portOf(node) !== Number(location.port));
   const target = (node) => targets.find((each) => each.pass === node.pass) ?? { ...node, url: `http://${location.hostname}:${portOf(node)}/` };
   targets = [home, ...others.map(target)];
@@ -26,23 +26,27 @@ export function learn(state) {
 
 export const urls = () => targets.map((target) => new URL(target.url || ".", location).href.slice(0, -1));
 
+// Another program may have taken a dead node's port. The page's own address can be a load balancer, so any node may answer there.
+async function fetchFromNode(target, path, init) {
+  const pass = target.pass ? { [target.pass]: "1" } : {};
+  const response = await fetch(target.url + path, { ...init, headers: { ...init.headers, ...pass }, cache: "no-store" });
+  const node = response.headers.get("Served-By");
+  if (!node || (target !== home && node !== target.served_by)) throw new Error("Another program has answered.");
+  return response;
+}
+
 // Returns the status and the body. The status is 0 if no node of the service has answered.
 async function request(target, path, timeoutMs, init = {}) {
-  const pass = target.pass ? { [target.pass]: "1" } : {};
   const token = sessionStorage.getItem("token");
+  const headers = { ...init.headers };
   const signal = AbortSignal.timeout(timeoutMs);
   try {
-    if (target.pass && !target.isVerified) {
-      // Another program may have this port, and must not get the token.
-      const probe = await fetch(`${target.url}health/live`, { headers: pass, signal });
-      if (probe.headers.get("Served-By") !== target.served_by) return { status: 0 };
-      target.isVerified = true;
-    }
-    const headers = { ...init.headers, ...pass, ...(token && { Authorization: `Bearer ${token}` }) };
-    const response = await fetch(target.url + path, { ...init, headers, signal });
+    // Only a node may get the token. Without TLS, the page must first ask who has the port.
+    if (token && location.protocol === "http:") await fetchFromNode(target, "page/logo.svg", { method: "HEAD", signal });
+    if (token) headers.Authorization = `Bearer ${token}`;
+    const response = await fetchFromNode(target, path, { ...init, headers, signal });
     return { status: response.status, body: await response.json() };
   } catch {
-    target.isVerified = false;
     return { status: 0 };
   }
 }
@@ -70,6 +74,8 @@ export async function readOther() {
   turn += 1;
   return others.length ? request(others[turn % others.length], "page/state", READ_TIMEOUT_MS) : { status: 0 };
 }
+
+export const readReservation = (id) => request(current, `rpc/reservations/${encodeURIComponent(id)}`, READ_TIMEOUT_MS);
 
 export const isUndecided = (answer) => answer.status === 0 || answer.status === 429 || answer.status >= 500;
 

@@ -1,6 +1,6 @@
 // Draws the state that page.py serves, and sends the visitor's commands. All data is written as text, never as HTML.
 
-import { isUndecided, learn, randomId, readOther, readState, sleep, urls, write } from "./nodes.js";
+import { isUndecided, learn, randomId, readOther, readReservation, readState, sleep, urls, write } from "./nodes.js";
 
 const POLL_MS = 500;
 const SILENT_MS = 3000;
@@ -11,6 +11,7 @@ const RATES = 60;
 const $ = (id) => document.getElementById(id);
 const number = (value) => value.toLocaleString("en");
 const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+const isLoopback = (host) => /^(127\.|localhost\b|\[::1\])/.test(host);
 
 const nodes = new Map(); // by name, including those that have just gone
 const rates = [];
@@ -18,6 +19,8 @@ let sample = null; // the totals from which the next rate is measured
 let pages = [{ cursor: "", skipped: 0 }]; // the pages of pools up to the one that is shown
 let nextPage = null;
 let held = JSON.parse(sessionStorage.getItem("held") ?? "[]");
+let undecided = JSON.parse(sessionStorage.getItem("undecided") ?? "[]"); // commands that have no result yet
+const sending = new Set(); // those of them that are on their way
 let answeredAt = Date.now();
 let asked = 0;
 let shown = 0;
@@ -27,6 +30,11 @@ let messageTimer;
 function set(element, text, className = element.className) {
   if (element.textContent !== text) element.textContent = text;
   element.className = className;
+}
+
+// A double click is one command.
+function onCommand(button, send) {
+  button.onclick = (event) => event.detail === 2 || send();
 }
 
 // Keeps the row of each key in place, so that the keyboard's focus survives an update.
@@ -62,7 +70,7 @@ function drawPools(state) {
     set(find(".owner"), owner ?? "moving");
     set(find(".badge"), Date.now() - row.moved?.at < REMEMBERED_MS ? `moved from ${row.moved.from}` : "");
     find("button").ariaLabel = `Reserve ${pool.pool_id}`;
-    find("button").onclick = () => reserve(pool.pool_id);
+    onCommand(find("button"), () => reserve(pool.pool_id));
   });
   const { skipped } = pages.at(-1);
   const last = skipped + state.pools.length;
@@ -105,7 +113,7 @@ function drawNodes(state) {
   state.owners.forEach((owner, index) => set($("map").children[index], "", colourOf(owner)));
   set($("mapped"), state.owners.length < state.totals.pools ? `The first ${state.owners.length} pools, by owner` : "One square for each pool");
   const operations = nodes.get(state.node)?.operations;
-  $("console").hidden = !operations;
+  $("console").hidden = !operations || (isLoopback(operations) && !isLoopback(location.host));
   $("console").href = `http://${operations}/console`;
   set($("replay"), `actorkit demo replay --url ${urls().sort().join(",")}`);
 }
@@ -115,9 +123,9 @@ function drawTotals({ totals, incomplete }) {
   set($("total-remaining"), number(totals.remaining));
   set($("total-capacity"), `of ${number(totals.capacity)}`);
   set($("total-events"), number(totals.events));
-  if (incomplete) sample = null; // a view that is loading gains old events
   sample ??= totals;
-  if (totals.time_s - sample.time_s >= 1) {
+  if (incomplete) sample = null; // a view that is loading gains old events
+  else if (totals.time_s - sample.time_s >= 1) {
     rates.push(Math.max(0, (totals.events - sample.events) / (totals.time_s - sample.time_s)));
     rates.splice(0, rates.length - RATES);
     sample = totals;
@@ -127,14 +135,38 @@ function drawTotals({ totals, incomplete }) {
   $("rates").setAttribute("points", rates.map((rate, index) => `${index * step},${1 - rate / Math.max(1, ...rates)}`).join(" "));
 }
 
-function drawHeld() {
+// Both lists survive a reload of the tab.
+function drawReservations() {
   sessionStorage.setItem("held", JSON.stringify(held));
-  drawRows($("held"), "held-row", held, (each) => each.reservation_id, (find, reservation) => {
-    const what = `${count(reservation.quantity, "unit")} of ${reservation.pool_id}`;
+  sessionStorage.setItem("undecided", JSON.stringify(undecided));
+  const hadFocus = document.activeElement.closest("#held, #undecided");
+  drawRows($("held"), "held-row", held, (each) => each.reservation_id, (find, { reservation_id, pool_id, quantity }) => {
+    const what = `${count(quantity, "unit")} of ${pool_id}`;
     set(find(".id"), what);
     find("button").ariaLabel = `Release ${what}`;
-    find("button").onclick = () => release(reservation.reservation_id);
+    onCommand(find("button"), () => start(`release ${reservation_id}`, "release", { reservation_id }));
   });
+  drawRows($("undecided"), "undecided-row", undecided.filter((each) => !sending.has(each)), (each) => each.key, (find, command) => {
+    set(find("span"), `The request to ${command.what} got no result, and may have taken effect.`);
+    onCommand(find("button"), () => send(command));
+  });
+  if (hadFocus && !hadFocus.contains(document.activeElement)) $("held-title").focus();
+}
+
+function forget(id) {
+  held = held.filter((each) => each.reservation_id !== id);
+}
+
+// Checks one reservation in turn. Another client may have released it, or the journal may have been replaced.
+let checked = 0;
+async function checkHeld() {
+  if (!held.length) return;
+  checked += 1;
+  const reservation = held[checked % held.length];
+  const { status, body } = await readReservation(reservation.reservation_id);
+  if (status === 404 || body?.held === 0) forget(reservation.reservation_id);
+  else if (status === 200) reservation.quantity = body.held;
+  drawReservations();
 }
 
 function drawConnection(text, tone, warning = "") {
@@ -185,41 +217,56 @@ function say(text, tone) {
   if (text && tone !== "info") messageTimer = setTimeout(say, 10_000, "");
 }
 
-// `done` takes the reply and returns the message. The button "Retry" repeats the key, so it cannot act twice.
-async function send(what, call, body, done, key = randomId()) {
+// Each function applies the reply of one call, and returns the message.
+const ON_REPLY = {
+  pools(reply) {
+    if (nextPage || pages.length > 1 || $("prefix").value) $("prefix").value = reply.pool_id;
+    showPages(pages.slice(0, 1));
+    return `${reply.pool_id} has a capacity of ${number(reply.capacity)}.`;
+  },
+  reserve(reply) {
+    held.push(reply);
+    return `Reserved ${count(reply.quantity, "unit")} of ${reply.pool_id}, which has ${number(reply.remaining)} left.`;
+  },
+  release(reply) {
+    forget(reply.reservation_id);
+    return `Released ${count(reply.released, "unit")} of ${reply.pool_id}, which has ${number(reply.remaining)} left.`;
+  },
+};
+
+// The button "Retry" repeats the command's key, so it cannot act twice.
+async function send(command) {
+  const { what, call, body, key } = command;
   say(`Trying to ${what}…`, "info");
+  sending.add(command);
+  drawReservations();
   const answer = await write(call, body, key);
-  if (isUndecided(answer)) {
-    const row = $("undecided").appendChild($("undecided-row").content.firstChild.cloneNode(true));
-    set(row.querySelector("span"), `The request to ${what} got no result, and may have taken effect.`);
-    row.querySelector("button").onclick = () => {
-      row.remove();
-      $("held-title").focus();
-      send(what, call, body, done, key);
-    };
+  sending.delete(command);
+  // A rejected token says nothing about the earlier attempts.
+  if (isUndecided(answer) || answer.status === 401) {
     say(`The request to ${what} got no result. You can safely retry it under "Your reservations".`, "warning");
-  } else if (answer.status === 200) say(done(answer.body), "ok");
-  else say(`Cannot ${what}: ${answer.body.detail}`, "error");
+  } else {
+    undecided = undecided.filter((each) => each !== command);
+    if (answer.status === 200) say(ON_REPLY[call](answer.body), "ok");
+    else say(`Cannot ${what}: ${answer.body.detail}`, "error");
+  }
+  drawReservations();
   refresh();
 }
 
+// An impatient visitor clicks again while the page still says "Trying to…".
+function start(what, call, body) {
+  if ([...sending].some((each) => each.what === what)) return;
+  const command = { what, call, body, key: randomId() };
+  undecided.push(command);
+  send(command);
+}
+
+// The reservation's own id keeps a retry safe after the service has forgotten the key.
 function reserve(id) {
   if (!$("units").reportValidity()) return;
   const quantity = $("units").valueAsNumber;
-  send(`reserve ${count(quantity, "unit")} of ${id}`, "reserve", { pool_id: id, quantity }, (reservation) => {
-    held.push(reservation);
-    drawHeld();
-    return `Reserved ${count(quantity, "unit")} of ${id}, which has ${number(reservation.remaining)} left.`;
-  });
-}
-
-function release(id) {
-  send("release the reservation", "release", { reservation_id: id }, (reply) => {
-    if ($("held").contains(document.activeElement)) $("held-title").focus();
-    held = held.filter((each) => each.reservation_id !== id);
-    drawHeld();
-    return `Released ${count(reply.released, "unit")} of ${reply.pool_id}, which has ${number(reply.remaining)} left.`;
-  });
+  start(`reserve ${count(quantity, "unit")} of ${id}`, "reserve", { pool_id: id, quantity, reservation_id: randomId() });
 }
 
 $("create").onsubmit = (event) => {
@@ -228,11 +275,7 @@ $("create").onsubmit = (event) => {
   const body = { pool_id: pool.value.trim(), capacity: capacity.valueAsNumber };
   const pairs = labels.value.split(",").map((pair) => pair.split(/=(.*)/, 2).map((part) => part.trim()));
   if (labels.value) body.labels = Object.fromEntries(pairs);
-  send(`save ${body.pool_id}`, "pools", body, (reply) => {
-    if (nextPage || pages.length > 1 || $("prefix").value) $("prefix").value = reply.pool_id;
-    showPages(pages.slice(0, 1));
-    return `${reply.pool_id} has a capacity of ${number(reply.capacity)}.`;
-  });
+  start(`save ${body.pool_id} with a capacity of ${number(body.capacity)}`, "pools", body);
 };
 $("sign-in").onsubmit = (event) => {
   event.preventDefault();
@@ -250,11 +293,12 @@ setInterval(() => {
   if (Date.now() - answeredAt > SILENT_MS && !$("offline").textContent) drawDisconnected("No node has answered lately.");
 }, POLL_MS);
 
-drawHeld();
+drawReservations();
 for (;;) {
   if (!document.hidden) {
     await refresh();
     readOther().then(({ status, body }) => status === 200 && noteAge(body));
+    checkHeld();
   }
   await sleep(POLL_MS);
 }
