@@ -14,6 +14,7 @@ import enum
 from collections.abc import Iterable, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -113,6 +114,8 @@ class Declared(NamedTuple):
 
     fields: tuple[IndexedField, ...] = ()
     windows: tuple[tuple[str, str], ...] = ()
+    type: Any = None
+    """The type of the values."""
 
 
 NOTHING_INDEXED: Final = Declared()
@@ -166,7 +169,15 @@ def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declare
         if index.window:
             start, end = index.fields
             windows.append((start, end))
-    return Declared(tuple(fields.values()), tuple(windows))
+    return Declared(tuple(fields.values()), tuple(windows), type)
+
+
+@lru_cache(maxsize=256)
+def check_field(where: str, type: Any, name: str) -> None:
+    """Raise ``DeclarationError`` if ``type`` is a record without a field or a property of this name."""
+    known = _fields_of(type)
+    if known and name not in known and not hasattr(type, name):
+        raise DeclarationError(f"{where} has no field {name!r}. Its fields are {', '.join(known)}.")
 
 
 def _fields_of(type: Any) -> dict[str, Any]:

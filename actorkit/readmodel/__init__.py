@@ -9,7 +9,7 @@ Reading on one node:
 - ``tables``: one map for each ``@published`` method, and the decoding of values from other nodes.
 - ``lww_map``: the last-writer-wins map behind a view. ``value_versions`` decides which value is the last.
 - ``index`` and ``ordered``: the indexes behind ``View.find``.
-- ``search``, ``pages`` and ``live_pages``: the plans, cursors and followers behind ``View.select``.
+- ``search``, ``pages``, ``totals`` and ``live_pages``: the plans, cursors, sums and followers behind ``View.select``.
 - ``change_log``: the order of changes behind ``View.changes``.
 
 Replication between nodes:

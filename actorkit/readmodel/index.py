@@ -41,10 +41,14 @@ _LISTED_PER_CHECK: Final = 16
 """Listing this many keys of a range costs about as much as checking whether one key is in it."""
 _CHECKED_UNPLANNED_MAX: Final = 32
 """Checking up to this many keys is faster than looking for a better plan."""
+_PRESORTED_MIN: Final = 32
+"""Sorting fewer keys for each page is cheap enough."""
 _PRESORTED_MAX: Final = 50_000
 """Sorting more keys of one term would block the loop for too long. So many keys are also quick to find in a walk."""
 _PRESORTED_PER_PAGE: Final = 2_000
 """A term's keys are sorted once it has served one page for each this many keys."""
+_PRESORTED_UNUSED_MAX: Final = 4
+"""A term's orders are dropped after this many updates for each of its keys without a page."""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -96,12 +100,14 @@ class _Selection(Protocol):
 class _Keys:
     """A mutable set of keys. Implements ``_Selection``."""
 
-    __slots__ = ("_members", "_order", "pages", "presorted")
+    __slots__ = ("_members", "_order", "changes", "pages", "presorted")
 
     def __init__(self, keys: Iterable[str] = ()) -> None:
         self._members = set(keys)
         self._order = SortedKeys(self._members)
         self.pages = 0
+        self.changes = 0
+        """The number of updates of ``presorted`` since the last page."""
         self.presorted: Mapping[ByRange, _Presorted] = _NOT_PRESORTED
         """The keys in the orders by which pages have listed them. ``Indexes`` keeps them current."""
 
@@ -240,6 +246,9 @@ class _ByValue:
     def terms_of(self, value: Any) -> set[Any]:
         return {None} if value is None else self._terms(value)
 
+    def meets(self, value: Any, terms: frozenset[Any]) -> bool:
+        return not terms.isdisjoint(self.terms_of(value))
+
     def _terms(self, value: Any) -> set[Any]:
         return {_term(self._field, value)} - {None}
 
@@ -338,6 +347,16 @@ class ByRange:
     def terms_of(self, value: Any) -> set[Any]:
         return {None} if value is None else {_term(self.field, value)} - {None}
 
+    def meets(self, value: Any, terms: frozenset[Any]) -> bool:
+        comparable = _comparable(self.field, value)
+        if comparable is None:
+            return value is None and None in terms
+        if len(terms) != 1 or None in terms:
+            return Range(comparable, comparable, low_included=True, high_included=True) in terms
+        [(low, high, low_included, high_included)] = terms
+        is_above = low is None or comparable > low or (low_included and comparable == low)
+        return is_above and (high is None or comparable < high or (high_included and comparable == high))
+
     def unsorted(self) -> Matches:
         """Return the keys that have no value to sort by."""
         return (
@@ -431,7 +450,14 @@ def _term(field: IndexedField, value: Any) -> Any:
     """Convert a value for an equality index. Return ``None`` for NaN and for a value not of the field's type."""
     if not _has_field_type(field, value) or value != value:
         return None
-    return _in_utc(value) if isinstance(value, datetime) else value
+    if not isinstance(value, datetime):
+        return value
+    try:
+        # In the hour that a time zone repeats, a datetime equals none of another zone.
+        value = _in_utc(value).astimezone(UTC)
+    except OverflowError:
+        return value
+    return value if field.zoned else value.replace(tzinfo=None)
 
 
 def _wanted_term(field: IndexedField, wanted: Any) -> Any:
@@ -507,20 +533,27 @@ class Indexes(Generic[V]):
             self._order.remove(key)
         if self._indexes and not self._indexed_alike(before, after):
             if self._presorted and before is not None:
-                self._update_presorted(key, before, _Presorted.remove)
+                self._update_presorted(key, before, after, _Presorted.remove)
             for index in self._indexes:
                 index.put(key, before, after)
             if self._presorted and after is not None:
-                self._update_presorted(key, after, _Presorted.add)
+                self._update_presorted(key, after, before, _Presorted.add)
             for window in self._windows:
                 window.refresh(key)
 
-    def _update_presorted(self, key: str, value: V, update: Callable[[Any, tuple[Any, str]], None]) -> None:
+    def _update_presorted(self, key: str, value: V, other: V | None, update: Callable[[Any, Any], None]) -> None:
+        """Add or remove the key for ``value``, except in the orders where ``other`` has the same terms and place."""
         for (field, order), index in self._presorted.items():
-            if key in order.values:
+            fields_of = attrgetter(field, order.field.name)
+            if key in order.values and (other is None or fields_of(value) != fields_of(other)):
                 for term in index.terms_of(getattr(value, field, _ABSENT)):
-                    if (pairs := index.part(term).presorted.get(order)) is not None:
-                        update(pairs, (order.values[key], key))
+                    keys = index.part(term)
+                    if order in keys.presorted:
+                        update(keys.presorted[order], (order.values[key], key))
+                        keys.changes += 1
+                        if keys.changes > _PRESORTED_UNUSED_MAX * keys.size:
+                            keys.presorted = _NOT_PRESORTED
+                            keys.pages = 0
 
     def presorted(self, conditions: Iterable[Condition], order: ByRange) -> tuple[_Presorted | None, int]:
         """Return the keys of the rarest required term in this order, if sorting them has become worthwhile.
@@ -536,7 +569,9 @@ class Indexes(Generic[V]):
             return None, 0
         keys, field, index = min(required, key=lambda each: each[0].size)
         keys.pages += 1
-        if order not in keys.presorted and keys.size <= min(_PRESORTED_MAX, keys.pages * _PRESORTED_PER_PAGE):
+        keys.changes = 0
+        most = min(_PRESORTED_MAX, keys.pages * _PRESORTED_PER_PAGE)
+        if order not in keys.presorted and _PRESORTED_MIN <= keys.size <= most:
             pairs = SortedKeys([(order.values[key], key) for key in keys.unordered() if key in order.values])
             keys.presorted = {**keys.presorted, order: pairs}
             self._presorted[field, order] = index
@@ -619,10 +654,24 @@ class Indexes(Generic[V]):
         parts = [index.part(term) for term in terms]
         if len(parts) == 1:
             return parts[0]
-        if isinstance(index, ByRange):
-            points = {term.low for term in terms if term is not None}
-            return Union(parts, lambda key: index.values.get(key) in points or (None in terms and index.unset.has(key)))
-        return Union(parts, lambda key: not terms.isdisjoint(index.terms_of(getattr(self._entries[key].value, field))))
+        return Union(parts, lambda key: index.meets(getattr(self._entries[key].value, field), terms))
+
+    def grouped(
+        self, entries: Mapping[str, Entry[V]], conditions: Iterable[Condition], by: str | None
+    ) -> dict[Any, list[str]]:
+        """Do the work of ``Search.groups`` for some entries, which need not be in the view."""
+        keys = list(entries)
+        for field, terms in conditions:
+            meets = self.index(field).meets
+            keys = [key for key in keys if meets(getattr(entries[key].value, field), terms)]
+        if by is None:
+            return {None: keys}
+        terms_of = self.index(by).terms_of
+        groups: dict[Any, list[str]] = {}
+        for key in keys:
+            for term in terms_of(getattr(entries[key].value, by)):
+                groups.setdefault(term, []).append(key)
+        return groups
 
     def keys_after(self, key: str | None, matches: list[Matches]) -> Iterator[str]:
         """Iterate in order over the keys above ``key``. Some that are not among the ``matches`` may be left out."""

@@ -3,6 +3,8 @@
 After each slice of work, the timer pauses in proportion to that work. That bounds a view's share of the event loop.
 An outdated feed is due once its equal part of that share has paid for a refresh, so cheap feeds go first.
 
+First pages have a queue and a timer of their own, because their cost is unknown, and a request waits for each.
+
 Only followers hold a feed, so an abandoned follower frees everything. Nothing runs while the view does not change.
 """
 
@@ -10,7 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import math
+import operator
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from contextvars import Context
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
@@ -36,32 +40,43 @@ class _Feed(Generic[V]):
         self.cost_s = 0.0
         self.due_s = math.inf
         self.revision = -1
+        self.sent_revision = -1
+        """The revision for which all followers were last woken."""
         self.page: Page[V] | None = None
         self.error: Exception | None = None
-        self.waiting: dict[asyncio.Event, bool] = {}
-        """The event of each waiting follower. True means that it waits for its first page, changed or not."""
+        self.waiting: dict[asyncio.Event, Page[V] | None] = {}
+        """The event and the last page of each waiting follower."""
 
-    def refresh(self, revision: int) -> None:
-        """Compute the page, and wake the followers for which it is new."""
-        self.revision = revision
-        self.due_s = math.inf
+    def refresh(self, revision: int, *, only_new: bool) -> float:
+        """Update the page, and wake the followers that lack it, or only the new ones. Return the estimated cost."""
+        cost_s = 0.0
         try:
-            page, cost_s = self._compute()
-            differs = page != self.page
+            if revision != self.revision:
+                page, cost_s = self._compute()
+                self.revision = revision
+                if _differs(page, self.page):
+                    self.page = page
         except Exception as error:  # noqa: BLE001 - the followers raise it
             self.error = error
-            self.wake(everyone=True)
-            return
-        if differs:
-            self.page = page
-        woken = self.wake(everyone=differs)
-        self.cost_s = cost_s + woken * _WAKE_S
+            self.page = None
+            self.wake_all()
+        for event, last in self.waiting.items():
+            if last is None or (last is not self.page and not only_new):
+                event.set()
+                cost_s += _WAKE_S
+        self.cost_s = cost_s or self.cost_s
+        return cost_s
 
-    def wake(self, *, everyone: bool) -> int:
-        events = [event for event, is_first in self.waiting.items() if everyone or is_first]
-        for event in events:
+    def wake_all(self) -> None:
+        for event in self.waiting:
             event.set()
-        return len(events)
+
+
+def _differs(page: Page[V], last: Page[V] | None) -> bool:
+    """Compare the entries by identity, because equal values can look different, as 1.0 and 1.00 do."""
+    if last is None or page.next != last.next or page.entries.keys() != last.entries.keys():
+        return True
+    return any(map(operator.is_not, page.entries.values(), last.entries.values()))
 
 
 class Feeds:
@@ -74,6 +89,10 @@ class Feeds:
         self._feeds: weakref.WeakValueDictionary[Hashable, _Feed[Any]] = weakref.WeakValueDictionary()
         self._timer: asyncio.Handle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._starting: OrderedDict[_Feed[Any], None] = OrderedDict()
+        """The feeds from which a follower awaits its first page."""
+        self._is_starting = False
+        self._starts_newest = False
         self.followers: weakref.WeakSet[LivePage[Any]] = weakref.WeakSet()
         self.held: set[LivePage[Any]] = set()
         """The waiting followers. Without this reference, the garbage collector could take their tasks."""
@@ -88,14 +107,20 @@ class Feeds:
             what = "the view's list of followers of live pages"
             raise Overloaded(what, limit=self._followers_max, setting="ReadModelSettings.waiting_max")
         feed = self._feeds.get(query)
-        if feed is None:
+        if feed is None or feed.error is not None:
             if len(self._feeds) >= self._queries_max:
                 what = "the view's list of distinct live pages"
                 raise Overloaded(what, limit=self._queries_max, setting="ReadModelSettings.subscribers_max")
             feed = _Feed(query, compute)
             self._feeds[query] = feed
-            self.wake()
         return LivePage(self, feed, require)
+
+    def start(self, feed: _Feed[Any]) -> None:
+        """Refresh a feed soon for a new follower."""
+        self._starting[feed] = None
+        if not self._is_starting:
+            self._is_starting = True
+            asyncio.get_running_loop().call_soon(self._start_some, context=Context())
 
     def wake(self) -> None:
         """Refresh the outdated feeds soon, or after the present pause."""
@@ -108,13 +133,31 @@ class Feeds:
         self.closed = True
         if self._timer is not None:
             self._timer.cancel()
-        for feed in list(self._feeds.values()):
-            feed.wake(everyone=True)
+        self._starting.clear()
+        self.wake_followers()
+
+    def wake_followers(self) -> None:
+        """Have each waiting follower check whether it can go on."""
+        for feed in self._feeds.values():
+            feed.wake_all()
+
+    def _start_some(self) -> None:
+        """Serve the queue from both ends, so that a burst does not hold up later followers. Use half of the loop."""
+        spent_s = 0.0
+        while self._starting and spent_s < _SLICE_S:
+            self._starts_newest = not self._starts_newest
+            feed, _ = self._starting.popitem(last=self._starts_newest)
+            if feed.waiting:
+                spent_s += feed.refresh(self.revision(), only_new=True)
+        self.wake()
+        self._is_starting = spent_s >= _SLICE_S
+        if self._is_starting:
+            asyncio.get_running_loop().call_later(spent_s, self._start_some)
 
     def _work(self, loop: asyncio.AbstractEventLoop) -> None:
         self._timer = None
         revision = self.revision()
-        outdated = [feed for feed in self._feeds.values() if feed.revision != revision]
+        outdated = [feed for feed in self._feeds.values() if feed.page is not None and feed.sent_revision != revision]
         if not outdated:
             self.awaits_change = bool(self._feeds)
             return
@@ -123,10 +166,9 @@ class Feeds:
             feed.due_s = min(feed.due_s, now_s + feed.cost_s * _PAUSE_PER_WORK * len(outdated))
         spent_s = 0.0
         for feed in sorted(outdated, key=lambda feed: feed.due_s):
-            feed.refresh(revision)
-            if feed.error is not None:
-                del self._feeds[feed.query]
-            spent_s += feed.cost_s
+            spent_s += feed.refresh(revision, only_new=False)
+            feed.sent_revision = revision
+            feed.due_s = math.inf
             if spent_s >= _SLICE_S:
                 break
         self._timer = loop.call_later(max(_PAUSE_MIN_S, spent_s * _PAUSE_PER_WORK), self._work, loop)
@@ -152,15 +194,18 @@ class LivePage(Generic[V]):
         return self
 
     async def __anext__(self) -> Page[V]:
+        if self in self._feeds.held:
+            raise RuntimeError("Another task is waiting for this live page. Call follow() once for each task.")
         try:
             while (feed := self._feed) is not None and not self._feeds.closed:
                 self._require()
                 if feed.error is not None:
                     raise feed.error
-                page = feed.page if feed.revision >= self._revision_min else None
-                if page is not None and page is not self._last and page != self._last:
-                    self._last = page
-                    return page
+                if feed.page is None or feed.revision < self._revision_min:
+                    self._feeds.start(feed)
+                elif feed.page is not self._last and _differs(feed.page, self._last):
+                    self._last = feed.page
+                    return feed.page
                 await self._refreshed(feed)
             raise StopAsyncIteration
         except Exception:
@@ -176,7 +221,7 @@ class LivePage(Generic[V]):
 
     async def _refreshed(self, feed: _Feed[V]) -> None:
         self._awake.clear()
-        feed.waiting[self._awake] = self._last is None
+        feed.waiting[self._awake] = None if self._last is None else feed.page
         self._feeds.held.add(self)
         try:
             await self._awake.wait()

@@ -20,6 +20,7 @@ from actorkit.readmodel.change_log import ChangeLog
 from actorkit.readmodel.index import Entry, Found, Indexes
 from actorkit.readmodel.live_pages import Feeds
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.readmodel.totals import Totals
 from actorkit.readmodel.value_versions import sequence_of, value_version_of
 
 V = TypeVar("V")
@@ -57,6 +58,7 @@ class LwwMap(Generic[V]):
         """A counter that increases with each change of the entries."""
         self.indexed = indexed
         self.indexes: Indexes[V] = Indexes(self._entries, indexed)
+        self.totals = Totals(self._entries)
         self.feeds = Feeds(lambda: self.revision, queries_max=subscribers_max, followers_max=waiting_max)
         self._watchers: tuple[Callable[[str], None], ...] = ()
         self._log: ChangeLog | None = None
@@ -120,6 +122,8 @@ class LwwMap(Generic[V]):
     def _set(self, key: str, entry: Entry[V] | None) -> None:
         self.revision += 1
         before = self._entries.get(key)
+        if self.totals.kept:
+            self.totals.note(key, before)
         if entry is not None:
             self._entries[key] = entry
             self.indexes.put(key, None if before is None else before.value, entry.value)

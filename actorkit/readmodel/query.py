@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable
+from decimal import Inexact
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, overload
 
 from actorkit.errors import DeclarationError
+from actorkit.persistence.indexes import check_field
 from actorkit.readmodel.index import ByRange, Condition
 from actorkit.readmodel.live_pages import LivePage
 from actorkit.readmodel.lww_map import LwwMap
@@ -62,7 +64,7 @@ class Query(Generic[V]):
             ValueError: `limit` is below 1.
         """
         self._check_readable()
-        return self._page(self._order(order_by, limit), limit, cursor)[0]
+        return self._page(order_by, limit, cursor)[0]
 
     def follow(self, order_by: str | None = None, *, limit: int = 20) -> LivePage[V]:
         """Follow the first page: `async for page in query.follow("-created")`. The arguments are those of `page`.
@@ -74,7 +76,8 @@ class Query(Generic[V]):
             Overloaded: The view has `ReadModelSettings.waiting_max` followers, or `subscribers_max` distinct queries.
         """
         self._check_readable()
-        compute = partial(self._page, self._order(order_by, limit), limit, None)
+        self._order(order_by, limit)  # Raises for a wrong argument.
+        compute = partial(self._page, order_by, limit, None)
         return self._values.feeds.follow((frozenset(self._conditions), order_by, limit), compute, self._require)
 
     @overload
@@ -90,26 +93,38 @@ class Query(Generic[V]):
         """
         self._check_readable()
         search = self._search()
-        return search.count() if by is None else {term: len(keys) for term, keys in search.groups(by).items()}
+        return search.size if by is None and search.is_size_exact else self._total(None, by)
 
     @overload
     def sum(self, field: str, by: None = None) -> Any: ...
     @overload
     def sum(self, field: str, by: str) -> dict[Any, Any]: ...
     def sum(self, field: str, by: str | None = None) -> Any:
-        """Add up a field, over all entries or for each group. It reads every matching entry.
+        """Add up a field, over all entries or for each group.
 
         Sums are exact, and a sum of floats is rounded once. So all nodes get the same sum from the same entries.
 
         Args:
             field: A field with numbers or durations, which needs no index. `None` is skipped. The sum of nothing is 0.
             by: An indexed field, as for `count`.
+
+        Raises:
+            DeclarationError: The values have no such field, or `by` has no index.
+            TypeError: The field holds something else.
+            OverflowError: The exact sum of decimals has more than 2,000 digits.
         """
         self._check_readable()
-        search = self._search()
-        if by is None:
-            return search.total(field, search.keys())
-        return {term: search.total(field, keys) for term, keys in search.groups(by).items()}
+        check_field(self._name, self._values.indexed.type, field)
+        try:
+            return self._total(field, by)
+        except Inexact:
+            raise OverflowError(
+                f"{self._name} cannot sum {field!r}, because the exact sum has over 2,000 digits. Limit its values."
+            ) from None
+
+    def _total(self, field: str | None, by: str | None) -> Any:
+        groups = self._values.totals.get(self._values.indexes, self._conditions, field, by)
+        return groups.get(None, 0) if by is None else groups
 
     def _check_readable(self) -> None:
         self._check()
@@ -129,7 +144,8 @@ class Query(Generic[V]):
             raise DeclarationError(f"{self._name} cannot be sorted by {name!r}. Declare by_range({name!r}).")
         return Order(self._name, order_by, index)
 
-    def _page(self, order: Order, limit: int, cursor: str | None) -> tuple[Page[V], float]:
+    def _page(self, order_by: str | None, limit: int, cursor: str | None) -> tuple[Page[V], float]:
+        order = self._order(order_by, limit)
         entries = self._values.entries
         search = self._search()
         keys = search.first(min(limit, len(entries)) + 1, order, None if cursor is None else order.place(cursor))

@@ -7,12 +7,8 @@ term that pages ask for, such as a tag, keeps its keys presorted, so that its wa
 
 from __future__ import annotations
 
-import decimal
 import heapq
-import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from datetime import timedelta
-from decimal import Decimal
 from itertools import compress, count, islice
 from operator import attrgetter, itemgetter
 from typing import Any, Final
@@ -24,8 +20,6 @@ _SORTING_STEPS: Final = 3
 """The cost of sorting one key. A step is the cost of checking one key in a walk."""
 _TERMS_STEPS: Final = 10
 """The cost of looking up a term, or of computing the terms of one entry."""
-_EXACT: Final = decimal.Context(prec=2_000, traps=[decimal.Inexact])
-"""Has enough digits for any sum of floats."""
 _size: Final = attrgetter("size")
 
 
@@ -40,50 +34,28 @@ class Search:
         self.steps = _TERMS_STEPS * sum([len(terms) for _, terms in conditions])
         """The work done so far. Unlike a measured time, it is the same in each run of a simulation."""
 
-    def keys(self) -> Collection[str]:
-        """Return the keys of all matches, in any order."""
-        return self._matching(self._matches) if self._matches else self._entries
+    @property
+    def size(self) -> int:
+        """The number of keys that finding all matches must read."""
+        return self._matches[0].size if self._matches else len(self._entries)
 
-    def count(self) -> int:
-        """Count the matches."""
-        if len(self._matches) == 1 and not isinstance(self._matches[0], Union):
-            return self._matches[0].size
-        return len(self.keys())
+    @property
+    def is_size_exact(self) -> bool:
+        """Whether all of those keys match."""
+        return len(self._matches) <= 1 and not any(isinstance(each, Union) for each in self._matches)
 
-    def groups(self, field: str) -> dict[Any, Collection[str]]:
-        """Return the keys of the matches for each term of a field. The terms have the same order on each node."""
+    def groups(self, field: str | None) -> Mapping[Any, Collection[str]]:
+        """Return the keys of the matches for each term of a field. Without a field, the only term is ``None``."""
+        keys = self._matching(self._matches) if self._matches else self._entries
+        if field is None:
+            return {None: keys}
         index = self._indexes.index(field)
-        keys = self.keys()
-        groups: dict[Any, Any] = {}
         if isinstance(index, ByRange) or len(keys) * _TERMS_STEPS < len(self._entries):
-            for key in keys:
-                for term in index.terms_of(getattr(self._entries[key].value, field)):
-                    groups.setdefault(term, []).append(key)
-        elif self._matches:
-            found = set(keys)
-            groups = {term: found.intersection(members) for term, members in index.groups()}
-        else:
-            groups = dict(index.groups())
-        return {term: groups[term] for term in sorted(groups, key=_group_order) if groups[term]}
-
-    def total(self, field: str, keys: Iterable[str]) -> Any:
-        """Add up a field of these entries. The result does not depend on their order."""
-        entries = self._entries
-        values = [value for key in keys if (value := getattr(entries[key].value, field)) is not None]
-        kinds = set(map(type, values))
-        if kinds == {timedelta}:
-            return sum(values, timedelta())
-        if others := sorted(kind.__name__ for kind in kinds if not issubclass(kind, int | float | Decimal)):
-            raise TypeError(f"{field} cannot be summed, because it holds {others[0]}. Sum numbers or durations.")
-        if all(issubclass(kind, int) for kind in kinds):
-            return sum(values)
-        if any(issubclass(kind, Decimal) for kind in kinds):
-            return _exact_sum(values)
-        try:
-            return math.fsum(values)
-        except (OverflowError, ValueError):
-            # Whether fsum overflows depends on the order.
-            return float(_exact_sum(values))
+            return self._indexes.grouped({key: self._entries[key] for key in keys}, (), field)
+        if not self._matches:
+            return dict(index.groups())
+        found = set(keys)
+        return {term: found.intersection(members) for term, members in index.groups()}
 
     def first(self, wanted: int, order: Order, after: Place | None) -> list[str]:
         """Return the keys of the first matches beyond the place ``after``."""
@@ -157,14 +129,3 @@ def _filtered(keys: Iterable[str], matches: list[Matches]) -> Iterable[str]:
 
 def _checking_steps(matches: list[Matches]) -> int:
     return sum([_TERMS_STEPS if isinstance(each, Union) else 1 for each in matches])
-
-
-def _group_order(term: Any) -> tuple[int, Any]:
-    if isinstance(term, int | float | Decimal):
-        return 0, term
-    return (2, "") if term is None else (1, str(term))
-
-
-def _exact_sum(values: list[Any]) -> Decimal:
-    with decimal.localcontext(_EXACT):
-        return sum(map(Decimal, values), Decimal())

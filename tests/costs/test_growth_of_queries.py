@@ -11,7 +11,7 @@ import pytest
 
 from actorkit import View, by, by_each, by_range, by_window
 from actorkit.persistence.indexes import declared_indexes
-from actorkit.readmodel import after, at_least, before, between, one_of
+from actorkit.readmodel import after, at_least, before, between, one_of, totals
 from actorkit.readmodel.lww_map import LwwMap
 from tests.costs.counting import counted_calls
 
@@ -149,6 +149,19 @@ class Offers:
             costs[name] = calls.total()
         return costs
 
+    def total_cost(self):
+        """Return the cost of repeating sums and counts after a few changes."""
+        everything = View(self.values).select()
+        priced = everything.select(tags="all", price=at_least(0))
+        for _ in range(2):
+            self.change(5)
+            with counted_calls() as calls:
+                everything.sum("price")
+                priced.sum("serial", by="half")
+                priced.count(by="pinned")
+                priced.count()
+        return calls.total()
+
 
 @cache
 def costs_at(size):
@@ -179,6 +192,11 @@ def test_a_query_costs_what_it_returns(query, when):
 @pytest.mark.parametrize("query", PAGES)
 def test_a_page_and_its_count_cost_the_same_in_a_larger_view(query):
     assert costs_at(10 * N)["pages"][query] <= GROWTH_MAX * costs_at(N)["pages"][query]
+
+
+def test_a_repeated_sum_costs_the_same_in_a_larger_view(monkeypatch):
+    monkeypatch.setattr(totals, "_SCANNED_MAX", N // 4)
+    assert Offers(5 * N).total_cost() <= GROWTH_MAX * Offers(N // 2).total_cost()
 
 
 @pytest.mark.parametrize("changes", ["changes", "changes after pages"])

@@ -6,12 +6,13 @@ import asyncio
 import copy
 import gc
 import json
+from decimal import Decimal
 from typing import Any
 
 import msgspec
 import pytest
 
-from actorkit import PersistentActor, by_range, command, published
+from actorkit import PersistentActor, Presence, by_range, command, published
 from actorkit.errors import JournalUnavailable, Overloaded
 from actorkit.readmodel import LivePage, Page, View, at_least, one_of
 from actorkit.readmodel.query import Query
@@ -194,25 +195,110 @@ async def test_expensive_queries_take_a_bounded_share_and_do_not_hold_up_a_cheap
     blog.values.close()
 
 
-async def test_an_error_reaches_the_followers_of_its_query_only() -> None:
-    class Incomparable:
-        __hash__ = None
+async def test_a_burst_of_new_costly_queries_holds_up_neither_old_followers_nor_later_ones(computed: list[Any]) -> None:
+    blog = Posts({str(n): Post(score=n, start=n, tags=("old",) if n < 1_000 else ()) for n in range(4_000)})
+    cheap = Reader(blog.view.select().follow("-score", limit=1))
+    await asyncio.sleep(1)
+    old = blog.view.select(tags="old", score=at_least(0))
+    costly = [Reader(old.select(start=at_least(-n)).follow("-score", limit=1)) for n in range(100)]
+    await asyncio.sleep(0.001)
+    blog.put("top", Post(score=5_000))
+    later = Reader(blog.view.select().follow("-score", limit=2))
+    await asyncio.sleep(0.06)
+    assert cheap.ids == [["3999"], ["top"]]
+    assert later.ids == [["top", "3999"]]
+    assert not all(reader.pages for reader in costly)
+    await asyncio.sleep(0.5)
+    assert all(reader.ids == [["999"]] for reader in costly)
+    blog.values.close()
 
-        def __eq__(self, other: object) -> bool:
+
+async def test_new_followers_do_not_speed_up_the_pages_of_the_others() -> None:
+    blog = Posts({})
+    query = blog.view.select()
+    reader = Reader(query.follow("-score", limit=1))
+    for score in range(100):
+        await asyncio.sleep(0.001)
+        blog.put(str(score), Post(score=score))
+        assert list((await anext(query.follow("-score", limit=1))).entries) == [str(score)]
+    await asyncio.sleep(1)
+    assert len(reader.pages) <= 4
+    assert reader.ids[-1] == ["99"]
+    blog.values.close()
+
+
+async def test_a_page_differs_only_if_one_of_its_entries_was_replaced() -> None:
+    blog = Posts({"a": Post(score=float("nan"), likes=Decimal("1.0"))})
+    reader = Reader(blog.view.select(author=None).follow())
+    await asyncio.sleep(1)
+    blog.put("b", Post("bob"))
+    await asyncio.sleep(1)
+    blog.values.view_version += 1
+    blog.values.publish("a", 1, msgspec.structs.replace(blog.view.items()["a"].value, likes=Decimal("1.00")))
+    await asyncio.sleep(1)
+    assert [str(page.entries["a"].value.likes) for page in reader.pages] == ["1.0", "1.00"]
+    blog.values.close()
+
+
+async def test_followers_and_sums_go_back_with_the_journal() -> None:
+    blog = Posts({f"{number:04}": Post(score=0, likes=1) for number in range(1_001)})
+    blog.put("0000", Post(score=9, likes=5))
+    blog.put("lost", Post(score=8, likes=5))
+    query = blog.view.select()
+    reader = Reader(query.follow("-score", limit=2))
+    assert query.sum("likes") == 1_010
+    await asyncio.sleep(1)
+    blog.values.begin_reload()
+    for number in range(1_001):
+        blog.values.publish(f"{number:04}", 1, Post(score=0, likes=1))
+    blog.values.end_reload()
+    await asyncio.sleep(1)
+    assert reader.ids == [["0000", "lost"], ["1000", "0999"]]
+    assert query.sum("likes") == 1_001
+    blog.values.close()
+
+
+async def test_a_sorted_live_page_of_a_presence_goes_on_after_the_last_entry_has_left(actor_system: Any) -> None:
+    playing = Presence("playing", Standing, indexes=[by_range("points")])
+    system = await actor_system()
+    pages = system.view(playing).select().follow("-points")
+    for user in "ann", "bob":
+        assert (await anext(pages)).entries == {}
+        async with playing.hold(system, user, Standing(1)):
+            assert list((await asyncio.wait_for(anext(pages), 60)).entries) == [user]
+
+
+async def test_a_second_task_cannot_wait_for_the_same_iterator() -> None:
+    blog = Posts({})
+    follower = blog.view.select().follow()
+    reader = Reader(follower)
+    await asyncio.sleep(1)
+    with pytest.raises(RuntimeError, match="follow"):
+        await anext(follower)
+    blog.put("a", Post())
+    await asyncio.sleep(1)
+    assert reader.ids == [[], ["a"]]
+    blog.values.close()
+
+
+async def test_an_error_reaches_the_followers_of_its_query_only() -> None:
+    class Unsortable(float):
+        def hex(self) -> str:
             raise ValueError("ambiguous")
 
-    blog = Posts({"a": Post("ann", likes=Incomparable())})
-    failing = [Reader(blog.view.select(author="ann").follow()) for _ in range(2)]
+    blog = Posts({"a": Post("ann", 1)})
+    failing = [Reader(blog.view.select(author="ann").follow("score", limit=1)) for _ in range(2)]
     other = Reader(blog.view.select(author="bob").follow())
     await asyncio.sleep(1)
-    blog.put("a", Post("ann", likes=Incomparable()))
+    blog.put("0", Post("ann", Unsortable()))
     blog.put("b", Post("bob"))
     for reader in failing:
         with pytest.raises(ValueError, match="ambiguous"):
             await reader.task
     await asyncio.sleep(1)
     assert other.ids == [[], ["b"]]
-    assert list((await anext(blog.view.select(author="ann").follow())).entries) == ["a"]
+    blog.put("0", None)
+    assert list((await anext(blog.view.select(author="ann").follow("score", limit=1))).entries) == ["a"]
     blog.values.close()
 
 

@@ -6,11 +6,12 @@ import enum
 import math
 import re
 from collections.abc import Iterator
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
 from itertools import cycle, permutations
-from typing import Any
+from typing import Annotated, Any
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -34,6 +35,7 @@ from actorkit.readmodel import (
     index,
     one_of,
     ordered,
+    totals,
 )
 from tests.readmodel.blog import Post, Posts, all_ids
 
@@ -83,6 +85,87 @@ def test_a_sum_is_exact_in_any_order(values: list[Any], total: Any) -> None:
         assert repr(blog.view.select().sum("likes")) == repr(total)
 
 
+@pytest.mark.parametrize("base", [1, 0.1, Decimal("1.50")], ids=repr)
+@pytest.mark.parametrize(
+    "visitor", [7, 1e308, 5e-324, math.nan, -math.inf, Decimal("0.001"), Decimal("1e30"), Decimal("sNaN")], ids=repr
+)
+def test_a_value_that_has_left_a_kept_sum_leaves_no_trace(base: Any, visitor: Any) -> None:
+    posts = {str(number): Post(likes=base) for number in range(5)}
+    blog = Posts(posts)
+    query = blog.view.select()
+    before = query.sum("likes")
+    blog.put("visitor", Post(likes=visitor))
+    assert repr(query.sum("likes")) == repr(Posts({**posts, "visitor": Post(likes=visitor)}).view.select().sum("likes"))
+    blog.put("visitor", None)
+    assert repr(query.sum("likes")) == repr(before)
+
+
+@pytest.mark.parametrize(
+    ("value", "error"), [(Decimal("1e999999999"), OverflowError), (Decimal("1e-5000"), OverflowError), ("1", TypeError)]
+)
+def test_a_sum_that_cannot_be_computed_is_refused_until_its_cause_has_left(value: Any, error: type[Exception]) -> None:
+    blog = Posts({str(number): Post(likes=Decimal(1)) for number in range(5)})
+    query = blog.view.select()
+    assert query.sum("likes") == 5
+    blog.put("0", Post(likes=value))
+    for _ in range(2):
+        with pytest.raises(error, match="likes"):
+            query.sum("likes")
+    blog.put("0", None)
+    assert query.sum("likes") == 4
+
+
+def test_a_group_leaves_and_returns_in_its_place() -> None:
+    blog = Posts(BLOG)
+    query = blog.view.select()
+    query.sum("likes", by="author").clear()
+    blog.put("b", None)
+    assert query.sum("likes", by="author") == {"ann": 5, "cy": 8, None: 0}
+    blog.put("f", Post("bob", likes=3))
+    assert list(query.sum("likes", by="author").items()) == [("ann", 5), ("bob", 3), ("cy", 8), (None, 0)]
+
+
+def test_kept_totals_and_orders_are_bounded_and_dropped_when_unused() -> None:
+    blog = Posts({str(number): Post("ann", number, likes=1) for number in range(10)})
+    for number in range(100):
+        assert blog.view.select(score=at_least(-number)).sum("likes") == 10
+        blog.view.select(author="ann").page("score")
+    by_ann = blog.values.indexes.index("author").part("ann")
+    assert len(blog.values.totals.kept) == 64
+    assert by_ann.presorted
+    for number in range(30):
+        blog.put("0", Post("ann", 20 + number, likes=2))
+    assert not blog.values.totals.kept
+    assert not blog.values.totals._log
+    assert not by_ann.presorted
+    assert blog.view.select(score=at_least(0)).sum("likes") == 11
+    assert all_ids(blog.view.select(author="ann"), "score") == [*"1234567890"]
+
+
+def test_the_sum_of_a_misspelled_field_is_refused_even_without_entries() -> None:
+    with pytest.raises(DeclarationError, match=r"'like'.*likes"):
+        Posts({}).view.select().sum("like")
+    assert Posts({}).view.select().sum("likes") == 0
+
+
+@pytest.mark.parametrize("declare", [by, by_range])
+def test_a_datetime_group_is_a_condition_and_so_is_a_time_in_a_repeated_hour(declare: Any) -> None:
+    def view_of(kind: Any, times: list[datetime]) -> Any:
+        record = msgspec.defstruct("Record", [("at", kind)])
+        records = {str(number): record(time) for number, time in enumerate(times)}
+        return Posts(records, declared_indexes("it", record, [declare("at")])).view
+
+    first = datetime(2024, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    second = first.replace(fold=1)
+    zoned = view_of(datetime, [first.astimezone(timezone.max), second.astimezone(UTC)])
+    assert all_ids(zoned.select(at=first)) == ["0"]
+    assert list(zoned.find(at=second).entries) == ["1"]
+    assert [str(time) for time in zoned.select().count(by="at")] == [f"2024-10-27 0{n}:30:00+00:00" for n in (0, 1)]
+
+    naive = view_of(Annotated[datetime, msgspec.Meta(tz=False)], [first.replace(tzinfo=None)])
+    assert naive.select().count(by="at") == {first.replace(tzinfo=None): 1}
+
+
 @pytest.mark.parametrize(
     ("conditions", "found"),
     [
@@ -126,6 +209,8 @@ def test_mistakes_are_refused() -> None:
         one_of("ann")
     with pytest.raises(TypeError, match="author"):
         view.find(author=one_of(["ann"]))
+    with pytest.raises(TypeError, match="tags"):
+        view.changes(tags=one_of(["sql"]))
     with pytest.raises(DeclarationError, match="likes"):
         view.select(likes=None)
     for order_by in ("author", "-likes", "", "--score"):
@@ -353,6 +438,10 @@ def small_nodes() -> Iterator[None]:
         patch.setattr(ordered, "_NODE_MAX", 3)
         patch.setattr(ordered, "_CHUNK_MAX", 3)
         patch.setattr(index, "_PRESORTED_PER_PAGE", 2)
+        patch.setattr(index, "_PRESORTED_MIN", 2)
+        patch.setattr(index, "_PRESORTED_UNUSED_MAX", 1)
+        patch.setattr(totals, "_SCANNED_MAX", 0)
+        patch.setattr(totals, "_SCANNED_PER_CHANGE", 1)
         yield
 
 
@@ -375,15 +464,30 @@ def test_pages_counts_and_sums_equal_brute_force(history: Any, queries: Any) -> 
         query = selected(blog, wanted)
         found = matching(blog, wanted)
         assert all_ids(query, order_by, limit) == [id for id, _ in in_order(list(found.items()), order_by)]
-        assert query.count() == len(found)
-        assert query.sum("likes") == exact(list(found.values()))
-        for field in ("author", "tags", "labels", "score"):
-            groups: dict[Any, list[Post]] = {}
-            for post in found.values():
-                for group in groups_of(post, field):
-                    groups.setdefault(group, []).append(post)
-            assert query.count(by=field) == {group: len(members) for group, members in groups.items()}
-            assert query.sum("likes", by=field) == {group: exact(members) for group, members in groups.items()}
+        check_totals(query, found)
+
+
+def check_totals(query: Query[Post], found: dict[str, Post]) -> None:
+    assert query.count() == len(found)
+    assert query.sum("likes") == exact(list(found.values()))
+    for field in ("author", "tags", "labels", "score"):
+        groups: dict[Any, list[Post]] = {}
+        for post in found.values():
+            for group in groups_of(post, field):
+                groups.setdefault(group, []).append(post)
+        assert query.count(by=field) == {group: len(members) for group, members in groups.items()}
+        assert query.sum("likes", by=field) == {group: exact(members) for group, members in groups.items()}
+
+
+@settings(max_examples=15)
+@given(histories, st.lists(conditions, min_size=4, max_size=4), st.lists(changes, min_size=8, max_size=8))
+def test_kept_counts_and_sums_equal_brute_force(history: Any, queries: Any, rounds: Any) -> None:
+    blog = blog_after(history)
+    for turn, changed in enumerate(rounds):
+        for id, post in changed:
+            blog.put(id, post)
+        for wanted in queries[turn % 3 :]:
+            check_totals(selected(blog, wanted), matching(blog, wanted))
 
 
 @settings(max_examples=12)

@@ -1,0 +1,186 @@
+"""The counts and sums of ``View.select``. A large one is kept, so that its next call reads only the changed entries.
+
+While any is kept, the view logs the entries that it replaces. A call takes those out of its total, and puts their
+successors in. The arithmetic is exact, so the result equals that of a scan.
+"""
+
+from __future__ import annotations
+
+import decimal
+import math
+from collections.abc import Collection, Hashable, Mapping
+from contextlib import suppress
+from datetime import timedelta
+from decimal import Decimal
+from functools import reduce
+from typing import Any, Final
+
+from actorkit.readmodel.index import Condition, Entry, Indexes
+from actorkit.readmodel.search import Search
+
+_KEPT_MAX: Final = 64
+_GROUPS_MAX: Final = 100_000
+"""The most groups in all kept totals of a view."""
+_SCANNED_MAX: Final = 1_000
+"""A total that reads no more entries than this is not kept."""
+_SCANNED_PER_CHANGE: Final = 8
+"""Scanning this many entries costs about as much as applying one change."""
+_EXACT: Final = decimal.Context(prec=2_000, traps=[decimal.Inexact])
+"""Has enough digits for any sum of floats."""
+
+
+class Totals:
+    """The kept totals of one view."""
+
+    def __init__(self, entries: Mapping[str, Entry[Any]]) -> None:
+        self._entries = entries
+        self.kept: dict[Hashable, _Total] = {}
+        """The least recently used comes first. While there is any, the view must call ``note`` at each change."""
+        self._log: list[tuple[str, Entry[Any] | None]] = []
+        self._position = 0
+        """The number of changes that have been logged."""
+
+    def note(self, key: str, before: Entry[Any] | None) -> None:
+        """Log a change. Drop the totals that have been unused for so many changes that a scan is cheaper."""
+        self._log.append((key, before))
+        self._position += 1
+        useful = len(self._entries) // _SCANNED_PER_CHANGE
+        if len(self._log) > 2 * useful:
+            self.kept = {query: kept for query, kept in self.kept.items() if self._position - kept.position <= useful}
+            del self._log[: len(self._log) - useful if self.kept else None]
+
+    def get(
+        self, indexes: Indexes[Any], conditions: Collection[Condition], field: str | None, by: str | None
+    ) -> dict[Any, Any]:
+        """Return the sum of ``field`` for each group, or its count. Without ``by``, the only group is ``None``."""
+        query = (frozenset(conditions), field, by)
+        total = self.kept.pop(query, None)
+        if total is not None and (self._position - total.position) * _SCANNED_PER_CHANGE <= total.scanned:
+            oldest = dict(reversed(self._log[len(self._log) - (self._position - total.position) :]))
+            before = {key: entry for key, entry in oldest.items() if entry is not None}
+            after = {key: self._entries[key] for key in oldest if key in self._entries}
+            changes = [(each, indexes.grouped(each, conditions, by), sign) for each, sign in [(after, 1), (before, -1)]]
+        else:
+            search = Search(self._entries, indexes, conditions)
+            total = _Total(field, search.size)
+            changes = [(self._entries, search.groups(by), 1)]
+        total.apply(changes)
+        total.position = self._position
+        if total.scanned > _SCANNED_MAX and len(total.results) <= _GROUPS_MAX:
+            self.kept[query] = total
+        while len(self.kept) > _KEPT_MAX or sum(len(kept.results) for kept in self.kept.values()) > _GROUPS_MAX:
+            del self.kept[next(iter(self.kept))]
+        if all(kept.position == self._position for kept in self.kept.values()):
+            self._log.clear()
+        return dict(total.results)
+
+
+class _Total:
+    """The counts or sums of one query, as they were at ``position`` in the log."""
+
+    def __init__(self, field: str | None, scanned: int) -> None:
+        self._field = field
+        self.scanned = scanned
+        self.position = 0
+        self._counts: dict[Any, int] = {}
+        self._sums: dict[Any, _Sum] = {}
+        self.results: dict[Any, Any] = {}
+        """The groups have the same order on each node."""
+
+    def apply(self, changes: list[tuple[Mapping[str, Entry[Any]], Mapping[Any, Collection[str]], int]]) -> None:
+        """Apply changes. Each has entries, their keys by group, and 1 to add them or -1 to take them out."""
+        field = self._field
+        touched: set[Any] = set()
+        for entries, groups, sign in changes:
+            touched.update(groups)
+            for term, keys in groups.items():
+                self._counts[term] = self._counts.get(term, 0) + sign * len(keys)
+                if field is not None:
+                    values = [value for key in keys if (value := getattr(entries[key].value, field)) is not None]
+                    self._sums.setdefault(term, _Sum(field)).add(values, sign)
+        has_new_groups = not touched <= self.results.keys()
+        for term in touched:
+            if self._counts[term]:
+                self.results[term] = self._counts[term] if field is None else self._sums[term].result()
+            else:
+                for table in (self._counts, self._sums, self.results):
+                    table.pop(term, None)
+        if has_new_groups:
+            self.results = {term: self.results[term] for term in sorted(self.results, key=_group_order)}
+
+
+class _Sum:
+    """An exact sum. A value that is taken out leaves no trace, not even in the result's type or decimal places."""
+
+    __slots__ = ("_field", "_parts")
+
+    def __init__(self, field: str) -> None:
+        self._field = field
+        self._parts: dict[tuple[type[Any], Any], tuple[int, Any]] = {}
+        """The count and the sum of the values of each type and exponent. Infinities and NaN have their names there."""
+
+    def add(self, values: list[Any], sign: int) -> None:
+        for (kind, exponent), members in self._split(values).items():
+            count, total = self._parts.pop((kind, exponent), (0, 0))
+            if kind is int:
+                total += sign * sum(members)
+            elif kind is timedelta:
+                total += sign * sum([member // timedelta.resolution for member in members])
+            elif isinstance(exponent, str):
+                total = Decimal(exponent)
+            else:
+                total = _EXACT.fma(sign, reduce(_EXACT.add, _decimals(members) if kind is float else members, 0), total)
+            if count := count + sign * len(members):
+                self._parts[kind, exponent] = count, _EXACT.normalize(total) if kind is float else total
+
+    def result(self) -> Any:
+        kinds = {kind for kind, _ in self._parts}
+        if kinds <= {int}:
+            return sum(total for _, total in self._parts.values())
+        if kinds == {timedelta}:
+            return self._parts[timedelta, 0][1] * timedelta.resolution
+        if timedelta in kinds:
+            raise TypeError(f"{self._field} cannot be summed, because it holds numbers and durations. Use one type.")
+        total = reduce(_EXACT.add, [self._parts[part][1] for part in sorted(self._parts, key=str)], Decimal())
+        return total if Decimal in kinds else float(total)
+
+    def _split(self, values: list[Any]) -> dict[tuple[type[Any], Any], list[Any]]:
+        kinds = set(map(type, values))
+        if (
+            kinds == {int}
+            or (kinds == {float} and all(map(math.isfinite, values)))
+            or (kinds == {Decimal} and values[0].is_finite() and all(map(values[0].same_quantum, values)))
+        ):
+            return {self._part(values[0]): values}
+        parts: dict[tuple[type[Any], Any], list[Any]] = {}
+        for value in values:
+            parts.setdefault(self._part(value), []).append(value)
+        return parts
+
+    def _part(self, value: Any) -> tuple[type[Any], Any]:
+        if isinstance(value, int | timedelta):
+            return int if isinstance(value, int) else timedelta, 0
+        if isinstance(value, float):
+            return float, 0 if math.isfinite(value) else str(value)
+        if isinstance(value, Decimal):
+            return Decimal, value.as_tuple().exponent if value.is_finite() else str(value)
+        kind = type(value).__name__
+        raise TypeError(f"{self._field} cannot be summed, because it holds {kind}. Sum numbers or durations.")
+
+
+def _decimals(floats: list[float]) -> list[Decimal]:
+    """Return decimals with the same exact sum, usually two. Each pass of ``fsum`` finds the last one's error."""
+    with suppress(OverflowError):
+        negated: list[float] = []
+        while rounded := math.fsum(floats + negated):
+            negated.append(-rounded)
+        floats = [-each for each in negated]
+    return list(map(Decimal.from_float, floats))
+
+
+def _group_order(term: Any) -> tuple[int, Any]:
+    if isinstance(term, int | float | Decimal):
+        return 0, term
+    if isinstance(term, timedelta):
+        return 1, term
+    return (3, "") if term is None else (2, str(term))
