@@ -633,9 +633,9 @@ class Indexes(Generic[V]):
         if isinstance(wanted, OneOf):
             if any(isinstance(value, Range | Mapping) for value in wanted.values):
                 raise TypeError(f"one_of for {field} has a range or a mapping. Pass only single values.")
-            terms = [None if value is None else index.wanted_terms(value)[0] for value in wanted.values]
-            return [Condition(field, frozenset(terms))]
-        terms = [None] if wanted is None else index.wanted_terms(wanted)
+            choices = [None if value is None else index.wanted_terms(value)[0] for value in wanted.values]
+            return [Condition(field, frozenset(choices))]
+        terms: Collection[Any] = [None] if wanted is None else index.wanted_terms(wanted)
         if not terms or (isinstance(wanted, Range) and lacks_bound(wanted)):
             raise TypeError(
                 f"The condition on {field} is an empty mapping, or a range with None as a bound. select never takes "

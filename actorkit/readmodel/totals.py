@@ -13,10 +13,13 @@ from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
 from functools import reduce
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from actorkit.readmodel.index import Condition, Entry, Indexes
 from actorkit.readmodel.search import Search
+
+_Change: TypeAlias = tuple[Mapping[str, Entry[Any]], Mapping[Any, Collection[str]], int]
+"""Some entries, their keys by group, and 1 to add them or -1 to take them out."""
 
 _KEPT_MAX: Final = 64
 _GROUPS_MAX: Final = 100_000
@@ -59,12 +62,12 @@ class Totals:
             oldest = dict(reversed(self._log[len(self._log) - (self._position - total.position) :]))
             before = {key: entry for key, entry in oldest.items() if entry is not None}
             after = {key: self._entries[key] for key in oldest if key in self._entries}
-            changes = [(each, indexes.grouped(each, conditions, by), sign) for each, sign in [(after, 1), (before, -1)]]
+            added = (after, indexes.grouped(after, conditions, by), 1)
+            total.apply(added, (before, indexes.grouped(before, conditions, by), -1))
         else:
             search = Search(self._entries, indexes, conditions)
             total = _Total(field, search.size)
-            changes = [(self._entries, search.groups(by), 1)]
-        total.apply(changes)
+            total.apply((self._entries, search.groups(by), 1))
         total.position = self._position
         if total.scanned > _SCANNED_MAX and len(total.results) <= _GROUPS_MAX:
             self.kept[query] = total
@@ -87,8 +90,7 @@ class _Total:
         self.results: dict[Any, Any] = {}
         """The groups have the same order on each node."""
 
-    def apply(self, changes: list[tuple[Mapping[str, Entry[Any]], Mapping[Any, Collection[str]], int]]) -> None:
-        """Apply changes. Each has entries, their keys by group, and 1 to add them or -1 to take them out."""
+    def apply(self, *changes: _Change) -> None:
         field = self._field
         touched: set[Any] = set()
         for entries, groups, sign in changes:
@@ -129,7 +131,8 @@ class _Sum:
             elif isinstance(exponent, str):
                 total = Decimal(exponent)
             else:
-                total = _EXACT.fma(sign, reduce(_EXACT.add, _decimals(members) if kind is float else members, 0), total)
+                decimals = _decimals(members) if kind is float else members
+                total = _EXACT.fma(sign, reduce(_EXACT.add, decimals, Decimal()), total)
             if count := count + sign * len(members):
                 self._parts[kind, exponent] = count, _EXACT.normalize(total) if kind is float else total
 
