@@ -18,7 +18,7 @@ from aiohttp import web
 
 from actorkit import ActorSystem
 from actorkit.operations import members_of
-from actorkit.readmodel import View, between
+from actorkit.readmodel import Changes, View, between
 from examples.capacity_service.answers import PoolView
 from examples.capacity_service.entity import Pool
 from examples.capacity_service.hints import node_token
@@ -31,6 +31,7 @@ MAPPED_POOLS: Final = 240
 LATEST_POOLS: Final = 5
 CHANGES_AT_ONCE: Final = 500
 SHARED_S: Final = 0.25
+SUMS: Final = {"capacity": "capacity", "remaining": "remaining", "events": "version"}
 
 _OWN: Final = Path(__file__).parent / "static"
 _CONSOLE: Final = files("actorkit.console") / "static"
@@ -55,46 +56,6 @@ async def serve_file(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=media_type, charset="utf-8", headers=headers)
 
 
-class _Totals:
-    """The sums over all pools, and the pools that have changed last.
-
-    ``Query.sum`` would read every pool each time, and commands would wait meanwhile. This reads only the changes.
-    """
-
-    def __init__(self, view: View[PoolView]) -> None:
-        self._changes = view.changes(present=True)
-        self._counted: dict[str, PoolView] = {}
-        """The value of each pool that the sums include."""
-        self._latest: list[str] = []
-        self.sums = {"pools": 0, "capacity": 0, "remaining": 0, "events": 0}
-
-    async def catch_up(self) -> None:
-        is_behind = True
-        while is_behind:
-            is_loading = self._changes.position is None
-            changes = self._changes.ready(CHANGES_AT_ONCE)
-            for id, entry in changes:
-                if id in self._counted:
-                    self._add(self._counted.pop(id), -1)
-                if entry is not None:
-                    self._counted[id] = entry.value
-                    self._add(entry.value, 1)
-            if not is_loading:
-                newest = [*(id for id, _ in reversed(changes)), *self._latest]
-                self._latest = list(dict.fromkeys(newest))[:LATEST_POOLS]
-            is_behind = is_loading or len(changes) == CHANGES_AT_ONCE
-            await asyncio.sleep(0)
-
-    def latest(self) -> list[PoolView]:
-        return [self._counted[id] for id in self._latest if id in self._counted]
-
-    def _add(self, pool: PoolView, sign: int) -> None:
-        self.sums["pools"] += sign
-        self.sums["capacity"] += sign * pool.capacity
-        self.sums["remaining"] += sign * pool.remaining
-        self.sums["events"] += sign * pool.version
-
-
 class PageState:
     """Answers ``GET /page/state`` from this node's memory. Only the page may rely on its format."""
 
@@ -103,15 +64,16 @@ class PageState:
         self._shared: dict[str, msgspec.Raw] = {}
         self._shared_until_s = -math.inf
         self._computing = asyncio.Lock()
+        self._latest: list[str] = []
 
     @cached_property
     def _view(self) -> View[PoolView]:
         return self._system.view(Pool.availability)
 
     @cached_property
-    def _totals(self) -> _Totals:
+    def _changes(self) -> Changes[PoolView]:
         """It is created for the first viewer, so a node without viewers does no work for the page."""
-        return _Totals(self._view)
+        return self._view.changes()
 
     async def serve(self, request: web.Request) -> web.Response:
         """Return the shared parts, and one page of the pools whose ids start with ``prefix``."""
@@ -134,16 +96,32 @@ class PageState:
 
     async def _compute_shared(self) -> None:
         incomplete = self._view.incomplete  # before the totals, so that partial ones never pass for complete
-        await self._totals.catch_up()
+        pools = self._view.select()
+        totals = {"pools": pools.count()}
+        for name, field in SUMS.items():
+            totals[name] = pools.sum(field)
+            await asyncio.sleep(0)  # The first sum of a field reads every pool. Later ones read only the changes.
+        time_s = time.time()
         parts = {
             "incomplete": incomplete,
             "nodes": self._nodes(),
-            "totals": {**self._totals.sums, "time_s": time.time()},
-            "latest": self._totals.latest(),
-            "owners": [self._owner(id) for id in self._view.select().page(limit=MAPPED_POOLS).entries],
+            "totals": {**totals, "time_s": time_s},
+            "latest": await self._changed_last(),
+            "owners": [self._owner(id) for id in pools.page(limit=MAPPED_POOLS).entries],
         }
         self._shared = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
         self._shared_until_s = time.monotonic() + SHARED_S
+
+    async def _changed_last(self) -> list[PoolView]:
+        is_behind = True
+        while is_behind:
+            changes = self._changes.ready(CHANGES_AT_ONCE)
+            newest = [*(id for id, _ in reversed(changes)), *self._latest]
+            self._latest = list(dict.fromkeys(newest))[:LATEST_POOLS]
+            is_behind = len(changes) == CHANGES_AT_ONCE
+            await asyncio.sleep(0)
+        entries = self._view.items()
+        return [entries[id].value for id in self._latest if id in entries]
 
     def _owner(self, pool_id: str) -> str | None:
         owner = self._system.owner_of(Pool, pool_id)
