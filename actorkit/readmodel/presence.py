@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b
 from math import inf
+from types import UnionType
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, Self, TypeVar
 
 import msgspec
@@ -15,7 +16,7 @@ from actorkit.persistence.indexes import Index, declared_indexes
 from actorkit.persistence.published import PUBLISHED_MAX_BYTES
 from actorkit.serialization.encoding import Encoding, check_size
 from actorkit.serialization.model_types import storable
-from actorkit.serialization.schemas import encode_schema, schema_of
+from actorkit.serialization.schemas import Shape, schema_of
 
 if TYPE_CHECKING:
     from actorkit.readmodel.presence_host import PresenceHost
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 _LAYOUT_BYTES: Final = 4
+_NO_LAYOUT: Final = bytes(_LAYOUT_BYTES)
 
 
 class _System(Protocol):
@@ -42,6 +44,8 @@ class Hold(Generic[V]):
         self._is_held = False
 
     async def __aenter__(self) -> Self:
+        if self._is_held:
+            raise RuntimeError(f"This hold of {self._key!r} in {self._name!r} is in use. Call hold() for each block.")
         self._write(self._first)
         self._is_held = True
         return self
@@ -81,14 +85,14 @@ class Presence(Generic[V]):
 
     Args:
         name: Identifies the presence on all nodes.
-        type: The type of the values.
+        type: The type of the values. For a union, tell type checkers too: `Presence[A | B](name, A | B)`.
         indexes: Indexes for queries, as for `published`.
 
     Raises:
         DeclarationError: The name, the type or an index is invalid.
     """
 
-    def __init__(self, name: str, type: type[V], *, indexes: Sequence[Index] = ()) -> None:
+    def __init__(self, name: str, type: type[V] | UnionType, *, indexes: Sequence[Index] = ()) -> None:
         if not isinstance(name, str) or not name.isprintable() or not 1 <= len(name) <= 64:
             raise DeclarationError(f"The name of a presence must have 1 to 64 printable characters, not {name!r}.")
         self.name = name
@@ -97,7 +101,7 @@ class Presence(Generic[V]):
             raise DeclarationError(f"The presence {name!r} needs indexes=[by('room'), ...], not {indexes!r}.")
         self._type = type
         self._encoding = Encoding(type, f"The values of {self._where} cannot be serialized")
-        self._layout = _layout_of(type) if self._encoding.depends_on_schema else bytes(_LAYOUT_BYTES)
+        self._layout = _layout_of(type) if self._encoding.depends_on_schema else _NO_LAYOUT
         self._indexed = declared_indexes(f"The presence {name!r}", type, indexes)
 
     def hold(self, system: _System, key: str, value: V) -> Hold[V]:
@@ -172,6 +176,20 @@ class Presence(Generic[V]):
 
 
 def _layout_of(type: Any) -> bytes:
-    """Return a hash of a type that is encoded without names. A program with another one could misread its values."""
-    schema = encode_schema(schema_of(msgspec.defstruct("Presence", [("value", storable(type))])))
-    return blake2b(schema.encode(), digest_size=_LAYOUT_BYTES).digest()
+    """Return a hash of the parts of a type that are encoded without names. With others, a node could misread them."""
+    parts: list[object] = []
+    for record in schema_of(msgspec.defstruct("Presence", [("value", storable(type))])):
+        if record.array:
+            parts.append(list(record.fields))
+        parts += [(name, default) for name, default in record.omitted.items() if default]
+        for name, shapes in record.fields.items():
+            parts += [(name, numbers) for numbers in _enum_numbers(shapes)]
+    return blake2b(msgspec.msgpack.encode(parts), digest_size=_LAYOUT_BYTES).digest() if parts else _NO_LAYOUT
+
+
+def _enum_numbers(shapes: Sequence[Shape]) -> Iterator[object]:
+    for shape in shapes:
+        if shape.kind == "int" and shape.names:
+            yield shape.names
+        for part in shape.parts:
+            yield from _enum_numbers(part)

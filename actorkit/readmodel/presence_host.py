@@ -23,7 +23,7 @@ from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.presence_state import SLICE, PresenceAck, PresenceBatch, PresenceState, Write
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
-from actorkit.remoting.events import Disconnected, Peer, PeerEvent
+from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
 from actorkit.remoting.remoting import Remoting
 
 V = TypeVar("V")
@@ -31,6 +31,9 @@ V = TypeVar("V")
 _log = get_logger("actorkit.readmodel")
 _HAS_PRESENCE: Final = 4
 """The first protocol version whose nodes know the messages of presence."""
+_NAMES_MAX: Final = 1000
+_FIRST_USE_SLICES: Final = 40
+"""The most work that the first use of a presence does at once."""
 _SWEEP_S: Final = 10.0
 _OVERDUE_S: Final = 1.0
 _TURN_S: Final = 0.001
@@ -45,7 +48,7 @@ class _Table(LwwMap[Any]):
         self.type = type
         self._decode = decode
         self.undecodable: set[str] = set()
-        self.unswept = 0
+        self._unswept = 0
         """The number of removals that the change log has recorded since its last sweep."""
 
     def show(self, key: str, write: Write | None) -> None:
@@ -66,18 +69,18 @@ class _Table(LwwMap[Any]):
             self._entries.clear()
             self.indexes = Indexes(self._entries, self.indexed)
         if self._log is not None:
-            self.unswept += 1
-            if self.unswept > SLICE + len(self._log) // 2:
+            self._unswept += 1
+            if self._unswept > SLICE + len(self._log) // 2:
                 self.sweep()
 
     def sweep(self) -> None:
-        self.unswept = 0
+        self._unswept = 0
         super().sweep()
 
 
 class _PresenceView(View[V]):
     def partial(self) -> View[V]:
-        return self
+        return _PresenceView(self._values, self._plain_name, self._check, incomplete=self._incomplete)
 
     async def wait_for(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise ConfigurationError(
@@ -99,6 +102,10 @@ class PresenceHost:
         self._settings = settings
         self._loop = asyncio.get_running_loop()
         self._tables: dict[str, _Table] = {}
+        self._filling: set[str] = set()
+        """The presences whose entries from before their first use are still being decoded."""
+        self._incarnation = cluster.myself.node
+        """This node's latest incarnation that has had all its peers."""
         self._is_used = False
         self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
@@ -113,11 +120,17 @@ class PresenceHost:
         """Start to decode a presence's entries, if this is its first use. Raises ``DeclarationError``."""
         table = self._tables.get(name)
         if table is None:
+            if len(self._tables) >= _NAMES_MAX:
+                raise DeclarationError(
+                    f"The presence {name!r} is one more than the {_NAMES_MAX} that a node can use. Declare one "
+                    "presence for all rooms or users, and tell them apart by an indexed field."
+                )
             table = self._tables[name] = _Table(type, decode, indexed, self._settings.subscribers_max)
             if self._is_closed:
                 table.close()
             self.state.show_all(name)
-            self.state.work(self.clock.lease_s())
+            self._filling.add(name)
+            self._work(_FIRST_USE_SLICES)
             self._use()
             self.schedule()
         elif table.type != type or table.indexed != indexed:
@@ -129,7 +142,14 @@ class PresenceHost:
     def view(self, name: str) -> View[Any]:
         """Return the view of a declared presence."""
         table = self._tables[name]
-        return _PresenceView(table, name, partial(check_loop, self._loop), incomplete=partial(self._incomplete, table))
+
+        def require(keys: object) -> None:
+            if name in self._filling:
+                why = "this node is still decoding its entries. Retry, and get the view when the application starts"
+                raise Unavailable(f"The presence {name!r}", why)
+
+        check = partial(check_loop, self._loop)
+        return _PresenceView(table, name, check, incomplete=partial(self._incomplete, table), require=require)
 
     def check_writable(self, name: str) -> None:
         """Raise unless the caller runs on the loop of a running node."""
@@ -149,19 +169,22 @@ class PresenceHost:
         if table is None:
             return
         table.show(key, write)
-        if table.unswept and self._sweep_s == inf:
-            self._sweep_s = self.clock.lease_s() + _SWEEP_S
         if key in table.undecodable and self.clock.lease_s() >= self._log_again_s:
             self._log_again_s = self.clock.lease_s() + 60
             # The decoder's message may quote the value.
             _log.warning("readmodel.presence_undecodable", presence=name)
 
-    def _incomplete(self, table: _Table) -> str | None:
+    def _missing_peer(self) -> str | None:
         if joining := self._cluster.joining_state:
             return f"The node is joining the cluster: {joining}."
         for address in self._peers():
             if address not in self.state.links or not self.state.links[address].is_complete:
                 return f"The entries of the node at {address} have not arrived."
+        return None
+
+    def _incomplete(self, table: _Table) -> str | None:
+        if missing := self._missing_peer():
+            return missing
         if self.state.backlog:
             return "The node is updating many entries, after the first use of a presence or the loss of a peer."
         if table.undecodable:
@@ -177,6 +200,7 @@ class PresenceHost:
     def _use(self) -> None:
         if not self._is_used:
             self._is_used = True
+            self._incarnation = self._cluster.myself.node
             self._remoting.subscribe(self._peer_changed)
             self._cluster.subscribe(self._link)
             self._link()
@@ -187,11 +211,17 @@ class PresenceHost:
             peer = self._remoting.connected(address)
             if peer is not None and peer.version >= _HAS_PRESENCE:
                 self.state.connected(address)
+        if self._missing_peer() is None:
+            self._incarnation = self._cluster.myself.node
         self.schedule()
 
     def _peer_changed(self, event: PeerEvent) -> None:
         if isinstance(event, Disconnected):
             self.state.disconnected(event.address)
+        elif isinstance(event, Connected) and self._incarnation != self._cluster.myself.node:
+            # While this node was no member, the others may have forgotten which of its writes are outdated.
+            self._incarnation = self._cluster.myself.node
+            self.state.expire_all()
         self._link()
 
     def _take(self, peer: Peer, batch: PresenceBatch) -> None:
@@ -210,12 +240,15 @@ class PresenceHost:
 
     def schedule(self) -> None:
         """Set the timer to the next thing to do. Call it after each change of ``state``."""
+        now_s = self.clock.lease_s()
+        if self._sweep_s == inf and (self.state.recent or self.state.earlier):
+            # A broken link must be noticed before the stamps from that time are forgotten.
+            self._sweep_s = now_s + max(_SWEEP_S, 2 * self._remoting.settings.idle_timeout_s)
         due_s = min(self.state.work_s, self._sweep_s)
         if any(link.has_batch for link in self.state.links.values()):
             due_s = min(due_s, self._sent_s + self._settings.flush_s)
         if self._is_closed or self._loop.is_closed():
             due_s = inf
-        now_s = self.clock.lease_s()
         due_s = max(due_s, now_s + _TURN_S)
         # The loop's timers stand still while the machine is suspended, so one that is long overdue is set again.
         if now_s - _OVERDUE_S < self._timer_s <= due_s < inf:
@@ -226,14 +259,21 @@ class PresenceHost:
         if due_s < inf:
             self._timer = self._loop.call_later(due_s - now_s, self._tick, context=Context())
 
+    def _work(self, slices: int = 1) -> None:
+        self.state.work(self.clock.lease_s(), slices)
+        if not self.state.backlog:
+            self._filling.clear()
+
     def _tick(self) -> None:
         self._timer_s = inf
         now_s = self.clock.lease_s()
-        self.state.work(now_s)
+        self._work()
         if now_s >= self._sweep_s:
             self._sweep_s = inf
             for table in self._tables.values():
                 table.sweep()
+            if self._missing_peer() is None:
+                self.state.forget()
         for address, link in list(self.state.links.items()):
             # After a freeze, a new connection must not get the writes that have expired meanwhile.
             if link.has_batch and (link.initial <= 0 or self.state.expiry_s > now_s):

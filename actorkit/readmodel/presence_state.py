@@ -9,14 +9,17 @@ highest stamp shows. Stamps come from a hybrid logical clock, so a write beats e
 A held write lasts as long as its holder, even while a newer one hides it. A write with a time to live is *outdated* by
 any newer write or removal, and must not show again. A node that finds an outdated write drops it and notifies its
 owner, which withdraws it everywhere. So nodes agree even if only one of them has seen the newer write.
+
+An outdated write may arrive after the newer one has ended. So a node remembers the highest stamp of each recent key,
+until it has heard from all members. A node that returns after it was no member withdraws such writes by itself.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from itertools import islice
+from math import inf
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -26,7 +29,8 @@ from actorkit.readmodel.settings import ReadModelSettings
 
 SLICE: Final = 500
 """The most keys in one message, and in one turn of the event loop."""
-_ENDED_MAX: Final = 4096
+_BATCH_MAX_BYTES: Final = 1 << 16
+"""With a last value and the notices, a batch of this size still fits into a message."""
 
 Slot: TypeAlias = tuple[str, str, bool]
 """The name of a presence, a key, and whether the write is held."""
@@ -90,14 +94,19 @@ class PresenceState:
         self._stamp = 0
         self.own: dict[Slot, Write] = {}
         self.links: dict[str, Link] = {}
-        self.backlog: list[dict[Slot, Write]] = []
+        self.backlog: dict[Slot, Write] = {}
         """The writes whose keys ``work`` has yet to decide again."""
         self._holders: dict[Slot, dict[object, Write]] = {}
         """The write of each local holder, oldest first."""
         self._deadlines: list[tuple[float, int, Slot]] = []
         """A heap with the expiry of each own write. It may still list writes that have ended."""
-        self._ended: OrderedDict[Slot, int] = OrderedDict()
-        """The latest removals and ended writes. A write with a lower stamp that arrives late is outdated."""
+        self.recent: dict[Slot, int] = {}
+        """The highest stamp of each key that was written or removed since the last call of ``forget``."""
+        self.earlier: dict[Slot, int] = {}
+        """The same for the time before that call."""
+        self._recent_max = 2 * settings.presence_max_entries
+        self._overflow_stamp = 0
+        """The stamp at which ``recent`` has overflowed. Any older write of a returning peer may be outdated."""
         self._count = 0
         self._size_bytes = 0
 
@@ -135,7 +144,7 @@ class PresenceState:
     def remove(self, name: str, key: str, wall_us: int) -> None:
         """Outdate every node's write of this key that has a time to live."""
         self._stamp = max(self._stamp + 1, wall_us)
-        self._note_end((name, key, False), self._stamp)
+        self.recent[name, key, False] = self._stamp
         for link in self.links.values():
             link.needs_stamp = True
         self._decide(name, key)
@@ -181,15 +190,27 @@ class PresenceState:
         if self._is_own(slot, stamp):
             self._discount(slot[1], self.own[slot])
             self._put(slot, None)
-            self._note_end(slot, stamp)
+
+    def expire_all(self) -> None:
+        """Have ``work`` end all own writes that have a time to live."""
+        self._deadlines = sorted((-inf, stamp, slot) for _, stamp, slot in self._deadlines)
 
     # -------------------------------------------------------------------------------------------------------- deciding
 
-    def _note_end(self, slot: Slot, stamp: int) -> None:
-        if not slot[2]:
-            self._ended[slot] = max(stamp, self._ended.pop(slot, 0))
-            if len(self._ended) > _ENDED_MAX:
-                self._ended.popitem(last=False)
+    def forget(self) -> None:
+        """Forget the stamps from before the last call. All peers must have sent their writes of that time."""
+        self.earlier = self.recent
+        self.recent = {}
+        self._overflow_stamp = 0
+
+    def _remember(self, slot: Slot, stamp: int) -> int:
+        """Record a stamp of a key, and return the highest one."""
+        if len(self.recent) >= self._recent_max:
+            self.forget()
+            self._overflow_stamp = self._stamp
+        highest = max(stamp, self.recent.get(slot, 0), self.earlier.get(slot, 0))
+        self.recent[slot] = highest
+        return highest
 
     def _decide(self, name: str, key: str) -> None:
         """Drop the outdated writes of a key, and show the newest one."""
@@ -198,10 +219,10 @@ class PresenceState:
         sources = [(self._address, self.own), *((address, link.writes) for address, link in self.links.items())]
         found = [(of[slot].stamp, address, slot, of) for address, of in sources for slot in (held, timed) if slot in of]
         found.sort(reverse=True)
-        ended = max([self._ended.get(timed, 0), *(writes[timed].stamp for writes in self.backlog if timed in writes)])
+        highest = self._remember(timed, found[0][0] if found else 0)
         newest: Write | None = None
         for stamp, address, slot, writes in found:
-            if slot is timed and (newest is not None or stamp < ended):
+            if slot is timed and (newest is not None or stamp < highest):
                 self._drop(address, slot, stamp)
             elif newest is None:
                 newest = writes[slot]
@@ -213,41 +234,34 @@ class PresenceState:
         else:
             del self.links[address].writes[slot]
             self.links[address].outdated[slot] = stamp
-            self._note_end(slot, stamp)
 
     def show_all(self, name: str) -> None:
         """Have ``work`` show every key of a presence."""
-        sources = [self.own, *(link.writes for link in self.links.values())]
-        writes = {slot: write for source in sources for slot, write in source.items() if slot[0] == name}
-        if writes:
-            self.backlog.append(writes)
+        for writes in self.own, *(link.writes for link in self.links.values()):
+            self.backlog.update((slot, write) for slot, write in writes.items() if slot[0] == name)
 
-    def work(self, now_s: float) -> None:
-        """Do one slice of the expiries and of the backlog."""
-        for _ in range(SLICE):
+    def work(self, now_s: float, slices: int = 1) -> None:
+        """Do some slices of the expiries and of the backlog."""
+        for _ in range(slices * SLICE):
             if self.expiry_s > now_s:
                 break
             _, stamp, slot = heappop(self._deadlines)
             self._withdraw(slot, stamp)
             self._decide(slot[0], slot[1])
-        for _ in range(SLICE):
-            if not self.backlog:
-                break
-            slot, write = self.backlog[-1].popitem()
-            if not self.backlog[-1]:
-                self.backlog.pop()
-            self._note_end(slot, write.stamp)
+        for _ in range(min(slices * SLICE, len(self.backlog))):
+            slot, _ = self.backlog.popitem()
             self._decide(slot[0], slot[1])
+        _shrink(self.backlog)
 
     @property
     def work_s(self) -> float:
         """The time at which ``work`` is due."""
-        return float("-inf") if self.backlog else self.expiry_s
+        return -inf if self.backlog else self.expiry_s
 
     @property
     def expiry_s(self) -> float:
         """The earliest time at which an own write may expire."""
-        return self._deadlines[0][0] if self._deadlines else float("inf")
+        return self._deadlines[0][0] if self._deadlines else inf
 
     # ----------------------------------------------------------------------------------------------------------- peers
 
@@ -255,13 +269,13 @@ class PresenceState:
         """Return the link to a connected peer. A new one starts with all own writes."""
         if address not in self.links:
             self.links[address] = Link(self.own)
+            self._recent_max = max(self._recent_max, (len(self.links) + 2) * self._settings.presence_max_entries)
         return self.links[address]
 
     def disconnected(self, address: str) -> None:
         """Forget a peer. ``work`` removes its writes from the views."""
-        link = self.links.pop(address, None)
-        if link is not None and link.writes:
-            self.backlog.append(link.writes)
+        if address in self.links:
+            self.backlog.update(self.links.pop(address).writes)
 
     def batch(self, link: Link) -> PresenceBatch:
         """Take the next batch from a link's queues."""
@@ -272,7 +286,7 @@ class PresenceState:
             write = self.own.get(slot)
             writes.append((slot, write))
             size_bytes += len(slot[0]) + len(slot[1]) + (0 if write is None else len(write.data))
-            if size_bytes >= self._settings.batch_bytes:
+            if size_bytes >= min(self._settings.batch_bytes, _BATCH_MAX_BYTES):
                 break
         outdated = [(slot, link.outdated.pop(slot)) for slot in list(islice(link.outdated, SLICE // 2))]
         link.initial = min(link.initial - len(writes), len(link.unsent))
@@ -284,14 +298,16 @@ class PresenceState:
     def take(self, address: str, batch: PresenceBatch) -> None:
         """Apply a batch from a peer."""
         link = self.connected(address)
+        stamp_min = 0 if link.is_complete else self._overflow_stamp
         link.is_complete = batch.is_complete
         self._stamp = max(self._stamp, batch.stamp)
         for slot, write in batch.writes:
             link.outdated.pop(slot, None)
-            if write is not None:
+            link.writes.pop(slot, None)
+            if write is not None and (slot[2] or write.stamp > stamp_min):
                 link.writes[slot] = write
-            elif slot in link.writes:
-                self._note_end(slot, link.writes.pop(slot).stamp)
+            elif write is not None:
+                link.outdated[slot] = write.stamp
             self._decide(slot[0], slot[1])
         for slot, stamp in batch.outdated:
             self._withdraw(slot, stamp)

@@ -109,17 +109,15 @@ def test_memory_returns_after_many_joins_and_leaves(joins, at_once):
         blocks = sys.getallocatedblocks()
         for first in range(0, joins, at_once):
             await on(a, join_and_leave(a.system, range(first, first + at_once)))
-        await asyncio.sleep(25)
+        await asyncio.sleep(35)
         gc.collect()
         assert len(view_of(a, online)) == len(view_of(b, online)) == 0
         assert stalled.ready(1) == []
-        # Each node remembers a fixed number of ended keys, which take about 1.3 MB.
-        assert sys.getallocatedblocks() - blocks < 60_000
+        assert sys.getallocatedblocks() - blocks < 10_000
         for node in a, b:
             host = node.system.presences
             assert size_bytes(host._tables) < 20_000
-            assert size_bytes(host.state) - size_bytes(host.state._ended) < 20_000
-            assert size_bytes(host.state._ended) < 2_000_000
+            assert size_bytes(host.state) < 20_000
             assert host._timer_s == float("inf")
         reading.close()
 

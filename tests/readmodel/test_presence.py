@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from actorkit import ActorSystem, Overloaded, Presence, SystemSettings, by, by_each
+from actorkit import ActorSystem, Overloaded, Presence, SystemSettings, by, by_each, by_range
 from actorkit.errors import ConfigurationError, DeclarationError, InvalidId, Unavailable, ValueTooLarge
 from actorkit.readmodel.settings import ReadModelSettings
 
@@ -53,6 +53,35 @@ async def test_a_live_page_follows_joins_and_leaves(actor_system):
             assert lobby.count() == 1
     await system.stop()
     assert all(page.entries == {} for page in [each async for each in pages])
+
+
+async def test_an_ordered_live_page_outlasts_an_empty_view(actor_system):
+    system = await actor_system()
+    ranked = Presence("ranked", Seen, indexes=[by_range("room")])
+    pages = system.view(ranked).select().follow("-room")
+    for _ in range(2):
+        assert (await anext(pages)).entries == {}
+        async with ranked.hold(system, "ann", Seen("a")), ranked.hold(system, "bob", Seen("b")):
+            assert list((await anext(pages)).entries) == ["bob", "ann"]
+
+
+async def test_a_hold_serves_one_block_at_a_time(actor_system):
+    system = await actor_system()
+    hold = vans.hold(system, "v", 1)
+    for _ in range(2):
+        async with hold:
+            with pytest.raises(RuntimeError, match="in use"):
+                await hold.__aenter__()
+            assert shown(system, vans) == {"v": 1}
+        assert shown(system, vans) == {}
+
+
+async def test_the_number_of_names_is_bounded(actor_system):
+    system = await actor_system()
+    for number in range(1000):
+        system.view(Presence(f"room-{number}", int))
+    with pytest.raises(DeclarationError, match="indexed field"):
+        system.view(vans)
 
 
 async def test_a_cancelled_holder_leaves(actor_system):

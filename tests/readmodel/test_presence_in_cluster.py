@@ -3,14 +3,17 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
+from dataclasses import make_dataclass
+from enum import Enum, StrEnum
 from random import Random
 from typing import NamedTuple
 
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import Presence
-from actorkit.readmodel import presence_state
+from actorkit import Presence, SystemSettings, Unavailable
+from actorkit.cluster.settings import ClusterSettings
+from actorkit.readmodel import presence_host, presence_state
 from actorkit.readmodel.presence_state import PresenceState
 from actorkit.remoting.remoting import Remoting
 from actorkit.testing import SimulatedClusters
@@ -50,8 +53,8 @@ async def hold(node, key, value):
     return lambda: on(node, stack.aclose())
 
 
-async def three_nodes(simulated_cluster):
-    cluster = await simulated_cluster(Item, nodes=3, shards=2)
+async def three_nodes(simulated_cluster, **options):
+    cluster = await simulated_cluster(Item, nodes=3, shards=2, **options)
     await settled(cluster)
     return cluster, *cluster.world.nodes
 
@@ -76,28 +79,34 @@ async def test_entries_leave_with_their_node(simulated_cluster, end):
 
 
 @pytest.mark.parametrize("fault", ["partition", "pause"])
-async def test_entries_return_after_a_fault_unless_they_are_outdated(simulated_cluster, fault):
-    cluster, a, b, c = await three_nodes(simulated_cluster)
+@pytest.mark.parametrize("is_excluded", [False, True])
+async def test_entries_return_after_a_fault_unless_they_are_outdated(simulated_cluster, fault, is_excluded):
+    limits = ClusterSettings() if is_excluded else ClusterSettings(lease_s=90, patience_s=90)
+    cluster, a, b, c = await three_nodes(simulated_cluster, settings=SystemSettings(cluster=limits))
+    put(a, "elsewhere", 1)
     await hold(c, "held", 1)
-    for key in "kept", "moved", "removed":
+    for key in "kept", "moved", "removed", "taken":
         put(c, key, 1)
-    put(c, "expired", 1, ttl_s=10)
-    await agreed(cluster, dict.fromkeys(["held", "kept", "moved", "removed", "expired"], 1))
+    put(c, "expired", 1, ttl_s=2)
+    await agreed(cluster, dict.fromkeys(["elsewhere", "held", "kept", "moved", "removed", "taken", "expired"], 1))
     incarnation = c.system.node
     cluster.begin(fault, c.name)
-    await every(lambda: shown(a) == shown(b) == {})
-    put(a, "moved", 2, ttl_s=1)
+    await every(lambda: shown(a) == shown(b) == {"elsewhere": 1})
+    put(a, "moved", 2, ttl_s=0.1)
+    leave = await hold(a, "taken", 2)
+    await leave()
     with inside(b):
-        vans.remove(b.system, "removed")
-    await asyncio.sleep(20)
+        for key in "removed", *map(str, range(5000)):
+            vans.remove(b.system, key)
+    await asyncio.sleep(35)
     if fault == "partition":
         assert c.address in view_of(a).incomplete
         assert view_of(c).incomplete
     await cluster.heal()
-    await agreed(cluster, {"held": 1, "kept": 1})
-    await every(lambda: c.system.node != incarnation)
+    await asyncio.sleep(5)
     await settled(cluster)
-    await agreed(cluster, {"held": 1, "kept": 1})
+    assert (c.system.node != incarnation) == is_excluded
+    await agreed(cluster, {"elsewhere": 1, "held": 1} | ({} if is_excluded else {"kept": 1}))
 
 
 async def test_a_thawed_node_sends_nothing_that_has_expired(simulated_cluster, monkeypatch):
@@ -146,20 +155,52 @@ async def test_a_write_beats_what_its_node_has_seen_and_the_older_value_never_re
     assert [shown(each) for each in running(cluster)] == [{}] * 3
 
 
-async def test_a_node_that_joins_or_looks_late_is_incomplete_until_it_has_everything(simulated_cluster):
-    cluster, a, b, c = await three_nodes(simulated_cluster)
+async def test_a_node_that_joins_is_incomplete_until_it_has_everything(simulated_cluster):
+    cluster, a, _, c = await three_nodes(simulated_cluster)
     await stop(cluster, c.name)
     expected = {f"van-{number}": number for number in range(1200)}
     for key, value in expected.items():
         put(a, key, value)
     await asyncio.sleep(1)
     await start(cluster, c.name)
-    for node in b, c:
-        view = view_of(node)
-        assert len(view) < len(expected)
-        while view.incomplete:
-            await asyncio.sleep(0.001)
-        assert shown(node) == expected
+    view = view_of(c)
+    assert len(view) < len(expected)
+    while view.incomplete:
+        await asyncio.sleep(0.001)
+    assert shown(c) == expected
+
+
+async def test_a_first_read_is_complete_or_raises(simulated_cluster, monkeypatch):
+    _, a, b, c = await three_nodes(simulated_cluster)
+    for number in range(1200):
+        put(a, f"van-{number}", number)
+    await asyncio.sleep(1)
+    assert view_of(b).select().count() == 1200
+    monkeypatch.setattr(presence_host, "_FIRST_USE_SLICES", 1)
+    view = view_of(c)
+    for read in lambda: view.get("van-0"), view.select().count, view.find:
+        with pytest.raises(Unavailable, match="still decoding"):
+            read()
+    assert len(view.partial()) < 1200
+    await every(lambda: not view.incomplete)
+    assert len(view) == 1200
+
+
+@pytest.mark.parametrize(
+    ("kind", "members", "is_read"),
+    [(Enum, "here away", True), (StrEnum, "busy here away", True), (Enum, "busy here away", False)],
+)
+async def test_a_deploy_may_add_a_field_or_a_member_unless_it_renumbers(simulated_cluster, kind, members, is_read):
+    _, a, b, _ = await three_nodes(simulated_cluster)
+    before = kind("Status", "here away")
+    after = kind("Status", members)
+    old = make_dataclass("Seen", [("status", before)])
+    new = make_dataclass("Seen", [("status", after), ("device", str | None, None)])
+    put(a, "ann", old(before.away), presence=Presence("online", old))
+    put(b, "bob", new(after.here, "phone"), presence=Presence("online", new))
+    await asyncio.sleep(1)
+    assert shown(a, Presence("online", old)).get("bob") == (old(before.here) if is_read else None)
+    assert shown(b, Presence("online", new)).get("ann") == (new(after.away) if is_read else None)
 
 
 class Position(NamedTuple):
@@ -203,7 +244,7 @@ async def test_nothing_is_sent_or_scheduled_while_presence_is_unused_or_idle(sim
     await hold(nodes[0], "held", 1)
     put(nodes[1], "van", 2, ttl_s=1)
     await agreed(cluster, {"held": 1, "van": 2})
-    await asyncio.sleep(2)
+    await asyncio.sleep(32)
     assert sent.keys() == {node.address for node in nodes}
     sent.clear()
     await asyncio.sleep(5)
@@ -253,10 +294,13 @@ def test_nodes_agree_after_partitions_freezes_and_kills(sim_seed, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("methods", [["disconnected"], ["_drop", "_note_end"]])
-def test_the_simulation_catches_kept_entries_of_lost_peers_and_outdated_values(monkeypatch, methods):
-    for method in methods:
-        monkeypatch.setattr(PresenceState, method, lambda *_: None)
+@pytest.mark.parametrize("switch", ["disconnected", "outdating"])
+def test_the_simulation_catches_kept_entries_of_lost_peers_and_outdated_values(monkeypatch, switch):
+    if switch == "disconnected":
+        monkeypatch.setattr(PresenceState, "disconnected", lambda *_: None)
+    else:
+        monkeypatch.setattr(PresenceState, "_drop", lambda *_: None)
+        monkeypatch.setattr(PresenceState, "_remember", lambda *_: 0)
     clusters = SimulatedClusters(1000)
     with pytest.raises(AssertionError) as caught:
         clusters.run(under_faults(clusters))

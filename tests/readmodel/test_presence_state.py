@@ -6,11 +6,13 @@ from functools import partial
 from itertools import combinations, count, permutations
 from random import Random
 
+import msgspec
 import pytest
 
 from actorkit.readmodel import presence_state
 from actorkit.readmodel.presence_state import PresenceState
 from actorkit.readmodel.settings import ReadModelSettings
+from actorkit.wire.frames import WireSettings
 from tests.support.tiers import slow_after
 
 SKEW_US = {"a": 0, "b": 10**9, "c": -(10**9)}
@@ -29,6 +31,8 @@ class Written:
     """``None`` for a held write."""
     is_alive: bool = True
     holder: object = None
+    is_lost: bool = False
+    """True if its node was killed."""
 
 
 class World:
@@ -100,6 +104,7 @@ class World:
         self.states[node] = self.new_state(node)
         for each in self.log:
             each.is_alive = each.is_alive and each.node != node
+            each.is_lost = each.is_lost or each.node == node
 
     def cut(self, one, other):
         for source, target in (one, other), (other, one):
@@ -159,6 +164,8 @@ def test_writes_that_have_seen_each_other_equal_the_model(sim_seed, seed):
     for _ in range(200):
         world.act()
         assert world.settle() == world.expected(world.log)
+        for state in world.states.values():
+            state.forget()
 
 
 @pytest.mark.parametrize("seed", slow_after(3, range(200), long_after=20))
@@ -172,12 +179,16 @@ def test_concurrent_writes_converge_and_leave_nothing_behind(sim_seed, seed):
             random.choices(actions, [5, 12, 2, 1])[0]()
         shown = world.settle()
         in_order = sorted(world.log, key=lambda each: (each.stamp, each.node))
-        # A timed write may survive a newer one that no node has seen beside it, but nothing else may differ.
+        # A timed write may survive a newer one that was lost with its node, but nothing else may differ.
         for key, data in world.expected(in_order).items():
             least = world.by_data[data]
             actual = world.by_data[shown[key]]
             assert actual.stamp >= least.stamp
             assert actual is least or actual.until_s is not None
+        for each in world.log:
+            actual = world.by_data[shown[each.key]] if each.key in shown else None
+            if actual is not None and actual.until_s is not None and not each.is_lost:
+                assert actual.stamp >= each.stamp, "the last writer has not won"
         assert all(world.is_live(world.by_data[data]) for data in shown.values())
     for each in world.log:
         if each.until_s is None and each.is_alive:
@@ -204,3 +215,31 @@ def test_a_peer_that_never_acknowledges_makes_no_queue_grow():
     assert not link.has_batch
     assert list(link.unsent) == [("p", "van", False)]
     assert len(state._deadlines) <= 4
+
+
+@pytest.mark.parametrize(("others", "expected"), [(10, {"held", "kept"}), (1000, {"held"})])
+def test_a_removed_value_does_not_return_however_many_keys_have_ended(others, expected):
+    shown = {}
+    settings = ReadModelSettings(presence_max_entries=10)
+    here = PresenceState("here", settings, lambda name, key, write: shown.update({key: write}))
+    away = PresenceState("away", settings, lambda *_: None)
+    away.hold("p", "held", "holder", b"v", 1)
+    away.set("p", "kept", b"v", 1, 60)
+    away.set("p", "removed", b"v", 1, 60)
+    for key in "removed", *map(str, range(others)):
+        here.remove("p", key, 100)
+    assert len(here.recent) + len(here.earlier) <= 40
+    while away.connected("here").unsent:
+        here.take("away", away.batch(away.links["here"]))
+    away.take("here", here.batch(here.links["away"]))
+    away.take("here", here.batch(here.links["away"]))
+    assert {key for key, write in shown.items() if write} == expected
+    assert {key for _, key, _ in away.own} == expected
+
+
+def test_a_batch_fits_into_a_message_whatever_the_settings(monkeypatch):
+    monkeypatch.setattr(presence_state, "SLICE", 500)
+    state = PresenceState("a", ReadModelSettings(batch_bytes=1 << 30), lambda *_: None)
+    for number in range(40):
+        state.set("p", str(number), bytes(65_000), 1, 60)
+    assert len(msgspec.msgpack.encode(state.batch(state.connected("b")))) < WireSettings().message_max_bytes

@@ -101,6 +101,7 @@ def views_of_a_subclass(system: ActorSystem) -> None:
 async def presence(system: ActorSystem) -> None:
     online = Presence("online", str)
     assert_type(system.view(online), View[str])
+    assert_type(system.view(Presence[int | str]("either", int | str)), View[int | str])
     online.set(system, "ann", "lobby", ttl_s=30)
     async with online.hold(system, "ann", "lobby") as held:
         held.update("garden")
