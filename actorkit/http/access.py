@@ -21,7 +21,7 @@ _ANONYMOUS: Final[Any] = object()
 
 
 class ApiCall(msgspec.Struct, frozen=True):
-    """A valid HTTP request that has not been executed yet. `authorize` decides on it."""
+    """An HTTP request that has not been executed yet. `authorize` decides on it."""
 
     kind: Kind
     """`command`, `query`, `view`, `start`, `status`, `result`, `signal`, `request`, or `openapi` for the document."""
@@ -32,7 +32,10 @@ class ApiCall(msgspec.Struct, frozen=True):
     name: str
     """The name of the method, or of the signal's or request's class. Otherwise the same as `kind`."""
     arguments: Mapping[str, Any]
-    """The decoded arguments and query parameters by name, with defaults. A signal or request is under `value`."""
+    """The decoded arguments and query parameters by name, with defaults. A signal or request is under `value`.
+
+    They are decoded on first use. If they are invalid, that use raises the `Problem` that the client then gets.
+    """
     headers: Mapping[str, str]
     """The request's headers. Their names are case-insensitive."""
     request: Any

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-from types import MappingProxyType
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
 
@@ -13,12 +13,12 @@ import msgspec
 
 from actorkit.call_context import context
 from actorkit.client import Client
-from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.errors import ConfigurationError, DeclarationError, InvalidId
 from actorkit.http import asgi
 from actorkit.http.access import Allow, ApiCall
 from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, Exchange, Response
 from actorkit.http.failures import log_failure, problem_of
-from actorkit.http.inputs import invalid, read_query
+from actorkit.http.inputs import Deferred, invalid, read_query
 from actorkit.http.openapi import document
 from actorkit.http.routes import Admitted, HandlerRoute, Route
 from actorkit.http.runs import run_routes
@@ -31,6 +31,7 @@ from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.published import Published
 from actorkit.problems import Problem
+from actorkit.readmodel.presence import Presence
 from actorkit.workflow.declaration import Workflow
 from actorkit.write_tokens import writes
 
@@ -54,6 +55,7 @@ class Api:
         system: The system that executes the calls. A `Client` serves everything but views.
         entities: For each entity class, the commands, queries and published methods to expose.
         workflows: The workflows to expose, or a mapping from each to the classes of its exposed signals and requests.
+        presences: The presences to expose, as views at `/presence/<name>`.
         authorize: A plain or async function that gets an `ApiCall` for every request. It returns `Allow` to admit the
             request, and anything else for status 403. For another status, such as 401, it raises a `Problem`.
         statuses: HTTP statuses for your rejections, by `code`. The default status is 409.
@@ -72,6 +74,7 @@ class Api:
         *,
         entities: Mapping[type[Any], Collection[Any]] | None = None,
         workflows: Iterable[Workflow[..., Any]] | Mapping[Workflow[..., Any], Collection[type[Any]]] = (),
+        presences: Iterable[Presence[Any]] = (),
         authorize: Callable[[ApiCall], object],
         statuses: Mapping[str, int] | None = None,
         title: str = "API",
@@ -88,7 +91,12 @@ class Api:
         self._authorize = authorize
         self._settings = settings
         self._run = system.run_async if isinstance(system, Client) else self._run_here
+        self._streams = Streams(settings, self._is_still_allowed)
         routes = list(self._entity_routes(entities or {}))
+        for presence in presences:
+            if not isinstance(presence, Presence):
+                raise DeclarationError(f"presences has {presence!r}. List Presence objects.")
+            routes.append(self._view_route(presence, "Presence", presence))
         for workflow in workflows:
             messages = cast("Any", workflows)[workflow] if isinstance(workflows, Mapping) else ()
             routes += run_routes(workflow, messages, settings)
@@ -101,9 +109,8 @@ class Api:
         self._document = _Document(encode(document(routes, title, version)))
 
     def _entity_routes(self, entities: Mapping[type[Any], Collection[Any]]) -> Iterator[Route]:
-        streams = Streams(self._settings, self._is_still_allowed)
         for cls, members in entities.items():
-            entity_type_of(cls)
+            entity_type = entity_type_of(cls)
             for member in members:
                 name = getattr(member, "__name__", "") or getattr(member, "name", "")
                 own = getattr(cls, name, None)
@@ -114,13 +121,16 @@ class Api:
                         f"{name or member!r} is not a command, query or published method of {cls.__name__}. List "
                         f"them through their class, as in {{{cls.__name__}: [{cls.__name__}.{name or 'put'}]}}."
                     )
-                elif isinstance(self.system, Client):
-                    raise ConfigurationError(
-                        f"An Api with a Client cannot serve the view {cls.__name__}.{name}. Give it "
-                        "ActorSystem(url, owns=False), which has the views and owns no entities."
-                    )
                 else:
-                    yield ViewRoute(cls, name, streams, self._settings)
+                    yield self._view_route(cls, entity_type.name, entity_type.published[name])
+
+    def _view_route(self, target: Any, owner: str, source: Published[Any, Any] | Presence[Any]) -> Route:
+        if isinstance(self.system, Client):
+            raise ConfigurationError(
+                f"An Api with a Client cannot serve the view {owner}.{source.name}. Give it "
+                "ActorSystem(url, owns=False), which has the views and owns no entities."
+            )
+        return ViewRoute(target, owner, source, self._streams, self._settings)
 
     def openapi(self) -> dict[str, Any]:
         """Return the OpenAPI 3.1 document. `GET /openapi.json` returns it too, if `authorize` allows that."""
@@ -147,11 +157,23 @@ class Api:
         headers = dict(_JSON_HEADERS)
         where, wrote, keyed = "", False, False
         try:
-            route, id = self._find(exchange)
+            try:
+                route, id = self._find(exchange)
+            except (Problem, InvalidId):
+                # Only a client that may read the document learns which routes exist.
+                await self._allow(ApiCall("openapi", None, "", "openapi", {}, exchange.headers, exchange.native))
+                raise
             where = route.where
-            arguments = await self._arguments(route, exchange)
+            body = b"" if route.body is None else await self._read_body(exchange)
+            arguments = Deferred(partial(self._arguments, route, exchange.query, body))
             call = ApiCall(route.kind, route.target, id, route.name, arguments, exchange.headers, exchange.native)
-            request = Admitted(call, await self._allow(call), exchange, self._run)
+            allow = await self._allow(call)
+            if allow.only and call.kind != "view":
+                raise ConfigurationError(
+                    f"authorize gave only= for the {call.kind} {call.name}, but only a view has entries to filter. "
+                    "Give it if call.kind == 'view', and check call.id otherwise."
+                )
+            request = Admitted(call, arguments.decoded(), allow, exchange, self._run)
             wrote = route.writes
             keyed = route.kind == "start" or "Idempotency-Key" in exchange.headers
             with context(user=request.allow.user or None):
@@ -189,23 +211,27 @@ class Api:
             raise Problem(405, "method-not-allowed", f"Use {route.method}.", headers={"Allow": route.method})
         return route, PersistenceId.checked(segments[0], segments[1]).id if route.has_id else ""
 
-    async def _arguments(self, route: Route, exchange: Exchange) -> Mapping[str, Any]:
-        arguments = read_query(exchange.query, route.parameters) if exchange.query or route.parameters else {}
-        if route.body is None:
-            return MappingProxyType(arguments)
+    async def _read_body(self, exchange: Exchange) -> bytes | Problem:
+        """Return the body, or the problem to raise once the request has been authorized."""
         # A page of another site can send this content type only if your CORS policy allows it.
         media_type = exchange.headers.get("Content-Type", "").partition(";")[0].strip().lower()
         if media_type != "application/json" or "Content-Encoding" in exchange.headers:
-            raise Problem(415, "unsupported-media-type", "Send Content-Type: application/json, without compression.")
+            return Problem(415, "unsupported-media-type", "Send Content-Type: application/json, without compression.")
         settings = self._settings
         try:
             body = await exchange.read(settings.body_max_bytes, settings.body_timeout_s)
         except OSError:
             detail = f"The whole body did not arrive within {settings.body_timeout_s:g} s."
-            raise Problem(408, "request-timeout", detail, retryable=True) from None
+            return Problem(408, "request-timeout", detail, retryable=True)
         if len(body) > settings.body_max_bytes:
-            raise Problem(413, "request-too-large", f"The body has more than {settings.body_max_bytes:,} bytes.")
-        return MappingProxyType(route.body.read(body, settings.depth_max) | arguments)
+            return Problem(413, "request-too-large", f"The body has more than {settings.body_max_bytes:,} bytes.")
+        return body
+
+    def _arguments(self, route: Route, query: str, body: bytes | Problem) -> dict[str, Any]:
+        if isinstance(body, Problem):
+            raise body
+        arguments = read_query(query, route.parameters) if query or route.parameters else {}
+        return arguments if route.body is None else route.body.read(body, self._settings) | arguments
 
     async def _allow(self, call: ApiCall) -> Allow:
         answer = self._authorize(call)
@@ -213,11 +239,6 @@ class Api:
             answer = await answer
         if not isinstance(answer, Allow):
             raise answer if isinstance(answer, Problem) else Problem(403, "forbidden", "This request is not allowed.")
-        if answer.only and call.kind != "view":
-            raise ConfigurationError(
-                f"authorize gave only= for the {call.kind} {call.name}, but only a view has entries to filter. Give it "
-                "if call.kind == 'view', and check call.id otherwise."
-            )
         return answer
 
     async def _is_still_allowed(self, request: Admitted) -> bool:

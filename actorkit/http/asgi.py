@@ -64,6 +64,9 @@ class _AsgiExchange:
         self._receive = receive
         self._send = send
         self._is_streaming = False
+        self._cycle: Any = getattr(receive, "__self__", None)
+        """uvicorn's object for this request, unless a middleware has wrapped ``receive``."""
+        self._was_kept_alive = getattr(self._cycle, "keep_alive", False)
 
     async def read(self, max_bytes: int, timeout_s: float) -> bytes:
         body = bytearray()
@@ -84,10 +87,15 @@ class _AsgiExchange:
     async def write(self, chunk: bytes) -> None:
         await self._send({"type": "http.response.body", "body": chunk, "more_body": True})
 
+    def _is_stopping(self) -> bool:
+        # ASGI announces a shutdown only after the last response has ended. But uvicorn ends the keep-alive of its
+        # connections, and in the main thread its signal handler is a method of its server, which has a flag.
+        if self._was_kept_alive and not self._cycle.keep_alive:
+            return True
+        return getattr(getattr(signal.getsignal(signal.SIGTERM), "__self__", None), "should_exit", False)
+
     async def ended(self) -> None:
-        # ASGI announces a shutdown only after the last response has ended. But uvicorn's signal handler is a method of
-        # its server, which has a flag.
-        while not getattr(getattr(signal.getsignal(signal.SIGTERM), "__self__", None), "should_exit", False):
+        while not self._is_stopping():
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_S):
                     if (await self._receive())["type"] == "http.disconnect":
@@ -96,6 +104,10 @@ class _AsgiExchange:
 
     async def finish(self, response: Response) -> None:
         if self._is_streaming:
+            transport = getattr(self._cycle, "transport", None)
+            if transport is not None and not transport.is_closing() and transport.get_write_buffer_size():
+                transport.abort()  # The client does not read, so closing the connection would wait for ever.
+                await asyncio.sleep(0)  # The server notices the loss, and then drops the last message.
             async with asyncio.timeout(POLL_S):
                 await self._send({"type": "http.response.body"})
         else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -63,8 +63,9 @@ async def until_first(timeout_s: float, *ends: Callable[[], Coroutine[Any, Any, 
         if is_open and not limit.expired():
             limit.reschedule(0)
 
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s) as limit:
+    limit = asyncio.timeout(timeout_s)
+    try:
+        async with limit:
             try:
                 for end in ends:
                     tasks.begin(end()).add_done_callback(interrupt)
@@ -72,3 +73,6 @@ async def until_first(timeout_s: float, *ends: Callable[[], Coroutine[Any, Any, 
             finally:
                 is_open = False
                 tasks.cancel()
+    except TimeoutError:
+        if not limit.expired():
+            raise

@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime, timedelta
 from decimal import Decimal
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import parse_qs
 
 import msgspec
 
 from actorkit.errors import ValueTooLarge
 from actorkit.http.schemas import REF, Schema, Schemas, encode
+from actorkit.http.settings import ApiSettings
 from actorkit.problems import Problem
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.signatures import Signature
 
 _PARAMETERS_MAX: Final = 200
+_SHOWN_MAX: Final = 8
+_CONTAINER_VALUES: Final = 10
+"""Decoding an object or an array costs about as much as this many scalars."""
 _ANYTHING: Final[Schema] = {}
 _TYPES: Final[dict[Any, tuple[str, ...]]] = {
     dict: ("object",),
     list: ("array",),
     str: ("string",),
     int: ("integer", "number"),
-    float: ("number", "integer"),  # 1.0 is an integer, and the decoder refuses 1.5.
+    float: ("number",),
     bool: ("boolean",),
     type(None): ("null",),
 }
@@ -30,6 +35,28 @@ _TYPES: Final[dict[Any, tuple[str, ...]]] = {
 
 def invalid(detail: str) -> Problem:
     return Problem(400, "invalid-request", detail)
+
+
+class Deferred(Mapping[str, Any]):
+    """Arguments that are decoded on first use, so that a request which is denied before runs no validator."""
+
+    def __init__(self, decode: Callable[[], dict[str, Any]]) -> None:
+        self._decode = decode
+        self._values: dict[str, Any] | None = None
+
+    def decoded(self) -> dict[str, Any]:
+        if self._values is None:
+            self._values = self._decode()
+        return self._values
+
+    def __getitem__(self, name: str) -> Any:
+        return self.decoded()[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.decoded())
+
+    def __len__(self) -> int:
+        return len(self.decoded())
 
 
 class Parameter(NamedTuple):
@@ -59,17 +86,24 @@ def read_query(query: str, parameters: Mapping[str, Parameter]) -> dict[str, Any
             if parameter.is_json:
                 values[name] = msgspec.json.decode(texts[0], type=parameter.type)
             else:
-                values[name] = msgspec.convert(texts if parameter.is_list else texts[0], parameter.type, strict=False)
+                values[name] = _from_text(texts if parameter.is_list else texts[0], parameter.type)
         except UNDECODABLE as error:
             raise invalid(f"The query parameter {name!r} is invalid: {error}") from None
     return values
 
 
+def _from_text(given: str | list[str], declared: Any) -> Any:
+    value = msgspec.convert(given, declared, strict=False)
+    first = value[0] if isinstance(given, list) else value
+    # The lax rules read ``2030`` as seconds since 1970.
+    return msgspec.convert(given, declared) if isinstance(first, datetime | timedelta) else value
+
+
 class Body:
     """The JSON body of one route.
 
-    The decoders drop unknown fields of nested records, and read ``"5"`` as a number. So a body is first compared with
-    the schema that the OpenAPI document shows. The decoder then checks the values.
+    The decoders drop unknown fields of nested records, and Pydantic reads ``"5"`` as a number. So a body is first
+    compared with the schema that the OpenAPI document shows. The decoder then checks the values.
     """
 
     def __init__(self, describe: Callable[[Schemas], Schema], decode: Callable[[str], dict[str, Any]]) -> None:
@@ -79,54 +113,66 @@ class Body:
         self._schema = describe(schemas)
         self._named = {REF + name: schema for name, schema in schemas.components.items()}
 
-    def read(self, body: bytes, depth_max: int) -> dict[str, Any]:
+    def read(self, body: bytes, settings: ApiSettings) -> dict[str, Any]:
         """Return the decoded arguments by name, or raise a ``Problem``. An empty body is an empty object."""
-        body = body or b"{}"
         try:
-            if fault := self._fault(msgspec.json.decode(body), self._schema, depth_max, {}):
+            value = msgspec.json.decode(body or b"{}")
+            if fault := _Check(self._named, settings.values_max).fault(value, self._schema, settings.depth_max):
                 raise invalid(f"The body is invalid at ${fault}")
-            return self._decode(body.decode())
+            # The body itself may repeat a name, and only its last value has been checked.
+            return self._decode(msgspec.json.encode(value).decode())
         except ValueTooLarge:
             raise
         except (*UNDECODABLE, TypeError) as error:
             raise invalid(f"The body is invalid: {error}") from None
 
-    def _fault(self, value: Any, schema: Schema, depth: int, tried: dict[tuple[int, int], str]) -> str:
-        """Return the path and the description of the first misfit, or an empty string.
 
-        ``tried`` remembers the results for unions, because nested ones would otherwise take exponential time.
-        """
+class _Check:
+    """The comparison of one body with its schema.
+
+    Like Pydantic, it tries each member of a union and continues after a misfit. So its limit also bounds the decoding,
+    whose time can be exponential for nested unions.
+    """
+
+    def __init__(self, named: Mapping[str, Schema], values_max: int) -> None:
+        self._named = named
+        self._values_left = values_max
+
+    def fault(self, value: Any, schema: Schema, depth: int) -> str:
+        """Return the path and the description of the first misfit, or an empty string."""
         while "$ref" in schema:
             schema = self._named[schema["$ref"]]
         if members := schema.get("anyOf") or schema.get("oneOf"):
-            if (key := (id(value), id(schema))) not in tried:
-                faults = [self._fault(value, member, depth, tried) for member in members]
-                # The member that fits furthest is probably the intended one.
-                tried[key] = max(faults, key=_closeness) if all(faults) else ""
-            return tried[key]
+            faults = [self.fault(value, member, depth) for member in _tagged(schema, value) or members]
+            # The member that fits furthest is probably the intended one.
+            return max(faults, key=_closeness) if all(faults) else ""
         kind = value.__class__
         expected = schema.get("type")
         if isinstance(expected, str) and expected not in _TYPES[kind]:
             return f": expected {expected}, got {_TYPES[kind][0]}."
         allowed = [schema["const"]] if "const" in schema else schema.get("enum")
         if allowed is not None and value not in allowed:
-            return f": expected one of {allowed}."
+            return f": expected one of {allowed[:_SHOWN_MAX]}{' and others' * (len(allowed) > _SHOWN_MAX)}."
         if kind is str and schema.get("format") == "decimal" and "n" in value.lower():  # NaN or Infinity
             return ": expected a finite number."
         if kind is not dict and kind is not list:
             return ""
         if not depth:
-            return ": it is nested too deeply."
+            raise invalid("The body is nested too deeply.")
+        self._values_left -= _CONTAINER_VALUES + len(value)
+        if self._values_left < 0:
+            raise Problem(413, "request-too-large", "The body has too many values. Send it in several requests.")
+        first = ""
         for name, part in value.items() if kind is dict else enumerate(value):
             inner = _schema_of_part(schema, name)
             if inner is False:
-                return f".{name!s:.80}: there is no such field."
-            if fault := self._fault(part, _ANYTHING if inner is True else inner, depth - 1, tried):
-                return f".{name!s:.80}{fault}"
+                first = first or f".{name!s:.80}: there is no such field."
+            elif fault := self.fault(part, _ANYTHING if inner is True else inner, depth - 1):
+                first = first or f".{name!s:.80}{fault}"
         for name in schema.get("required", ()):
             if name not in value:
-                return f".{name}: it is missing."
-        return ""
+                return first or f".{name}: it is missing."
+        return first
 
 
 class Arguments(Body):
@@ -136,12 +182,15 @@ class Arguments(Body):
         self._signature = signature
         self._where = where
         self._names = [field.name for field in signature.parameters]
-        super().__init__(self._describe, lambda text: dict(zip(self._names, signature.from_json(text), strict=True)))
+        super().__init__(self._describe, self._from_json)
 
-    def read(self, body: bytes, depth_max: int) -> dict[str, Any]:
+    def _from_json(self, text: str) -> dict[str, Any]:
+        return dict(zip(self._names, self._signature.from_json(text, strict=True), strict=True))
+
+    def read(self, body: bytes, settings: ApiSettings) -> dict[str, Any]:
         values = self._signature.plain_from_json(body)
         if values is None or Decimal in map(type, values):
-            return super().read(body, depth_max)
+            return super().read(body, settings)
         return dict(zip(self._names, values, strict=True))
 
     def _describe(self, schemas: Schemas) -> Schema:
@@ -152,6 +201,15 @@ class Arguments(Body):
                 properties[field.name]["default"] = msgspec.json.decode(encode(field.default_factory()))
         required = [field.name for field in self._signature.parameters if field.required]
         return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
+
+
+def _tagged(union: Schema, value: Any) -> list[Schema]:
+    """Return the one member of a discriminated union that the value's tag names, or no member."""
+    if "discriminator" not in union or not isinstance(value, dict):
+        return []
+    tag = cast("Schema", value).get(union["discriminator"]["propertyName"])
+    member = union["discriminator"]["mapping"].get(str(tag)) if isinstance(tag, str | int) else None
+    return [{"$ref": member}] if isinstance(member, str) else []
 
 
 def _schema_of_part(schema: Schema, name: str | int) -> Any:

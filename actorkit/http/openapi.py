@@ -97,6 +97,7 @@ def _responses(route: Route, schemas: Schemas) -> Schema:
     if route.kind == "view":
         entry = _record(id=_TEXT, version={"type": "integer"}, value=schema)
         page = {"schema": _record(entries={"type": "array", "items": entry}, next={"type": ["string", "null"]})}
+        page["schema"]["properties"]["incomplete"] = {"const": True, "description": "Entries may be missing."}
         success["description"] = f"A page. With `Accept: {EVENT_STREAM}`, events whose data is the current first page."
         success["content"] = {_JSON: page, EVENT_STREAM: page}
     if route.kind == "result":

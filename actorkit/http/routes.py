@@ -21,6 +21,7 @@ class Admitted(msgspec.Struct, frozen=True):
     """A request that ``authorize`` has allowed."""
 
     call: ApiCall
+    arguments: dict[str, Any]
     allow: Allow
     exchange: Exchange
     run: Callable[[Callable[[ActorSystem], Awaitable[Any]]], Awaitable[Any]]
@@ -82,7 +83,7 @@ class HandlerRoute(Route):
             method = getattr(system.get(self.target, request.call.id), self.name)
             if key is not None:
                 method = method.options(idempotency_key=key)
-            return self._signature.taking_bound(method)(*request.call.arguments.values())
+            return self._signature.taking_bound(method)(*request.arguments.values())
 
         return 200, await request.run(send)
 

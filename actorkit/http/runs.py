@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Collection, Iterator
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
-from actorkit.errors import CallError, DeclarationError, OutcomeUnknown
+from actorkit.errors import CallError, DeclarationError, OutcomeUnknown, Rejected
 from actorkit.http.access import check_secret
 from actorkit.http.exchange import until_first
 from actorkit.http.inputs import Arguments, Body, Parameter
@@ -24,11 +24,10 @@ from actorkit.problems import Problem
 from actorkit.serialization.encoding import Encoding, check_size, read_json
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.asking import Request, request_type
+from actorkit.workflow.model.attributes import OWNER
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.model.state import OPEN_PHASES
 from actorkit.workflow.storage.calls import run_entity, run_handler
-
-_OWNER: Final = "started_by"
 
 
 class RunStatus(msgspec.Struct):
@@ -66,10 +65,10 @@ class _RunRoute(Route):
     async def status(self, request: Admitted) -> RunStatus:
         """Return the status without the texts of errors. Raises a ``Problem`` unless the run is open to this user."""
         status = await request.run(lambda system: system.get(self.target, request.call.id).status())
-        if status.phase and (request.allow.any_run or status.attributes.get(_OWNER) == request.allow.user):
+        if status.phase and (request.allow.any_run or status.attributes.get(OWNER) == request.allow.user):
             waits = {self.signals[name]: about for name, about in status.waits.items() if name in self.signals}
             return RunStatus(status.phase, waits)
-        if self.kind == "start":
+        if status.phase and self.kind == "start":
             raise Problem(409, "run-id-taken", "Another run has this id. Use a new id.")
         raise Problem(404, "no-such-run", "There is no run of this id, or it belongs to another user.")
 
@@ -86,10 +85,15 @@ class _Start(_RunRoute):
         check_secret(request.allow, "a run's id", request.call.id)
 
         def start(system: ActorSystem) -> Any:
-            run = system.get(self.target, request.call.id).with_attributes(**{_OWNER: request.allow.user})
-            return self.target.signature.taking_bound(run.start)(*request.call.arguments.values())
+            run = system.get(self.target, request.call.id).with_attributes(**{OWNER: request.allow.user})
+            return self.target.signature.taking_bound(run.start)(*request.arguments.values())
 
-        await request.run(start)
+        try:
+            await request.run(start)
+        except Rejected as error:
+            if type(error) is Rejected:  # Only the owner may learn that the run has other arguments.
+                await self.status(request)
+            raise
         try:
             return 200, await self.status(request)
         except CallError as error:  # Its own text would say that nothing was executed.
@@ -119,7 +123,7 @@ class _Result(_RunRoute):
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         status = await self.status(request)
-        wait_s = request.call.arguments["wait_s"] if status.phase in OPEN_PHASES else self._wait_max_s
+        wait_s = request.arguments["wait_s"] if status.phase in OPEN_PHASES else self._wait_max_s
         if not wait_s:
             return 202, status
         async with until_first(wait_s, request.exchange.ended):
@@ -136,7 +140,7 @@ class _Message(_RunRoute):
         self._encoding = Encoding(cls, f"{self.where} cannot be sent to a run")
 
         def decode(text: str) -> dict[str, Any]:
-            return {"value": self._encoding.store(read_json(text, cls), self.name)[1]}
+            return {"value": self._encoding.store(read_json(text, cls, strict=True), self.name)[1]}
 
         self.body = Body(lambda schemas: schemas.of(cls, self.where, is_input=True), decode)
 
@@ -150,7 +154,7 @@ class _Signal(_Message):
         self.parameters = {"about": Parameter(digest, "The signal's value in `waits` of the run's status.")}
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
-        key, arguments = request.key, request.call.arguments
+        key, arguments = request.key, request.arguments
         value = self._encoding.encode(arguments["value"])
         check_size(self.name, value, GIVEN_MAX_BYTES)
         await self.status(request)
@@ -173,11 +177,11 @@ class _Request(_Message):
         self._wait_max_s = wait_max_s
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
-        key, call = request.key, request.call
+        key = request.key
         await self.status(request)
 
         def ask(system: ActorSystem) -> Any:
-            return system.get(self.target, call.id).ask(call.arguments["value"], idempotency_key=key)
+            return system.get(self.target, request.call.id).ask(request.arguments["value"], idempotency_key=key)
 
         async with until_first(self._wait_max_s, request.exchange.ended):
             return 200, await request.run(ask)

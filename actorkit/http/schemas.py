@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import json
+from collections.abc import Callable, Iterator
+from enum import Flag
 from functools import partial
 from itertools import count
 from types import GenericAlias
 from typing import Any, Final, TypeAlias, cast, get_origin
 
 import msgspec
+from msgspec import inspect
 
 from actorkit.errors import DeclarationError
-from actorkit.serialization.model_types import Choice, storable
+from actorkit.serialization.model_types import Choice, is_model, storable
 from actorkit.serialization.models import parts_of_type, type_info
 from actorkit.serialization.sealed import Sealed, with_sealed_hidden
+from actorkit.serialization.values import factories_of
 
 Schema: TypeAlias = dict[str, Any]
 
@@ -26,12 +30,20 @@ def _model_json(model: Any) -> msgspec.Raw:
     return msgspec.Raw(model.model_dump_json(by_alias=True))
 
 
+def _model_fields(value: Any) -> Any:
+    return value.model_dump() if is_model(value.__class__) else None
+
+
 _encode: Final = msgspec.json.Encoder(enc_hook=_model_json).encode
+_check_finite: Final = json.JSONEncoder(allow_nan=False, check_circular=False, skipkeys=True).encode
 
 
 def encode(value: Any) -> bytes:
-    """Return a value as the JSON that its schema describes."""
-    return without_sealed(_encode(value))
+    """Return a value as the JSON that its schema describes. Raises ``ValueError`` for NaN or infinity."""
+    body = _encode(value)
+    if value is not None and b"null" in body:  # msgspec and Pydantic write those floats as null.
+        _check_finite(msgspec.to_builtins(value, enc_hook=_model_fields))
+    return without_sealed(body)
 
 
 def without_sealed(body: bytes) -> bytes:
@@ -48,46 +60,99 @@ class Schemas:
     def of(self, declared: Any, where: str, *, is_input: bool) -> Schema:
         """Return a type's schema. ``where``, such as ``Cart.put``, is for errors and for classes that share a name."""
         declared = storable(declared)
-        for part in parts_of_type(type_info(declared)):
+        parts = list(parts_of_type(type_info(declared)))
+        for part in parts:
             cls = getattr(part, "cls", None)
             if (get_origin(cls) or cls) is Sealed:
                 raise DeclarationError(
                     f"{where} cannot be in an Api, because it has a sealed value, which a client can neither make nor "
                     "open. List a method without one, or write a route that uses the Vault."
                 )
+        for part in () if is_input else parts_of_type(type_info(declared), within_models=False):
+            if isinstance(part, inspect.DataclassType) and _declares_serializer(get_origin(part.cls) or part.cls):
+                raise DeclarationError(
+                    f"{where} cannot be in an Api, because the serializers of the dataclass {part.cls.__name__} would "
+                    "be ignored. Make it a BaseModel."
+                )
+        adopt = partial(self._adopt, where, is_input, parts)
         try:
-            hook = partial(self._of_model, where, is_input)
+            hook = partial(_of_model, adopt, is_input)
             roots, named = msgspec.json.schema_components(
                 [declared], schema_hook=hook, ref_template=_UNNAMED + "{name}"
             )
         except (TypeError, RuntimeError) as error:
             raise DeclarationError(f"{where} cannot be in an Api, because it has no JSON form: {error}") from error
-        return self._adopt(roots[0], named, where, is_input)
+        return adopt(roots[0], named)
 
-    def _of_model(self, where: str, is_input: bool, cls: Any) -> Schema:
-        import pydantic
-
-        # Only a nested model gets a named definition.
-        nested: Any = GenericAlias(list, cls.declared if issubclass(cls, Choice) else cls)
-        mode: Any = "validation" if is_input else "serialization"
-        schema = pydantic.TypeAdapter[Any](nested).json_schema(mode=mode, ref_template=_UNNAMED + "{model}")
-        return self._adopt(schema["items"], schema.get("$defs", {}), where, is_input)
-
-    def _adopt(self, root: Schema, named: dict[str, Schema], where: str, is_input: bool) -> Schema:
+    def _adopt(self, where: str, is_input: bool, parts: list[Any], root: Schema, named: dict[str, Schema]) -> Schema:
         """Add definitions to the components, each under the first name that is free or has the same definition."""
+        named = {name: _corrected(schema, parts, is_input) for name, schema in named.items()}
         candidates = {name: _names(name, where, is_input) for name in named}
         chosen = {name: next(candidates[name]) for name in named}
         while True:
             merged = dict(self.components)
             for name, schema in named.items():
-                closed = {"additionalProperties": False} if "properties" in schema else {}
-                definition = closed | _renamed(schema, chosen)
+                definition = _renamed(schema, chosen)
                 if merged.setdefault(chosen[name], definition) != definition:
                     chosen[name] = next(candidates[name])
                     break
             else:
                 self.components.update(merged)
                 return dict(_renamed(root, chosen))
+
+
+def _declares_serializer(cls: Any) -> bool:
+    decorators = getattr(cls, "__pydantic_decorators__", None)
+    return decorators is not None and bool(decorators.field_serializers or decorators.model_serializers)
+
+
+def _of_model(adopt: Callable[[Schema, dict[str, Schema]], Schema], is_input: bool, cls: Any) -> Schema:
+    import pydantic
+
+    # Only a nested model gets a named definition.
+    nested: Any = GenericAlias(list, cls.declared if issubclass(cls, Choice) else cls)
+    mode: Any = "validation" if is_input else "serialization"
+    schema = pydantic.TypeAdapter[Any](nested).json_schema(mode=mode, ref_template=_UNNAMED + "{model}")
+    return adopt(schema["items"], schema.get("$defs", {}))
+
+
+def _corrected(definition: Schema, parts: list[Any], is_input: bool) -> Schema:
+    """Return a definition that says what the API accepts and sends. ``parts`` are the types that it may describe."""
+    flags = [part.cls.__name__ for part in parts if isinstance(part, inspect.EnumType) and issubclass(part.cls, Flag)]
+    if "enum" in definition and definition.get("title") in flags:  # Its members can be combined.
+        return {key: each for key, each in definition.items() if key != "enum"} | {"type": "integer"}
+    if "properties" not in definition:
+        return definition
+    definition = {"additionalProperties": False, **definition}
+    # A default such as ``uuid4`` would give a retry other arguments than the first request had.
+    varying = {name for part in parts for name in _varying_fields(part)} if is_input else set[str]()
+    if needed := [name for name, each in definition["properties"].items() if name in varying and "default" not in each]:
+        definition["required"] = list(dict.fromkeys([*definition.get("required", ()), *needed]))
+    return definition
+
+
+def _varying_fields(part: Any) -> Iterator[str]:
+    """Yield the possible JSON names of a record's fields whose default may differ between two requests."""
+    if not isinstance(part, inspect.StructType | inspect.DataclassType):
+        return
+    cls: Any = get_origin(part.cls) or part.cls
+    factories = _factories(cls)
+    for field in part.fields:
+        if field.name in factories and _may_vary(factories[field.name]):
+            alias = cls.model_fields[field.name].validation_alias if is_model(cls) else None
+            names = field.encode_name, *getattr(alias, "choices", [alias])
+            yield from (name for name in names if isinstance(name, str))
+
+
+def _factories(cls: Any) -> dict[str, Any]:
+    if is_model(cls):
+        return {name: field.default_factory for name, field in cls.model_fields.items() if field.default_factory}
+    return dict(factories_of(cls))
+
+
+def _may_vary(factory: Any) -> bool:
+    cls = get_origin(factory) or factory
+    return not isinstance(cls, type) or any(map(_may_vary, _factories(cls).values())) or factory() != factory()
 
 
 def _names(name: str, where: str, is_input: bool) -> Iterator[str]:

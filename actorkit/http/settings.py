@@ -16,6 +16,8 @@ class ApiSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The time in which a client must send its body."""
     depth_max: int = 32
     """The deepest nesting of objects and arrays in a body."""
+    values_max: int = 20_000
+    """The most values in a body. An object or array counts ten times, for each member of a union that it could be."""
     page_max: int = 100
     """The most entries in a page of a view."""
     wait_max_s: float = 20.0

@@ -23,15 +23,17 @@ from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
 from actorkit.node import ActorSystem
-from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.indexes import IndexedField
+from actorkit.persistence.published import Published
 from actorkit.problems import Problem
-from actorkit.readmodel import Page, Query, after, at_least, at_most, before, one_of
+from actorkit.readmodel import Page, Query, View, after, at_least, at_most, before, one_of
+from actorkit.readmodel.presence import Presence
 from actorkit.serialization.model_types import is_model, storable
 from actorkit.serialization.models import info_of, parts_of_type
 
 EVENT_STREAM: Final = "text/event-stream"
 
+_STREAM_HEADERS: Final = PRIVATE | {"Content-Type": EVENT_STREAM, "X-Accel-Buffering": "no"}
 _PAGE_DEFAULT: Final = 20
 _SHARED_S: Final = 0.1
 """How long the JSON of a page is kept for the other streams that get the same page."""
@@ -61,43 +63,54 @@ class Streams:
         self._settings = settings
         self._is_still_allowed = is_still_allowed
         self._by_user = Counter[str]()
-        self._events: dict[int, tuple[Page[Any], bytes]] = {}
+        self._events: dict[tuple[int, bool], tuple[Page[Any], bytes]] = {}
         """Recent pages by identity, with their events. Holding a page keeps its identity from being reused."""
 
-    async def serve(self, request: Admitted, follow: Callable[[], Any]) -> None:
+    async def serve(self, request: Admitted, view: View[Any], follow: Callable[[], Any]) -> None:
         """Send each page of ``follow()`` until the stream has to end."""
         settings, user, exchange = self._settings, request.allow.user, request.exchange
         is_over_share = bool(user) and self._by_user[user] >= settings.user_streams_max
         if is_over_share or self._by_user.total() >= settings.streams_max:
             raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers={"Retry-After": "1"})
+        was_incomplete = False
+
+        def event() -> bytes:
+            nonlocal was_incomplete
+            was_incomplete = view.incomplete is not None
+            return self._event(page, was_incomplete)
+
+        async def heartbeats() -> None:
+            with suppress(OSError):
+                while True:
+                    await asyncio.sleep(settings.heartbeat_s)
+                    # A view can become complete or incomplete without a change of the page.
+                    await exchange.write(b":\n\n" if was_incomplete == (view.incomplete is not None) else event())
+
         self._by_user[user] += 1
         try:
             async with aclosing(follow()) as pages:
                 # An error of the first page can still have a status.
-                first = self._event(await anext(pages))
-                ends = exchange.ended, partial(self._heartbeats, request), partial(self._until_denied, request)
+                page = await anext(pages)
+                first = event()
+                ends = exchange.ended, heartbeats, partial(self._until_denied, request)
                 with suppress(OSError, ActorkitError):  # The client connects again, and then gets a status.
-                    await exchange.begin_stream(PRIVATE | {"Content-Type": EVENT_STREAM, "X-Accel-Buffering": "no"})
+                    async with asyncio.timeout(settings.body_timeout_s):
+                        await exchange.begin_stream(_STREAM_HEADERS)
                     async with until_first(settings.stream_lifetime_s, *ends):
                         await exchange.write(b"retry: 1000\n" + first)
-                        async for page in pages:
-                            await exchange.write(self._event(page))
+                        async for page in pages:  # noqa: B007 - ``event`` reads it
+                            await exchange.write(event())
         finally:
             self._by_user[user] -= 1
             if not self._by_user[user]:
                 del self._by_user[user]
 
-    def _event(self, page: Page[Any]) -> bytes:
-        if id(page) not in self._events:
-            self._events[id(page)] = page, b"data: %b\n\n" % encode(_shown(page))
-            asyncio.get_running_loop().call_later(_SHARED_S, self._events.pop, id(page))
-        return self._events[id(page)][1]
-
-    async def _heartbeats(self, request: Admitted) -> None:
-        with suppress(OSError):
-            while True:
-                await asyncio.sleep(self._settings.heartbeat_s)
-                await request.exchange.write(b":\n\n")
+    def _event(self, page: Page[Any], is_incomplete: bool) -> bytes:
+        key = id(page), is_incomplete
+        if key not in self._events:
+            self._events[key] = page, b"data: %b\n\n" % encode(_shown(page, is_incomplete))
+            asyncio.get_running_loop().call_later(_SHARED_S, self._events.pop, key)
+        return self._events[key][1]
 
     async def _until_denied(self, request: Admitted) -> None:
         await asyncio.sleep(self._settings.reauthorize_s)
@@ -111,11 +124,17 @@ class ViewRoute(Route):
     kind = "view"
     has_id = False
 
-    def __init__(self, cls: type[Any], name: str, streams: Streams, settings: ApiSettings) -> None:
-        entity_type = entity_type_of(cls)
-        self._published = entity_type.published[name]
-        super().__init__(cls, entity_type.name, name, self._published.__doc__)
-        self.returns = self._published.type
+    def __init__(
+        self,
+        target: Any,
+        owner: str,
+        source: Published[Any, Any] | Presence[Any],
+        streams: Streams,
+        settings: ApiSettings,
+    ) -> None:
+        super().__init__(target, owner, source.name, source.__doc__ if isinstance(source, Published) else None)
+        self._source = source
+        self.returns = source.type
         self._streams = streams
         self._catch_up_s = settings.catch_up_s
         size: Any = Annotated[int, msgspec.Meta(ge=1, le=settings.page_max)]
@@ -126,8 +145,10 @@ class ViewRoute(Route):
         self._conditions: dict[str, tuple[str, Callable[[Any], Any]]] = {}
         """For each parameter that filters, the field and the function that makes the condition."""
         self._orders: dict[str, str] = {}
-        for field in self._published.indexed.fields:
-            self._add_field(field)
+        for field in source.indexed.fields:
+            # A filter, an order or a cursor would reveal the value that a serializer masks.
+            if not _has_serializer(self.returns, field.name):
+                self._add_field(field)
         if self._orders:
             orders = cast("Any", Literal)[tuple(self._orders)]
             self._add("order_by", Parameter(orders, "The field to sort by, with `-` for descending. Default: the id."))
@@ -161,27 +182,30 @@ class ViewRoute(Route):
                 self._conditions[f"{name}.{suffix}"] = field.name, make
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
-        arguments, headers = request.call.arguments, request.call.headers
-        query = await request.run(partial(self._query, request))
+        arguments, headers = request.arguments, request.call.headers
+        view, query = await request.run(partial(self._query, request))
         order_by = self._orders.get(arguments.get("order_by", ""))
         if EVENT_STREAM not in headers.get("Accept", ""):
-            return 200, _shown(query.page(order_by, limit=arguments["limit"], cursor=arguments.get("cursor")))
+            page = query.page(order_by, limit=arguments["limit"], cursor=arguments.get("cursor"))
+            return 200, _shown(page, view.incomplete is not None)
         if "cursor" in arguments:
             raise invalid("A stream shows the first page, so it takes no cursor. Raise limit instead.")
-        await self._streams.serve(request, partial(query.follow, order_by, limit=arguments["limit"]))
+        await self._streams.serve(request, view, partial(query.follow, order_by, limit=arguments["limit"]))
         return 200, None
 
-    async def _query(self, request: Admitted, system: ActorSystem) -> Query[Any]:
-        view = system.view(self._published)
+    async def _query(self, request: Admitted, system: ActorSystem) -> tuple[View[Any], Query[Any]]:
+        view = system.view(self._source)
         # An error in ``only`` is the application's, and an error in the other conditions is the client's.
         query = view.select(**request.allow.only)
-        for name, value in request.call.arguments.items():
+        for name, value in request.arguments.items():
             if name in self._conditions:
                 field, make = self._conditions[name]
                 try:
                     query = query.select(**{field: make(value)})
                 except (TypeError, ValueError, ArithmeticError):
                     raise invalid(f"The query parameter {name!r} cannot be compared with its field.") from None
+        if isinstance(self._source, Presence):  # It is not loaded from the journal, and no token covers it.
+            return view, query
         if system.read_model.not_ready:
             raise Problem(503, "unavailable", "This node is still loading its views.", retryable=True)
         if token := request.call.headers.get(TOKEN_HEADER):
@@ -189,7 +213,22 @@ class ViewRoute(Route):
                 await view.caught_up(token, deadline_s=self._catch_up_s)
             except TimeoutError:
                 raise Problem(503, "view-behind", "The view does not show your writes yet.", retryable=True) from None
-        return query
+        return view, query
+
+
+def _has_serializer(cls: Any, name: str) -> bool:
+    """Return whether a Pydantic model may show a field as something other than its value."""
+    if not is_model(cls):
+        return False
+    import pydantic
+
+    decorators = cls.__pydantic_decorators__
+    if decorators.model_serializers or cls.model_config.get("json_encoders"):
+        return True
+    if any({name, "*"} & {*each.info.fields} for each in decorators.field_serializers.values()):
+        return True
+    schema = pydantic.TypeAdapter[Any](cls.model_fields[name].rebuild_annotation()).core_schema
+    return "'serialization':" in repr(schema)  # at any depth
 
 
 def _scalar_type(info: inspect.Type) -> tuple[Any, bool]:
@@ -209,6 +248,6 @@ def _scalar_type(info: inspect.Type) -> tuple[Any, bool]:
     return cast("Any", Union)[tuple(members)], len(set(members)) > 1
 
 
-def _shown(page: Page[Any]) -> dict[str, Any]:
+def _shown(page: Page[Any], is_incomplete: bool) -> dict[str, Any]:
     entries = [{"id": id, "version": entry.version, "value": entry.value} for id, entry in page.entries.items()]
-    return {"entries": entries, "next": page.next}
+    return {"entries": entries, "next": page.next} | ({"incomplete": True} if is_incomplete else {})

@@ -99,10 +99,10 @@ class Presence(Generic[V]):
         self._where = f"the presence {name!r}"
         if not isinstance(indexes, Sequence) or not all(isinstance(index, Index) for index in indexes):
             raise DeclarationError(f"The presence {name!r} needs indexes=[by('room'), ...], not {indexes!r}.")
-        self._type = type
+        self.type = type
         self._encoding = Encoding(type, f"The values of {self._where} cannot be serialized")
         self._layout = _layout_of(type) if self._encoding.depends_on_schema else _NO_LAYOUT
-        self._indexed = declared_indexes(f"The presence {name!r}", type, indexes)
+        self.indexed = declared_indexes(f"The presence {name!r}", type, indexes)
 
     def hold(self, system: _System, key: str, value: V) -> Hold[V]:
         """Show an entry until the `async with` block ends, however it ends.
@@ -152,7 +152,7 @@ class Presence(Generic[V]):
     def host_on(self, system: _System) -> PresenceHost:
         """Declare this presence on `system`, and return the part that keeps its entries. For actorkit's own use."""
         host = system.presences
-        host.declare(self.name, self._type, self._decode, self._indexed)
+        host.declare(self.name, self.type, self._decode, self.indexed)
         return host
 
     def _host_for(self, system: _System, key: str) -> PresenceHost:

@@ -153,9 +153,9 @@ def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
         )
 
 
-def read_json(text: str | msgspec.Raw, declared: Any) -> Any:
-    """Read and validate another program's JSON. Numbers may be given as strings, and datetimes as Unix seconds."""
-    value = msgspec.json.decode(text, type=declared, strict=False, dec_hook=validated)
+def read_json(text: str | msgspec.Raw, declared: Any, *, strict: bool = False) -> Any:
+    """Read and validate another program's JSON. Unless ``strict``, numbers may be text, and datetimes Unix seconds."""
+    value = msgspec.json.decode(text, type=declared, strict=strict, dec_hook=validated)
     # msgspec does not set an omitted dataclass field on the instance, and so would not store it. Set it explicitly,
     # because the default may change later.
     pending = [value]

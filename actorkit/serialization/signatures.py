@@ -173,13 +173,13 @@ class Signature:
         except UNDECODABLE as error:
             raise TypeError(self._describe_error(error)) from error
 
-    def from_json(self, arguments: str) -> tuple[Any, ...]:
-        """Read arguments from a JSON object. Numbers may be given as strings, and datetimes as Unix seconds.
+    def from_json(self, arguments: str, *, strict: bool = False) -> tuple[Any, ...]:
+        """Read arguments from a JSON object. Unless ``strict``, numbers may be text, and datetimes Unix seconds.
 
         Raises ``TypeError`` if the arguments do not match the signature.
         """
         try:
-            given = read_json(arguments.removeprefix("\ufeff"), self._struct)
+            given = read_json(arguments.removeprefix("\ufeff"), self._struct, strict=strict)
             return msgspec.structs.astuple(self._arguments.store(given)[1])
         except (*UNDECODABLE, TypeError) as error:
             raise TypeError(self._describe_error(error)) from error

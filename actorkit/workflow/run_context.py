@@ -30,7 +30,7 @@ from actorkit.workflow.function.closures import closure_call, guarded, result_en
 from actorkit.workflow.function.deterministic_loop import callers, function_loop, task_creators
 from actorkit.workflow.function.endings import Again
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
-from actorkit.workflow.model.attributes import AttributeValue, checked_attributes, merged
+from actorkit.workflow.model.attributes import OWNER, AttributeValue, checked_attributes, merged
 from actorkit.workflow.output import checked_channel, encode_part
 
 A = TypeVar("A")
@@ -250,10 +250,12 @@ class Run:
 
         Raises:
             TypeError: A value has another type.
-            ValueError: A limit is exceeded.
+            ValueError: A limit is exceeded, or the name is `actorkit_owner`.
         """
         execution = self._execution
         execution.check_place("run.set_attributes()")
+        if OWNER in attributes:
+            raise ValueError(f"A run cannot change its {OWNER}. To admit another user, return Allow(any_run=True).")
         began, changes = execution.began_attributes or {}, execution.attributes or {}
         changes = changes | checked_attributes(attributes, merged(began, changes))
         execution.attributes = {name: value for name, value in changes.items() if value != began.get(name)} or None

@@ -9,8 +9,8 @@ from tests.http.shop import shop_api
 from tests.support.waiting import PATIENCE_S, until
 
 
-# uvicorn sleeps while it stops.
-@pytest.fixture(params=[with_aiohttp, pytest.param(with_uvicorn, marks=pytest.mark.slow)], ids=["aiohttp", "uvicorn"])
+# uvicorn sleeps while it stops. In CI, it runs the tests that depend on the adapter, which are marked ``on_both``.
+@pytest.fixture(params=[with_aiohttp, pytest.param(with_uvicorn, marks=pytest.mark.long)], ids=["aiohttp", "uvicorn"])
 def server(request):
     return request.param
 

@@ -6,6 +6,7 @@ import socket
 from contextlib import asynccontextmanager
 
 import httpx
+import pytest
 import uvicorn
 from aiohttp import web
 from starlette.applications import Starlette
@@ -32,6 +33,11 @@ async def with_uvicorn(api):
     app.mount("/rpc", api)
     async with uvicorn_of(app) as base:
         yield base + "/rpc"
+
+
+on_both = pytest.mark.parametrize(
+    "server", [with_aiohttp, pytest.param(with_uvicorn, marks=pytest.mark.slow)], ids=["aiohttp", "uvicorn"]
+)
 
 
 @asynccontextmanager

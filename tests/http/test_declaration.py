@@ -4,7 +4,7 @@ import asyncio
 import subprocess
 import sys
 from dataclasses import dataclass, make_dataclass
-from typing import Generic, Literal, TypeVar
+from typing import Generic, TypeVar
 
 import msgspec
 import pytest
@@ -13,8 +13,6 @@ from pydantic import BaseModel, Field, computed_field, create_model
 from actorkit import ActorSystem, Client, PersistentActor, Request, Run, Sealed, by, published, query, workflow
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.http import Allow, Api, ApiSettings
-from actorkit.http.inputs import Body
-from actorkit.problems import Problem
 from tests.http.servers import client_of, ids, with_aiohttp
 from tests.http.shop import Approval, Cart, Faulty, Items, Put, call_bank, checkout, shop_api
 
@@ -68,6 +66,8 @@ def test_mistakes_in_the_options_are_refused():
         ApiSettings(page_max=0)
     with pytest.raises(ConfigurationError, match=r"Cart\.rows"):
         shop_api(Client("sqlite:///unused.db"))
+    with pytest.raises(DeclarationError, match="presences"):
+        api_of(presences=[Cart.rows])
 
 
 class Person(BaseModel):
@@ -194,23 +194,7 @@ async def test_a_view_of_models_is_filtered_by_its_json_names(system):
         assert ids((await http.get('/price_list/prices?code.in=["5",5]')).json()) == ["p"]
 
 
-class Left(BaseModel):
-    next: "Left | Right | None" = None
-    side: Literal["left"] = "left"
-
-
-class Right(BaseModel):
-    next: "Left | Right | None" = None
-
-
-def test_nested_unions_are_checked_in_linear_time():
-    body = Body(lambda schemas: schemas.of(Left, "Tree.add", is_input=True), lambda text: {})
-    with pytest.raises(Problem, match="no such field"):
-        body.read(b'{"next":' * 60 + b'{"x": 1}' + b"}" * 60, depth_max=100)
-
-
 @pytest.mark.slow
-@pytest.mark.long_cases("uvicorn")
 async def test_schemathesis_finds_no_server_error_and_no_answer_outside_the_schema(serve, tmp_path):
     cart = [Cart.put, Cart.put_one, Cart.read, Cart.quote, Cart.echo, Cart.rows]
     http = await serve(entities={Cart: cart}, workflows={checkout: [Approval]}, settings=ApiSettings(wait_max_s=0.01))

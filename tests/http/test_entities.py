@@ -10,7 +10,8 @@ from structlog.testing import capture_logs
 from actorkit import ActorSystem, Client, OutcomeUnknown, Overloaded, Unavailable
 from actorkit.errors import JournalUnavailable
 from actorkit.http import Allow, ApiSettings
-from tests.http.servers import problem
+from actorkit.http.inputs import Arguments
+from tests.http.servers import on_both, problem
 from tests.http.shop import SECRET, Approval, Cart, Faulty, Gift, Line, checkout
 from tests.support.waiting import until
 
@@ -18,6 +19,7 @@ JSON = {"Content-Type": "application/json"}
 APPLE = {"item": "apple"}
 
 
+@on_both
 async def test_a_command_and_a_query(http, system):
     put = await http.post("/cart/17/put", json={"item": "apple", "count": 2})
     assert put.json() == 2
@@ -39,6 +41,7 @@ async def test_a_rejection_has_its_code_its_details_and_the_chosen_status(serve)
     assert response.json()["retryable"] is False
 
 
+@on_both
 async def test_any_id_can_be_addressed(http):
     for id in ("a/b", "/", "100%", "%2F", "a b+c?d#e", "żółć/😀", "rows", "x" * 256):
         assert (await http.post(f"/cart/{quote(id, safe='')}/name", json={})).json() == id
@@ -46,6 +49,7 @@ async def test_any_id_can_be_addressed(http):
         assert problem(await http.post(f"/cart/{id}/name", json={})) == (400, "invalid-request")
 
 
+@on_both
 async def test_only_what_is_listed_exists(serve, system):
     http = await serve(entities={Cart: [Cart.read], Gift: [Gift.put]}, workflows=[checkout])
     for path in ("/cart/1/put", "/cart/1/clear", "/gift/1/read", "/cart/a/b/read", "/cart/read", "/", "/cart/1/read/"):
@@ -57,6 +61,7 @@ async def test_only_what_is_listed_exists(serve, system):
     assert await system.get(Cart, "1").read() == {}
 
 
+@on_both
 async def test_authorize_sees_the_call(serve):
     calls = []
 
@@ -85,12 +90,44 @@ async def test_anything_but_allow_denies(serve, system):
     assert await system.get(Cart, "1").read() == {}
 
 
+@on_both
 async def test_authorize_can_ask_for_credentials_and_guards_the_document(http):
     assert (await http.get("/openapi.json")).json()["servers"] == [{"url": "/rpc"}]
     del http.headers["X-User"]
     for response in (await http.post("/cart/1/put", json=APPLE), await http.get("/openapi.json")):
         assert problem(response) == (401, "unauthenticated")
         assert response.headers["WWW-Authenticate"] == "Bearer"
+
+
+async def test_a_denied_client_learns_nothing_of_the_routes(serve):
+    http = await serve(authorize=lambda call: None)
+    responses = [
+        await http.post("/cart/1/put", json={"item": 1}),
+        await http.post("/cart/1/put?x=1", json=APPLE),
+        await http.post("/cart/1/put", json={"item": "x" * 70_000}),
+        await http.post("/cart/1/put"),
+        await http.post("/cart//put", json=APPLE),
+        await http.get("/cart/1/put"),
+        await http.get("/cart/rows?x=1"),
+        await http.get("/nothing"),
+    ]
+    assert {problem(each) for each in responses} == {(403, "forbidden")}
+
+
+async def test_arguments_are_decoded_once_when_authorize_reads_them(serve, monkeypatch):
+    def authorize(call):
+        return Allow("ann") if call.id == "mine" and call.arguments["lines"] == [Line("apple")] else None
+
+    decoded = []
+    monkeypatch.setattr(
+        Arguments, "_from_json", lambda *given, real=Arguments._from_json: decoded.append(1) or real(*given)
+    )
+    http = await serve(authorize=authorize)
+    assert (await http.post("/cart/other/quote", json={"lines": [APPLE]})).status_code == 403
+    assert decoded == []
+    assert (await http.post("/cart/mine/quote", json={"lines": [APPLE]})).status_code == 200
+    assert decoded == [1]
+    assert problem(await http.post("/cart/mine/quote", json={"lines": 1})) == (400, "invalid-request")
 
 
 async def test_a_mistake_in_authorize_denies_and_is_logged(serve, system):
@@ -128,6 +165,7 @@ async def test_anonymous_clients_need_keys_and_run_ids_that_others_do_not_choose
     assert (await http.post(f"/checkout/{uuid.uuid4()}/start", json={"cents": 1})).status_code == 200
 
 
+@on_both
 async def test_a_page_of_another_site_cannot_send_a_command(http, system):
     for kind in (
         "text/plain",
@@ -171,7 +209,9 @@ async def test_unknown_fields_are_refused_at_every_depth(http):
 
 
 async def test_invalid_bodies_are_refused(http, system):
-    counts = [b'{"item": "a", "count": %b}' % each for each in (b'"2"', b"0", b"1.5", b"true", b"1e999", b"9" * 5000)]
+    counts = [
+        b'{"item": "a", "count": %b}' % each for each in (b'"2"', b"0", b"1.5", b"2.0", b"true", b"1e999", b"9" * 5000)
+    ]
     for body in (b"", b"{", b"[]", b"null", b'{"item": "\xff"}', b'{"item": "\\ud800"}', b"[" * 60_000, *counts):
         assert problem(await http.post("/cart/1/put", content=body, headers=JSON)) == (400, "invalid-request")
     assert problem(await http.post("/cart/1/quote", json={"lines": [], "to": {"zipCode": ""}}))[0] == 400
@@ -184,6 +224,7 @@ async def test_a_decimal_must_be_finite(http):
         assert problem(await http.post("/cart/1/double", json={"price": price}))[0] == 400
 
 
+@on_both
 async def test_the_size_and_depth_of_a_body_are_limited(serve):
     http = await serve(settings=ApiSettings(body_max_bytes=30, depth_max=3))
     assert (await http.post("/cart/1/echo", json={"value": [[1]]})).json() == [[1]]
@@ -206,12 +247,14 @@ async def send_head(http):
     return reader, writer
 
 
+@on_both
 async def test_a_slow_body_times_out(serve):
     reader, writer = await send_head(await serve(settings=ApiSettings(body_timeout_s=0.02)))
     assert b" 408 " in await reader.readline()
     writer.close()
 
 
+@on_both
 async def test_a_truncated_body_is_not_executed(http, system):
     reader, writer = await send_head(http)
     writer.write_eof()

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from actorkit import RunReference, Unavailable
+from actorkit import Run, RunReference, Unavailable, workflow
 from actorkit.http import ApiSettings
-from tests.http.servers import problem
+from tests.http.servers import on_both, problem
 from tests.http.shop import SECRET, Approval, checkout
 from tests.support.waiting import until
 
@@ -20,6 +20,7 @@ async def waits(http, id):
     return (await http.get(f"/checkout/{id}/status")).json()["waits"]
 
 
+@on_both
 async def test_a_run_is_started_signalled_and_awaited(http, system):
     started = await http.post("/checkout/o-1/start", json={"cents": 100})
     assert started.json()["phase"] in ("running", "waiting")
@@ -34,10 +35,12 @@ async def test_a_run_is_started_signalled_and_awaited(http, system):
         signalled = await http.post("/checkout/o-1/approval", json={"by": "ann"}, headers={"Idempotency-Key": "k"})
         assert signalled.status_code == 200
     assert (await result).json() == "100 approved by ann"
+    late = await http.post("/checkout/o-1/approval", json={"by": "ann"}, headers={"Idempotency-Key": "k"})
+    assert late.status_code == 200
     assert (await http.get("/checkout/o-1/result?wait_s=0")).json() == "100 approved by ann"
     assert (await http.post("/checkout/o-1/start", json={"cents": 100})).json()["phase"] == "done"
     assert problem(await http.post("/checkout/o-1/start", json={"cents": 1})) == (409, "rejected")
-    assert (await system.get(checkout, "o-1").status()).attributes == {"started_by": "ann"}
+    assert (await system.get(checkout, "o-1").status()).attributes == {"actorkit_owner": "ann"}
 
 
 async def test_a_signal_names_its_subject_by_the_hash_in_the_status(http):
@@ -72,11 +75,9 @@ async def test_waits_are_bounded(serve):
 async def test_a_run_belongs_to_the_user_who_started_it(http, system):
     await http.post("/checkout/o-1/start", json={"cents": 100})
     await system.get(checkout, "by-code").start(100)
-    for id in ("o-1", "by-code"):
-        assert problem(await http.post(f"/checkout/{id}/start", json={"cents": 100}, headers=BOB)) == (
-            409,
-            "run-id-taken",
-        )
+    for id, cents in [("o-1", 100), ("o-1", 99), ("by-code", 100)]:
+        taken = await http.post(f"/checkout/{id}/start", json={"cents": cents}, headers=BOB)
+        assert problem(taken) == (409, "run-id-taken")
     for id in ("o-1", "by-code", "missing"):
         responses = [
             await http.get(f"/checkout/{id}/status", headers=BOB),
@@ -91,10 +92,45 @@ async def test_a_run_belongs_to_the_user_who_started_it(http, system):
 
 
 async def test_code_can_start_a_run_for_a_user_who_keeps_it_when_it_is_replaced(http, system):
-    await system.get(checkout, "o-1").with_attributes(started_by="ann").start(1)
+    await system.get(checkout, "o-1").with_attributes(actorkit_owner="ann").start(1)
     await system.get(checkout, "o-1").replace(2)
     await system.get(checkout, "o-1").signal(Approval("code"))
     assert (await http.get("/checkout/o-1/result")).json() == "2 approved by code"
+
+
+@workflow
+async def restless(run: Run, plan: str) -> str:
+    run.set_attributes(started_by="bob")
+    if plan == "again":
+        run.again(restless, "stay")
+    if plan == "defect":
+        run.set_attributes(actorkit_owner="bob")
+    return plan
+
+
+async def test_a_run_and_its_fork_keep_their_owner(serve, system):
+    http = await serve(workflows=[restless])
+    await http.post("/restless/r-1/start", json={"plan": "again"})
+    assert (await http.get("/restless/r-1/result")).json() == "stay"
+    await system.get(restless, "r-1").fork("r-2")
+    assert (await http.get("/restless/r-2/result")).json() == "stay"
+    await http.post("/restless/r-3/start", json={"plan": "defect"})
+
+    async def is_held():
+        return (await http.get("/restless/r-3/status")).json()["phase"] == "held"
+
+    await until(is_held)
+    for id in ("r-1", "r-2", "r-3"):
+        assert (await http.get(f"/restless/{id}/status", headers=BOB)).status_code == 404
+
+
+async def test_another_timeout_is_not_taken_for_the_end_of_a_wait(http, monkeypatch):
+    async def time_out(self):
+        raise TimeoutError
+
+    monkeypatch.setattr(RunReference, "result", time_out)
+    await http.post("/checkout/o-1/start", json={"cents": 1})
+    assert problem(await http.get("/checkout/o-1/result")) == (500, "internal-error")
 
 
 async def test_no_answer_shows_the_error_of_a_step_or_the_words_of_an_operator(http, system):

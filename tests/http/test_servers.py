@@ -1,5 +1,10 @@
 """What is particular to one adapter: lifespan, prefixes and middleware."""
 
+import asyncio
+import signal
+from contextlib import AsyncExitStack
+from functools import partial
+
 import httpx
 import pytest
 from aiohttp import web
@@ -8,9 +13,10 @@ from fastapi.middleware.gzip import GZipMiddleware
 
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError
-from actorkit.http import Allow
+from actorkit.http import Allow, asgi
 from tests.http.servers import client_of, ids, next_page, stream, uvicorn_of, with_aiohttp
 from tests.http.shop import Cart, shop_api
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.slow
@@ -97,6 +103,39 @@ async def test_a_stream_works_behind_the_middleware_of_fastapi(system):
         assert ids(await next_page(lines)) == []
         await http.post("/rpc/cart/1/put", json={"item": "fig"})
         assert (await next_page(lines))["entries"][0]["value"]["owner"] == "cy"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sign", ["keep-alive", "signal handler"])
+async def test_either_sign_of_a_shutdown_of_uvicorn_ends_a_stream(system, monkeypatch, sign):
+    monkeypatch.setattr(asgi, "POLL_S", 0.01)
+    app = api = shop_api(system)
+    if sign == "keep-alive":
+        monkeypatch.setattr(asgi.signal, "getsignal", lambda number: signal.SIG_DFL)  # as in another thread
+    else:
+
+        async def app(scope, receive, send):
+            await api(scope, lambda: receive(), send)
+
+    async with asyncio.timeout(PATIENCE_S), AsyncExitStack() as clients:
+        async with uvicorn_of(app) as base:
+            http = await clients.enter_async_context(client_of(base))
+            _, lines = await clients.enter_async_context(stream(http, "/cart/rows"))
+            assert await next_page(lines)
+        assert await next_page(lines) is None
+
+
+async def test_a_retry_after_a_cancelled_handler_takes_effect_once(system):
+    transport = httpx.ASGITransport(shop_api(system))
+    async with httpx.AsyncClient(transport=transport, base_url="http://shop", headers={"X-User": "ann"}) as http:
+        for turns in range(20):
+            put = partial(http.post, "/cart/1/put", json={"item": "fig"}, headers={"Idempotency-Key": str(turns)})
+            first = asyncio.create_task(put())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            first.cancel()
+            await asyncio.wait([first])
+            assert (await put()).json() == turns + 1
 
 
 async def test_an_api_works_on_virtual_time(actor_system):

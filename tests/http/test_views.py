@@ -1,14 +1,17 @@
 """Views as pages and as streams, through both adapters."""
 
 import asyncio
+import socket
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 
+import httpx
 import pytest
 
-from actorkit import ActorSystem, View
+from actorkit import ActorSystem, Presence, View, by
 from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
 from actorkit.readmodel import before, one_of
-from tests.http.servers import client_of, ids, next_page, problem, stream
+from tests.http.servers import client_of, ids, next_page, on_both, problem, stream
 from tests.http.shop import Cart, shop_api
 from tests.support.waiting import PATIENCE_S, until
 
@@ -30,6 +33,7 @@ def own_rows(call):
     return Allow(user, {"owner": user} if call.kind == "view" else None)
 
 
+@on_both
 async def test_a_page_has_conditions_an_order_and_a_cursor(http):
     await fill(http)
     expected = {
@@ -59,12 +63,13 @@ async def test_a_page_has_conditions_an_order_and_a_cursor(http):
     }
 
 
+@on_both
 async def test_invalid_parameters_are_refused(http):
     await fill(http)
     queries = (
         "onwer=ann owner=ann&owner=bob limit=0 limit=101 limit=1&limit=2 order_by=owner item_count=1 owner.lt=a "
         "size=xl itemCount=many cursor=x cursor= owner=%FF labels=fig due.lt=2030-01-01T00:00:00 "
-        "price.lt=NaN price=sNaN"
+        "price.lt=NaN price=sNaN due.gt=2030 due.in=2030"
     )
     for query in [*queries.split(), "owner.in=a&" * 201]:
         assert problem(await http.get(f"/cart/rows?{query}"))[0] == 400, query
@@ -105,6 +110,40 @@ async def test_a_view_that_is_behind_or_loading_asks_for_a_retry(http, system, m
     assert problem(await http.get("/cart/rows")) == (503, "unavailable")
 
 
+async def test_a_page_and_a_stream_say_whether_the_view_is_incomplete(serve, monkeypatch):
+    http = await serve(settings=ApiSettings(heartbeat_s=0.01))
+    monkeypatch.setattr(View, "incomplete", "a value cannot be decoded")
+    assert (await http.get("/cart/rows")).json() == {"entries": [], "next": None, "incomplete": True}
+    async with stream(http, "/cart/rows") as (_, lines):
+        assert (await next_page(lines))["incomplete"] is True
+        monkeypatch.undo()
+        assert await next_page(lines) == {"entries": [], "next": None}
+
+
+@dataclass
+class Seen:
+    room: str
+
+
+online = Presence("online", Seen, indexes=[by("room")])
+
+
+async def test_a_presence_is_served_like_a_view(serve, system):
+    def authorize(call):
+        return Allow("ann", {"room": "lobby"} if call.target is online else None)
+
+    http = await serve(presences=[online], authorize=authorize)
+    token = (await http.post("/cart/1/put", json={"item": "fig"})).headers["X-Consistency-Token"]
+    online.set(system, "bob", Seen("attic"), ttl_s=1e4)
+    async with stream(http, "/presence/online") as (_, lines):
+        assert ids(await next_page(lines)) == []
+        async with online.hold(system, "ann", Seen("lobby")):
+            assert ids(await next_page(lines)) == ["ann"]
+            page = (await http.get("/presence/online?room=lobby", headers={"X-Consistency-Token": token})).json()
+            assert [entry["value"] for entry in page["entries"]] == [{"room": "lobby"}]
+        assert ids(await next_page(lines)) == []
+
+
 async def test_a_stream_sends_the_users_page_whenever_it_changes(serve):
     http = await serve(authorize=own_rows, settings=ApiSettings(heartbeat_s=0.01))
     async with stream(http, "/cart/rows?order_by=-itemCount") as (response, lines):
@@ -129,6 +168,7 @@ async def test_a_stream_ends_when_its_authorization_changes(serve, later):
     assert answers == []
 
 
+@on_both
 async def test_a_stream_ends_with_its_lifetime(serve):
     http = await serve(settings=ApiSettings(stream_lifetime_s=0.02))
     async with stream(http, "/cart/rows") as (_, lines):
@@ -143,6 +183,7 @@ async def test_a_stream_ends_with_its_system(http, system):
         assert await next_page(lines) is None
 
 
+@on_both
 async def test_streams_are_limited_and_a_client_that_hangs_up_frees_its_place(serve, monkeypatch):
     monkeypatch.setattr(aiohttp_app, "POLL_S", 0.01)
     monkeypatch.setattr(asgi, "POLL_S", 0.01)
@@ -161,6 +202,7 @@ async def test_streams_are_limited_and_a_client_that_hangs_up_frees_its_place(se
     await until(lambda: is_admitted("ann"))
 
 
+@on_both
 async def test_a_server_stops_although_a_stream_and_a_wait_are_open(server, system):
     kinds = []
 
@@ -179,6 +221,23 @@ async def test_a_server_stops_although_a_stream_and_a_wait_are_open(server, syst
             await until(lambda: "result" in kinds)
         assert await next_page(lines) is None
         assert (await result).status_code == 202
+
+
+@on_both
+async def test_a_client_that_does_not_read_loses_its_stream_and_does_not_keep_the_server_running(server, system):
+    for number in range(100):
+        online.set(system, str(number), Seen("x" * 60_000), ttl_s=1e4)
+    answers = [None, Allow("ann")]
+    api = shop_api(system, lambda call: answers.pop(), presences=[online], settings=ApiSettings(reauthorize_s=0.01))
+    loop = asyncio.get_running_loop()
+    with socket.socket() as client:
+        client.setblocking(False)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+        async with asyncio.timeout(PATIENCE_S), server(api) as base:
+            await loop.sock_connect(client, ("127.0.0.1", httpx.URL(base).port))
+            head = b"GET /rpc/presence/online?limit=100 HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n"
+            await loop.sock_sendall(client, head)
+            await until(lambda: not answers and not api._streams._by_user)
 
 
 async def test_two_nodes_share_retries_tokens_and_cursors(serve, tmp_path):

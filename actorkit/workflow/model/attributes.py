@@ -17,6 +17,8 @@ FORK_OF: Final = "actorkit.fork_of"
 FAILING: Final = "actorkit.failing"
 """Marks a run whose step keeps failing, with this name as its value. It and the next exist only in the index."""
 FAILING_SINCE: Final = "actorkit.failing_since_us"
+OWNER: Final = "actorkit_owner"
+"""The user who may reach the run through an HTTP API. Only the start of a run can set it."""
 _COUNT_MAX: Final = 16
 _VALUE_MAX_CHARS: Final = 256
 _NAME: Final = re.compile(r"[^\W\d]\w{0,63}")
