@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from contextvars import ContextVar
 from typing import Final, NamedTuple, Self
 from zlib import crc32
@@ -20,6 +20,8 @@ from actorkit.ids import PersistenceId, stream_hash
 ENTITIES_MAX: Final = 64
 TOKEN_MAX_CHARS: Final = 1_024
 
+_KEPT: Final = 48
+"""The entries that a token keeps as they are when it is full. The others give way to their types."""
 _FORMAT: Final = b"\x01"
 _ENTRY: Final = struct.Struct(">HQ?")
 _CHECKSUM_BYTES: Final = 4
@@ -39,6 +41,11 @@ def _type_hash(type: str) -> int:
     return crc32(type.encode()) % 0xFFFF + 1
 
 
+def _key_of(pid: PersistenceId) -> tuple[int, int]:
+    type = _type_hash(pid.type) if pid.type else _ANY
+    return type, stream_hash(str(pid)) if pid.id else _ANY
+
+
 class Scope:
     """The entities that a token covers, among the types that one view or projection reads."""
 
@@ -46,15 +53,19 @@ class Scope:
         """``None`` covers all entities. Raises ``InvalidToken``."""
         wanted = {_ANY, *map(_type_hash, types)}
         entries = [_Entry(_ANY, _ANY, False)] if token is None else _decode(token)
-        self._entries = [each for each in entries if each.type in wanted]
-        self.shards = _shards_of(self._entries, shards)
-        self.shards_in_doubt = _shards_of([each for each in self._entries if each.in_doubt], shards)
+        entries = [each for each in entries if each.type in wanted]
+        self._keys = {(each.type, each.stream) for each in entries}
+        self.shards = _shards_of(entries, shards)
+        self.shards_in_doubt = _shards_of([each for each in entries if each.in_doubt], shards)
         """The shards in which a write may be committed although its entity has not learned of that."""
 
     def covers(self, stream: str) -> bool:
-        types = _ANY, _type_hash(stream.partition("/")[0])
-        streams = _ANY, stream_hash(stream)
-        return any(each.type in types and each.stream in streams for each in self._entries)
+        type = _type_hash(stream.partition("/")[0])
+        return not self._keys.isdisjoint([(type, stream_hash(stream)), (type, _ANY), (_ANY, _ANY)])
+
+    def names(self, pid: PersistenceId) -> bool:
+        """Return whether the token has this very entity, and not only its type."""
+        return _key_of(pid) in self._keys
 
 
 def _shards_of(entries: Collection[_Entry], shards: int) -> list[int]:
@@ -63,12 +74,16 @@ def _shards_of(entries: Collection[_Entry], shards: int) -> list[int]:
     return sorted({each.stream % shards for each in entries})
 
 
+def _shortened(entries: set[_Entry], newest: set[_Entry]) -> set[_Entry]:
+    """Return fewer entries that cover these. Those in doubt are kept first, because a type in doubt is slow to read."""
+    ranked = sorted(entries, key=lambda each: (not each.in_doubt, each not in newest, each))
+    types = {_Entry(each.type, _ANY, each.in_doubt) for each in ranked[_KEPT:]}
+    if _KEPT + len(types) > ENTITIES_MAX:
+        types = {_Entry(_ANY, _ANY, each.in_doubt) for each in types}
+    return {*ranked[:_KEPT], *types}
+
+
 def _encode(entries: set[_Entry]) -> str:
-    in_doubt = any(each.in_doubt for each in entries)
-    if len(entries) > ENTITIES_MAX:
-        entries = {_Entry(each.type, _ANY, in_doubt) for each in entries}
-    if len(entries) > ENTITIES_MAX:
-        entries = {_Entry(_ANY, _ANY, in_doubt)}
     return _text(_FORMAT + b"".join([_ENTRY.pack(*each) for each in sorted(entries)]))
 
 
@@ -103,13 +118,17 @@ class Record:
     def __init__(self) -> None:
         self._ended: set[tuple[PersistenceId, bool]] = set()
         self._open: dict[object, Collection[PersistenceId]] = {}
+        self.confirmed: set[PersistenceId] = set()
+        """Entities that have replied. A reply follows all earlier commits, so it ends the doubt of an earlier token."""
 
     def begun(self, call: object, pids: Collection[PersistenceId]) -> None:
         self._open[call] = pids
 
-    def ended(self, call: object, *, in_doubt: bool) -> None:
+    def ended(self, call: object, *, in_doubt: bool, has_reply: bool) -> None:
         for pid in self._open[call]:
             self.add(pid, in_doubt=in_doubt)
+            if has_reply and not in_doubt and len(self.confirmed) < ENTITIES_MAX:
+                self.confirmed.add(pid)
         del self._open[call]
 
     def add(self, pid: PersistenceId, *, in_doubt: bool = False) -> None:
@@ -117,12 +136,10 @@ class Record:
             pid = PersistenceId(pid.type, "")
         self._ended.add((pid, in_doubt))
 
-    def entries(self) -> Iterator[_Entry]:
+    def entries(self) -> set[_Entry]:
         # A client's thread may be recording. In this order, a call that ends meanwhile is not missed.
         open = [(pid, True) for pids in self._open.copy().values() for pid in pids]
-        for pid, in_doubt in [*open, *self._ended.copy()]:
-            type = _type_hash(pid.type) if pid.type else _ANY
-            yield _Entry(type, stream_hash(str(pid)) if pid.id else _ANY, in_doubt)
+        return {_Entry(*_key_of(pid), in_doubt) for pid, in_doubt in [*open, *self._ended.copy()]}
 
 
 class Block:
@@ -161,7 +178,12 @@ class Writes:
     @property
     def token(self) -> str:
         """The token for the writes so far. It has at most 1,024 characters, and is safe in a URL, header or cookie."""
-        return _encode({*self._earlier, *self._record.entries()})
+        earlier = self._earlier
+        if any(each.in_doubt for each in earlier):
+            earlier = earlier - {_Entry(*_key_of(pid), True) for pid in self._record.confirmed.copy()}
+        newest = self._record.entries()
+        entries = earlier | newest
+        return _encode(entries if len(entries) <= ENTITIES_MAX else _shortened(entries, newest))
 
     def __enter__(self) -> Self:
         if self._block is not None:

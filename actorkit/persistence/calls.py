@@ -140,6 +140,7 @@ class Call(CoroutineLike[R]):
         """Greater than 1 if the call may already have run. Its outcome is then first looked up in the journal."""
         self.in_doubt = False
         """True if the call has ended, and may be committed although one of its entities has not learned of that."""
+        self.has_reply = False
         self.age_s = 0.0
         """The time that has passed when the call begins here: on another node, or in its transaction's earlier hops."""
         self.trace = trace
@@ -197,7 +198,7 @@ class Call(CoroutineLike[R]):
         return future
 
     def _record_end(self, record: Record, future: asyncio.Future[Any]) -> None:
-        record.ended(self, in_doubt=self.in_doubt or future.cancelled())
+        record.ended(self, in_doubt=self.in_doubt or future.cancelled(), has_reply=self.has_reply)
 
     def send(self, value: Any, /) -> Any:
         steps = self._begun()
@@ -257,6 +258,7 @@ class Call(CoroutineLike[R]):
         self.progress = "ended"
         self.bucket.pop(self, None)
         if not self.future.done():
+            self.has_reply = True
             self.future.set_result(reply)
             if self.remote is not None:
                 self.remote.ended(self)

@@ -92,6 +92,7 @@ class Projector:
         self._risky_lag_s = min(keeps).total_seconds() / 2 if self._may_miss_events else inf
         self._warned_lag_s = 0.0
         self._asked: asyncio.Task[tuple[dict[int, int], dict[str, int]]] | None = None
+        self._reading_promises = asyncio.Lock()
         self._has_moved = asyncio.Event()
         """Set, and replaced, by each transaction of this process."""
         self._tasks = Tasks(f"actorkit.projection.{output.name}", log_crash)
@@ -346,7 +347,7 @@ class Projector:
         try:
             async with asyncio.timeout(deadline_s):
                 with partial_reads():  # Gives up on a frozen partition.
-                    await until_stored(store, scope.shards_in_doubt, scope.covers)
+                    await until_stored(store, scope.shards_in_doubt, scope.covers, self._reading_promises)
                     heads = await heads_of(store, scope.shards)
                 why = "it is behind"
                 await health.has_checked.wait()

@@ -62,9 +62,8 @@ class Missing:
         skipped = self._skipped.copy().items()
         return {_entity_of(key) for key, held in skipped if key.startswith(prefix) and self._held(key) <= held}
 
-    def lacking(self, prefix: str, shards: Iterable[int], catalog: Catalog) -> Iterator[PersistenceId]:
-        """Yield the entities whose values a view lacks, although these shards are up to date."""
-        yield from self.skipped(prefix)
+    def awaiting_replay(self, prefix: str, shards: Iterable[int], catalog: Catalog) -> Iterator[PersistenceId]:
+        """Yield the entities whose values a view does not have yet, although these shards are up to date."""
         for shard in shards if self._undecodable else ():
             if prefix not in catalog.replica(shard).lacking:
                 yield from (_entity_of(key) for key in self._undecodable.get(shard, ()) if key.startswith(prefix))

@@ -27,6 +27,7 @@ from actorkit._util.loops import check_loop
 from actorkit.errors import ConfigurationError, JournalError, JournalFailed, JournalUnavailable
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.journal.partitioned.groups import Outages, PerPartition, home_of
+from actorkit.journal.partitioned.partitions import partial_reads
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown
@@ -88,6 +89,8 @@ class ReadModel:
         self._never_loaded = set(range(store.shards if self._outages.are_possible else 0))
         self.excused: set[int] = set()
         """The partitions that have failed, and without whose values the node counts as ready."""
+        self._reading_ends = asyncio.Lock()
+        """Limits the tokens in doubt, which any client can send, to one read of the journal at a time."""
         self._started = False
         self._was_ready = False
         self._is_reloading = False
@@ -202,7 +205,8 @@ class ReadModel:
                     await freshness.wait(scope.shards, since_s)
                     why = "The outcome of a write is in doubt, and its shard has not confirmed the journal's end."
                     if scope.shards_in_doubt:
-                        await self._read_to_the_end(scope)
+                        with partial_reads():  # A frozen partition must not keep the lock.
+                            await self._read_to_the_end(scope)
                     while why := self._why_lacking(table.prefix, scope):
                         await asyncio.sleep(_POLL_S)
         except TimeoutError:
@@ -215,16 +219,16 @@ class ReadModel:
 
     async def _read_to_the_end(self, scope: Scope) -> None:
         """Wait for the commits that an owner may not know of. Only the journal can tell."""
-        await until_stored(self._store, scope.shards_in_doubt, scope.covers)
-        heads = {each.shard: each.head for each in await self._store.status(scope.shards_in_doubt)}
-        ranges = self._unconfirmed(heads)
-        # The owners record their positions only every few seconds. A short rest of the log is quicker to read.
-        if sum(head - after for after, head in ranges.values()) <= _RECORDS_MAX:
-            reader = self._readers.all[0]
-            newest = await reader.newest_in_logs(ranges)
-            if all(reader.is_shown(stream, newest[stream]) for stream in filter(scope.covers, newest)):
-                return
-        while self._unconfirmed(heads):
+        reader = self._readers.all[0]
+        await until_stored(self._store, scope.shards_in_doubt, scope.covers, self._reading_ends)
+        async with self._reading_ends:
+            heads = {each.shard: each.head for each in await self._store.status(scope.shards_in_doubt)}
+            ranges = self._unconfirmed(heads)
+            # The owners record their positions only every few seconds. A short rest of the log is quicker to read.
+            is_short = sum(head - after for after, head in ranges.values()) <= _RECORDS_MAX
+            newest = await reader.newest_in_logs(ranges) if is_short else {}
+        awaited = [(stream, sequence) for stream, sequence in newest.items() if scope.covers(stream)]
+        while self._unconfirmed(heads) and not (is_short and all(reader.is_shown(*each) for each in awaited)):
             await asyncio.sleep(_POLL_S)
 
     def _unconfirmed(self, heads: Mapping[int, int]) -> dict[int, tuple[int, int]]:
@@ -237,7 +241,10 @@ class ReadModel:
         catalog = self.replicator.catalog
         if self._is_reloading or any(map(catalog.is_doubted, scope.shards)):
             return "The journal may have lost its newest events, and the view is being read again."
-        if any(scope.covers(str(pid)) for pid in self._missing.lacking(prefix, scope.shards, catalog)):
+        if any(scope.covers(str(pid)) for pid in self._missing.awaiting_replay(prefix, scope.shards, catalog)):
+            return "The node is replaying entities whose values it could not decode."
+        # A command fails if its values cannot be computed. So one old entity must not fail the tokens of its type.
+        if any(map(scope.names, self._missing.skipped(prefix))):
             return "The value of an entity cannot be computed or decoded. See readmodel.stream_skipped in the log."
         return ""
 

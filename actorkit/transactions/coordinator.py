@@ -301,12 +301,18 @@ class _Transaction:
 
         An empty query waits at each entity that has replied before storing its append. The transaction is committed
         even if such a query fails. If it ``is_new``, the query must show its events. Retention may remove older ones.
+
+        A run's step fails instead, and is repeated, because the run's caller could not learn of the doubt.
         """
-        shares = record.shares[AWAITED_HOLDERS:-1] if self._call.handler.kind.writes else ()
+        call = self._call
+        shares = record.shares[AWAITED_HOLDERS:-1] if call.handler.kind.writes else ()
+        # An earlier attempt may have left any of its entities without a verdict.
+        if not is_new and call.fence is not None:
+            shares = record.shares
+        else:
+            call.in_doubt = not is_new
         versions = {share.stream: share.after + share.events for share in shares if share.events}
         self._unstored = len(versions)
-        # An earlier attempt may have left any of its entities without a verdict.
-        self._call.in_doubt = not is_new
         if not versions:
             self._reply(record)
         for stream, version in versions.items():
@@ -320,7 +326,10 @@ class _Transaction:
         if self._call.progress == "ended":
             return
         self._call.in_doubt |= seen is None
-        if seen is not None and seen.shares[0].after < version:
+        if seen is None and self._call.fence is not None:
+            why = f"the transaction is committed, but an entity has not confirmed its part ({answer.exception()})"
+            self._fail(OutcomeUnknown(self._call.pid.id, why))
+        elif seen is not None and seen.shares[0].after < version:
             why = f"the journal has gone back, and {seen.shares[0].stream} lacks its part of the transaction"
             self._fail(OutcomeUnknown(self._call.pid.id, why))
         elif not self._unstored:

@@ -53,14 +53,18 @@ async def promise_of(store: Store, stream: str) -> Promise | None:
     return found[0] if found else None
 
 
-async def until_stored(store: Store, shards: Sequence[int], is_wanted: Callable[[str], bool]) -> None:
-    """Wait until the promises that the wanted streams have now are in the logs of these shards."""
-    waiting = (
-        {each async for each in promises_in(store, shards) if is_wanted(each.stream)} if shards else set[Promise]()
-    )
+async def until_stored(
+    store: Store, shards: Sequence[int], is_wanted: Callable[[str], bool], reading: asyncio.Lock
+) -> None:
+    """Wait until the promises that the wanted streams have now are in these shards' logs. Reads hold the lock."""
+    if not shards:
+        return
+    async with reading:
+        waiting = {each async for each in promises_in(store, shards) if is_wanted(each.stream)}
     while waiting:
         await asyncio.sleep(_POLL_S)
-        waiting &= {each async for each in promises_in(store, sorted({each.shard for each in waiting}))}
+        async with reading:
+            waiting &= {each async for each in promises_in(store, sorted({each.shard for each in waiting}))}
 
 
 async def events_of(store: Store, id: str, share: Share) -> list[Recorded]:

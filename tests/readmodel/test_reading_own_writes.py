@@ -16,7 +16,7 @@ from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing import SimulatedClusters
-from actorkit.write_tokens import token_of
+from actorkit.write_tokens import Scope, token_of
 from tests.partitions.test_views import lose_writes
 from tests.readmodel import shop
 from tests.readmodel.shop import IDS, Item, ItemInWords, ItemWithDouble, every, now, on, running, settled, start, stop
@@ -160,13 +160,9 @@ async def test_a_token_outlives_the_loss_of_its_commits(simulated_cluster, parti
         assert shown[ids[0]] == 11
 
 
-async def unknown_outcome_is_shown(clusters):
-    """The append is committed, but its owner gets no answer from the database."""
-    cluster = await clusters(Item, nodes=2)
-    await settled(cluster)
-    await stock(cluster, ["i0"])
-    owner = owner_of(cluster, "item/i0")
-    store, answered = owner.system.store, asyncio.Event()
+def silence_appends(node):
+    """The node's appends are committed, but it gets no answer from the database until the returned event is set."""
+    store, answered = node.system.store, asyncio.Event()
     append = store.append
 
     async def append_silently(appends):
@@ -175,6 +171,14 @@ async def unknown_outcome_is_shown(clusters):
         return results
 
     store.append = append_silently
+    return answered
+
+
+async def unknown_outcome_is_shown(clusters):
+    cluster = await clusters(Item, nodes=2)
+    await settled(cluster)
+    await stock(cluster, ["i0"])
+    answered = silence_appends(owner_of(cluster, "item/i0"))
     with actorkit.writes() as written, pytest.raises(OutcomeUnknown):
         await cluster.get(Item, "i0").stock.options(deadline_s=0.5)(1)
     asyncio.get_running_loop().call_later(0.5, answered.set)
@@ -214,6 +218,10 @@ async def test_a_value_that_cannot_be_computed_is_an_error_for_its_own_token_onl
     assert (await read(node, token_of(PersistenceId("item", "i2"))))["i2"] == 1
     with pytest.raises(TimeoutError, match="stream_skipped"):
         await read(node, token_of(PersistenceId("item", "i1")), deadline_s=1)
+    many = [f"m{number}" for number in range(70)]
+    token = await stock(cluster, many)
+    assert (await read(node, token, deadline_s=1)).items() >= dict.fromkeys(many, 1).items()
+    assert "item/i1" in node.system.view(Item.units).incomplete
 
 
 async def reads_under_faults(clusters, *, swarm_s=0.0, partitions=1):
@@ -294,15 +302,14 @@ def test_the_simulation_catches_a_reader_that_trusts_a_recent_digest(monkeypatch
     assert clusters.run(reads_under_faults(clusters))["stale"] > 0
 
 
-async def test_a_transaction_that_returns_before_one_entity_has_stored_its_part_is_shown(simulated_cluster):
-    cluster = await simulated_cluster(Item, nodes=3)
-    await settled(cluster)
+async def stall_share(cluster, before):
+    """Return ids for a transaction, and the event for which the share of "c" waits. ``before`` begin earlier ids."""
     slow = owner_of(cluster, "item/c")
 
     def elsewhere(prefix):
         return next(prefix + id for id in IDS if owner_of(cluster, f"item/{prefix}{id}") is not slow)
 
-    ids = [elsewhere("a"), elsewhere("b"), "c", elsewhere("d")]
+    ids = [*map(elsewhere, before), "c", elsewhere("d")]
     await cluster.atomically(*(cluster.get(Item, id).stock(1) for id in ids))
     store, may_store = slow.system.store, asyncio.Event()
     append = store.append
@@ -313,8 +320,84 @@ async def test_a_transaction_that_returns_before_one_entity_has_stored_its_part_
         return await append(appends)
 
     store.append = append_late
+    return ids, may_store
+
+
+async def test_a_transaction_that_returns_before_one_entity_has_stored_its_part_is_shown(simulated_cluster):
+    cluster = await simulated_cluster(Item, nodes=3)
+    await settled(cluster)
+    ids, may_store = await stall_share(cluster, ["a", "b"])
     with actorkit.writes() as written:
         await cluster.atomically(*(cluster.get(Item, id).stock(1) for id in ids), deadline_s=3)
-    assert shop.shown(slow)["c"] == 1
+    assert shop.shown(owner_of(cluster, "item/c"))["c"] == 1
     asyncio.get_running_loop().call_later(0.5, may_store.set)
     assert await read_everywhere(cluster, written.token) == dict.fromkeys(ids, 2)
+
+
+@workflow
+async def fill_together(run: Run, ids: list[str]) -> None:
+    await run.atomically(*(run.get(Item, id).stock(1) for id in ids), deadline_s=3)
+
+
+@pytest.mark.parametrize("before", [["a", "b"], ["a"]], ids=["unconfirmed", "repeated"])
+async def test_the_transaction_of_a_run_is_shown_although_one_entity_stalls(simulated_cluster, before):
+    cluster = await simulated_cluster(Item, nodes=3)
+    await settled(cluster)
+    ids, may_store = await stall_share(cluster, before)
+    with actorkit.writes() as written:
+        asyncio.get_running_loop().call_later(8, may_store.set)
+        await asyncio.wait_for(cluster.get(fill_together, "r")(ids), 60)
+    assert await read_everywhere(cluster, written.token) == dict.fromkeys(ids, 2)
+
+
+async def test_a_session_reads_the_journal_only_until_its_doubtful_write_is_repeated(simulated_cluster):
+    cluster = await simulated_cluster(Item, nodes=2)
+    await settled(cluster)
+    node = running(cluster)[0]
+
+    async def write(token, ids, deadline_s=30):
+        with actorkit.writes(token) as written, suppress(OutcomeUnknown):
+            for id in ids:
+                await node.system.get(Item, id).stock.options(idempotency_key="k", deadline_s=deadline_s)(1)
+        return written.token
+
+    def in_doubt(token):
+        return Scope(token, ["item"], 8).shards_in_doubt
+
+    await stock(cluster, ["i0"])
+    answered = silence_appends(owner_of(cluster, "item/i0"))
+    token = await on(node, write("", ["i0"], deadline_s=0.5))
+    answered.set()
+    for number in range(3):
+        token = await on(node, write(token, [f"m{number}-{each}" for each in range(30)]))
+        assert in_doubt(token) == [shard_of("item/i0", 8)]
+    token = await on(node, write(token, ["i0"]))
+    assert in_doubt(token) == []
+    shown = await read_everywhere(cluster, token)
+    assert shown["i0"] == 2
+    assert len(shown) == 91
+
+
+async def test_tokens_in_doubt_use_one_connection_and_do_not_wait_for_a_recorded_position(simulated_cluster):
+    settings = SystemSettings(readmodel=ReadModelSettings(position_s=1_000))
+    cluster = await simulated_cluster(Item, nodes=2, settings=settings)
+    await settled(cluster)
+    await stock(cluster, ["i0"])
+    owner = owner_of(cluster, "item/i0")
+    reader, answered = other_than(cluster, owner), silence_appends(owner)
+    with actorkit.writes() as written, pytest.raises(OutcomeUnknown):
+        await cluster.get(Item, "i0").stock.options(deadline_s=0.5)(1)
+    store, reading, concurrent = reader.system.store, Counter(), []
+    read_logs = store.read_logs
+
+    async def read_counted(ranges):
+        reading["now"] += 1
+        concurrent.append(reading["now"])
+        found = await read_logs(ranges)
+        reading["now"] -= 1
+        return found
+
+    store.read_logs = read_counted
+    asyncio.get_running_loop().call_later(0.5, answered.set)
+    assert await asyncio.gather(*(read(reader, written.token, deadline_s=2) for _ in range(10))) == [{"i0": 2}] * 10
+    assert max(concurrent) == 1
