@@ -87,6 +87,7 @@ class ReadModel:
         self._missing = Missing(self.tables, store.shards)
         self._outages = Outages(store)
         self._never_loaded = set(range(store.shards if self._outages.are_possible else 0))
+        self._lacked_partition = False
         self.excused: set[int] = set()
         """The partitions that have failed, and without whose values the node counts as ready."""
         self._reading_ends = asyncio.Lock()
@@ -254,11 +255,14 @@ class ReadModel:
         if shards and ids is not None:
             shards = shards & {shard_of(f"{type}/{id}", self._store.shards) for id in ids}
         for shard in shards:
-            if (shard % count in self.excused or self._outages.of_shard(shard)) and not self.has_loaded(shard):
+            if self._is_cut_off(shard) and not self.has_loaded(shard):
                 raise JournalUnavailable(
                     f"Partition {shard % count} has been unavailable since this node started, so the views of {type} "
                     "lack its entities. Retry later, or read the other entities with view.partial()."
                 )
+
+    def _is_cut_off(self, shard: int) -> bool:
+        return shard % self._catching_up.count in self.excused or bool(self._outages.of_shard(shard))
 
     @property
     def not_ready(self) -> str | None:
@@ -349,6 +353,11 @@ class ReadModel:
     def _tick(self) -> None:
         self._follow_generation()
         self._never_loaded = {shard for shard in self._never_loaded if not self.has_loaded(shard)}
+        lacks_partition = any(map(self._is_cut_off, self._never_loaded))
+        if lacks_partition and not self._lacked_partition:
+            for table in self.tables:
+                table.values.feeds.wake_followers()
+        self._lacked_partition = lacks_partition
         catalog = self.replicator.catalog
         for shard, streams in self._missing.to_replay(catalog):
             for stream in () if self._is_reading(shard) else streams:

@@ -100,6 +100,19 @@ async def test_a_view_that_lacks_the_partition_gives_no_answer_that_could_be_wro
     assert len(view) == 2
 
 
+async def test_a_follower_that_is_waiting_when_the_outage_is_noticed_gets_the_error(start):
+    journal, databases = journal_of()
+    system = await start(journal)
+    await system.get(AlertShelf, THERE).sell(5)
+    await system.stop()
+    system = await start(journal)
+    databases[1].fault = "frozen"
+    pages = system.view(AlertShelf.cents).select().follow()
+    assert (await anext(pages)).entries == {}
+    with pytest.raises(JournalUnavailable, match="Partition 1"):
+        await asyncio.wait_for(anext(pages), 60)
+
+
 async def test_a_view_that_has_loaded_the_partition_keeps_answering(start):
     journal, databases = journal_of()
     system = await start(journal)
