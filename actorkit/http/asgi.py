@@ -66,7 +66,6 @@ class _AsgiExchange:
         self._is_streaming = False
         self._cycle: Any = getattr(receive, "__self__", None)
         """uvicorn's object for this request, unless a middleware has wrapped ``receive``."""
-        self._was_kept_alive = getattr(self._cycle, "keep_alive", False)
 
     async def read(self, max_bytes: int, timeout_s: float) -> bytes:
         body = bytearray()
@@ -87,15 +86,17 @@ class _AsgiExchange:
     async def write(self, chunk: bytes) -> None:
         await self._send({"type": "http.response.body", "body": chunk, "more_body": True})
 
-    def _is_stopping(self) -> bool:
+    def _is_stopping(self, was_kept_alive: bool) -> bool:
         # ASGI announces a shutdown only after the last response has ended. But uvicorn ends the keep-alive of its
         # connections, and in the main thread its signal handler is a method of its server, which has a flag.
-        if self._was_kept_alive and not self._cycle.keep_alive:
+        if was_kept_alive and not self._cycle.keep_alive:
             return True
         return getattr(getattr(signal.getsignal(signal.SIGTERM), "__self__", None), "should_exit", False)
 
     async def ended(self) -> None:
-        while not self._is_stopping():
+        # Read it after the stream has begun, because a middleware's ``Connection: close`` also ends the keep-alive.
+        was_kept_alive = getattr(self._cycle, "keep_alive", False)
+        while not self._is_stopping(was_kept_alive):
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_S):
                     if (await self._receive())["type"] == "http.disconnect":

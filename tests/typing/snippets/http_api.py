@@ -5,7 +5,7 @@ from typing import assert_type
 
 from starlette.applications import Starlette
 
-from actorkit import ActorSystem, Client, Run, workflow
+from actorkit import ActorSystem, Client, Presence, Run, workflow
 from actorkit.http import Allow, Api, ApiCall
 
 
@@ -28,4 +28,5 @@ async def check(call: ApiCall) -> Allow | None:
 def serving(system: ActorSystem, client: Client) -> None:
     Starlette().mount("/rpc", Api(system, workflows=[order], authorize=check))
     Api(client, workflows={order: [Approval]}, authorize=lambda call: Allow())
+    Api(system, presences=[Presence("approvers", Approval)], authorize=check)
     Api(system, workflows=[order])  # error
