@@ -151,6 +151,11 @@ class Presence(Generic[V]):
 
     def host_on(self, system: _System) -> PresenceHost:
         """Declare this presence on `system`, and return the part that keeps its entries. For actorkit's own use."""
+        if not hasattr(type(system), "presences"):
+            raise TypeError(
+                f"The presence {self.name!r} needs an ActorSystem, not a {type(system).__name__}. With a Client, write "
+                "inside client.run(lambda system: ...)."
+            )
         host = system.presences
         host.declare(self.name, self.type, self._decode, self.indexed)
         return host

@@ -338,6 +338,9 @@ class SimulatedClusters:
             each.start()
         cluster = SimulatedCluster(world)
         while not all(each.up for each in world.nodes):
+            for each in world.nodes:
+                if each.start_error is not None:
+                    raise each.start_error
             await asyncio.sleep(_POLL_S)
         if plan is None and swarm_s:
             plan = swarm(self.seed, [each.name for each in world.nodes], duration_s=swarm_s, partitions=partitions)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from actorkit import ActorSystem, Overloaded, Presence, SystemSettings, by, by_each, by_range
+from actorkit import ActorSystem, Client, Overloaded, Presence, SystemSettings, by, by_each, by_range
 from actorkit.errors import ConfigurationError, DeclarationError, InvalidId, Unavailable, ValueTooLarge
 from actorkit.readmodel.settings import ReadModelSettings
 
@@ -232,6 +232,8 @@ def test_a_client_an_unstarted_system_and_another_thread_are_refused():
     async def main():
         with pytest.raises(ConfigurationError, match="not been started"):
             vans.set(ActorSystem(), "v", 1, ttl_s=1)
+        with pytest.raises(TypeError, match=r"not a Client\. .*client\.run"):
+            vans.set(Client("sqlite:///unused.db"), "v", 1, ttl_s=1)
         async with ActorSystem(client=True) as client:
             with pytest.raises(ConfigurationError, match="read_model=True"):
                 vans.set(client, "v", 1, ttl_s=1)

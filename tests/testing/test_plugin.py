@@ -262,15 +262,20 @@ async def test_an_error_that_is_due_to_no_fault(simulated_cluster):
 async def test_two_clusters(simulated_cluster):
     await simulated_cluster(Pool)
     await simulated_cluster(Pool)
+
+
+async def test_a_class_that_is_no_entity(simulated_cluster):
+    await simulated_cluster(Pool, int)
 """
     )
-    result.assert_outcomes(failed=3)
+    result.assert_outcomes(failed=4)
     result.stdout.fnmatch_lines(
         [
             "E  *SimulationEscape: time.time (called in test_pools) *",
             "E  *AssertionError: *found these problems:",
             "*- an error was logged: *entity.handler_failed *broken*",
             "E  *RuntimeError: *only one simulated cluster*",
+            "E  *DeclarationError: *int* is not a concrete entity class*",
         ]
     )
 

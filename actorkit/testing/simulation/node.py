@@ -97,6 +97,8 @@ class Node:
         self.doors: list[Door] = []
         self.left = False
         """Whether the node is stopping or has stopped gracefully."""
+        self.start_error: Exception | None = None
+        """The error of a start that no restart would fix, such as a wrong declaration."""
 
     @property
     def up(self) -> bool:
@@ -148,6 +150,9 @@ class Node:
         except JournalError as error:
             self._ended(process, f"cannot start: {error}")
             return
+        except Exception as error:
+            self.start_error = error
+            raise
         self.system = system
         door = Door(self._loop, self._network, self.name, process)
         self.doors.append(door)
