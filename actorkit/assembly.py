@@ -16,6 +16,7 @@ import os
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -33,7 +34,7 @@ from actorkit.journal.engine.features import check_supported
 from actorkit.journal.partitioned.groups import home_of, router_of
 from actorkit.journal.partitioned.upkeep import keep_probing, keep_sweeping
 from actorkit.journal.partitioned.writers import Writer, writer_for
-from actorkit.journal.parts import parts_of
+from actorkit.journal.parts import Fences, parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append, Appended
 from actorkit.journal.urls import journal_from_url
@@ -128,6 +129,8 @@ async def open_store(store: Store, options: NodeOptions, opened: AsyncExitStack)
     opened.push_async_callback(store.close)
     declared, read_only = declared_types(options.entities), parts_of(store).read_only
     owns = options.owns and not read_only
+    if options.tasks:
+        _fences(store)
     if owns:
         await check_supported(store)
     schemas, newer = await check_schemas(
@@ -259,7 +262,10 @@ async def assemble(
     for declared in types:
         if declared.published and not options.client:
             read_model.add(region.register(declared.cls))
-    tasks = [ClusterTask(cluster, name, function, system) for name, function in options.tasks.items()]
+    tasks = [
+        ClusterTask(cluster, _fences(store), clock, name, partial(function, system))
+        for name, function in options.tasks.items()
+    ]
     presences = PresenceHost(cluster, remoting, clock, settings.readmodel)
     clustering = Clustering(cluster, remoting, region, read_model, presences)
     clustering.start()
@@ -297,6 +303,12 @@ async def assemble(
         port=port,
         console_url=console_url,
     )
+
+
+def _fences(store: Store) -> Fences:
+    if (fences := parts_of(store).fences) is None:
+        raise ConfigurationError("tasks= needs fencing tokens, and this journal has none. Add the part Fences to it.")
+    return fences
 
 
 def _labels(options: NodeOptions) -> dict[str, str]:

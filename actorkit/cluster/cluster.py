@@ -119,8 +119,7 @@ class Cluster:
         remoting.register(MembersChanged, lambda peer, message: self.look())
 
     def _new_incarnation(self, node: NodeId) -> Membership:
-        self._joined_by_s = self._clock.lease_s() + self._settings.lease_s
-        self._log_joining_s = self._joined_by_s
+        self._log_joining_s = self._clock.lease_s() + self._settings.lease_s
         return Membership(
             self._clock.lease_s(),
             node,
@@ -287,14 +286,9 @@ class Cluster:
         """The texts that this node's heartbeats publish, by name, whether or not it may own shards. Internal."""
         return self._membership.facts
 
-    def others_with(self, fact: str) -> list[Member]:
-        """Return the other members that publish this fact. Internal."""
-        return self._membership.others_with(fact)
-
-    def give_way(self, why: str) -> None:
-        """Join again as the youngest member, if this node has been joining for longer than a lease. Internal."""
-        if self.joining_state and self._clock.lease_s() >= self._joined_by_s:
-            self._membership.exclusion_reason = why
+    def others_with(self, name: str) -> list[tuple[Member, str]]:
+        """Return the other members that publish this fact, each with its text. Internal."""
+        return self._membership.others_with(name)
 
     def look(self) -> None:
         """Read the membership from the store at once, to notice a change or to confirm the lease."""

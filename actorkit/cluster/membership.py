@@ -188,9 +188,9 @@ class Membership:
             if name in other.facts and other.member.owns and other.member.status is not Status.LEAVING
         ]
 
-    def others_with(self, fact: str) -> list[Member]:
-        """Return the other members that have published this fact."""
-        return [other.member for other in self._others.values() if fact in other.facts]
+    def others_with(self, name: str) -> list[tuple[Member, str]]:
+        """Return the other members that have published ``facts[name]``, each with that text."""
+        return [(other.member, other.facts[name]) for other in self._others.values() if name in other.facts]
 
     @property
     def joining_state(self) -> str:

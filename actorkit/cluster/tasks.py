@@ -1,39 +1,45 @@
 """Cluster tasks: coroutines of the program that run on one node at a time.
 
-Each node that has a task publishes a ``TaskReport`` in its heartbeats, from the first one on. Of those nodes, the one
-that joined first runs the task, while its lease is valid. Nodes of other programs and releases publish no report, so
-they never hold the task up. A node passes the task on only by leaving the cluster or by withdrawing its report for
-good. The task therefore moves to ever younger members, and a member's number serves as the fencing token.
+Each node that has a task publishes a ``TaskReport`` in its heartbeats. Those nodes form a queue, and the first one
+takes a turn: it claims the task, checks that no other node has a claim, gets a fencing token from the store, and runs
+the function once. A node whose function has ended goes to the back of the queue. Nodes of other programs and releases
+publish no report, so they never hold the task up.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from inspect import iscoroutinefunction, unwrap
 from traceback import extract_tb
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from actorkit._util.backoff import backoff_s
+from actorkit._util.clock import Clock
 from actorkit._util.introspection import signature_of
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.cluster.cluster import Cluster
-from actorkit.cluster.member import Status
+from actorkit.cluster.member import Member, Status
 from actorkit.errors import ConfigurationError
+from actorkit.journal.parts import Fences
 from actorkit.logs import get_logger
 
 TaskFunction: TypeAlias = Callable[[Any, int], Awaitable[object]]
 TaskFunctions: TypeAlias = Sequence[TaskFunction] | Mapping[str, TaskFunction]
 
-TASK_FACT: Final = "task."
+STANDBY: Final = "standby"
+_FACT: Final = "task."
 """The prefix of the fact that holds a ``TaskReport``. The task's name follows."""
 _RESTART_FIRST_S: Final = 0.1
 _RESTART_MAX_S: Final = 30.0
 _CLEAN_UP_MAX_S: Final = 5.0
 _WAIT_MIN_S: Final = 0.001
+_CLAIM_HEARTBEATS: Final = 3
+"""One heartbeat may be in flight, the next stores the claim, and the third reads every claim stored before that."""
 
 _log = get_logger("actorkit.cluster")
 
@@ -41,9 +47,21 @@ _log = get_logger("actorkit.cluster")
 class TaskReport(msgspec.Struct):
     """The state of a task on one node."""
 
-    status: str = "standby"
+    module: str
+    status: str = STANDBY
+    """Any other status is a claim."""
+    place: int = 0
+    """The place in the queue. Among equal places, the node that joined first is ahead."""
     restarts: int = 0
     last_error: str = ""
+
+
+_decode = msgspec.json.Decoder(TaskReport).decode
+
+
+def task_reports(facts: Mapping[str, str]) -> dict[str, TaskReport]:
+    """Return the reports among a member's facts, by the name of the task."""
+    return {name.removeprefix(_FACT): _decode(text) for name, text in facts.items() if name.startswith(_FACT)}
 
 
 def tasks_by_name(given: TaskFunctions) -> dict[str, TaskFunction]:
@@ -51,14 +69,12 @@ def tasks_by_name(given: TaskFunctions) -> dict[str, TaskFunction]:
     named = given.items() if isinstance(given, Mapping) else [(getattr(each, "__name__", ""), each) for each in given]
     tasks: dict[str, TaskFunction] = {}
     for name, function in named:
-        try:
-            signature_of(function).bind("system", "fence")
-        except TypeError:
+        if not _is_task(function):
             raise ConfigurationError(
-                f"The task {name or type(function).__name__!r} cannot be called with the system and a fencing token. "
-                "Pass a function such as `async def consume(system, fence)`, without calling it."
-            ) from None
-        if name in tasks or name in ("", "<lambda>"):
+                f"The task {name or type(function).__name__!r} is not a coroutine function that takes the system and a "
+                "fencing token. Pass a function such as `async def consume(system, fence)`, or a partial() of one."
+            )
+        if name in tasks or not name:
             raise ConfigurationError(
                 f"The task {name or type(function).__name__!r} has no name of its own. Name the tasks in a dict, as in "
                 "tasks={'orders': consume}."
@@ -67,49 +83,78 @@ def tasks_by_name(given: TaskFunctions) -> dict[str, TaskFunction]:
     return tasks
 
 
-class ClusterTask:
-    """Runs one task whenever it is this node's turn. Create it before the cluster's first heartbeat."""
+def _is_task(function: Any) -> bool:
+    try:
+        signature_of(function).bind("system", "fence")
+    except TypeError:
+        return False
+    # A plain function would block the event loop of one node after the other.
+    return any(map(iscoroutinefunction, (function, unwrap(function), function.__call__)))
 
-    def __init__(self, cluster: Cluster, name: str, function: TaskFunction, system: object) -> None:
+
+class ClusterTask:
+    """Runs one task whenever it is this node's turn. ``function`` takes the fencing token."""
+
+    def __init__(
+        self, cluster: Cluster, fences: Fences, clock: Clock, name: str, function: partial[Awaitable[object]]
+    ) -> None:
+        self._fences = fences
         self._cluster = cluster
+        self._clock = clock
         self._name = name
-        self._fact = TASK_FACT + name
-        self._function = partial(function, system)
-        self._report = TaskReport()
+        self._function = function
+        self._report = TaskReport(str(function.func.__module__))
+        self._claimed_as = cluster.myself.node
+        self._heartbeats = 0
+        self._failures = 0
+        self._has_warned = False
         self._is_stopping = False
+        self._stopper: object = None
         self._changed = asyncio.Event()
         self._supervisor = Tasks("actorkit.cluster_task", log_crash)
         self._calls = Tasks(name, self._failed)
-        module = getattr(self._function.func, "__module__", "")
-        self._module_fact = f"task_module.{name}/{module}"
-        self._has_warned = False
-        cluster.facts[self._module_fact] = ""
-        self._publish("standby")
+        self._publish(STANDBY)
         cluster.subscribe(self._changed.set)
+        cluster.on_heartbeat.append(self._heartbeat_answered)
         self._supervisor.begin(self._supervise())
 
-    async def stop(self) -> None:
-        """End the task, and pass it on."""
+    def stop(self) -> Awaitable[object]:
+        """End the task, and pass it on. A task that stops its own system is not cancelled."""
         self._is_stopping = True
+        self._stopper = asyncio.current_task()
         self._changed.set()
-        await self._supervisor.wait()
+        return self._supervisor.wait()
 
     def _publish(self, status: str) -> None:
         self._report.status = status
-        self._cluster.facts[self._fact] = msgspec.json.encode(self._report).decode()
+        self._cluster.facts[_FACT + self._name] = msgspec.json.encode(self._report).decode()
+        self._cluster.look()
 
-    def _must_withdraw(self) -> bool:
-        """A leaving node keeps the task while no other node could take it."""
-        has_successor = any(each.status is not Status.LEAVING for each in self._cluster.others_with(self._fact))
-        return self._is_stopping or (self._cluster.myself.status is Status.LEAVING and has_successor)
+    def _others(self) -> list[tuple[Member, TaskReport]]:
+        return [(member, _decode(text)) for member, text in self._cluster.others_with(_FACT + self._name)]
+
+    def _heartbeat_answered(self) -> None:
+        self._heartbeats += 1
+        nodes = [member.node.name for member, report in self._others() if report.module != self._report.module]
+        if nodes and not self._has_warned:
+            self._has_warned = True
+            _log.warning("cluster.task_name_shared", task=self._name, nodes=nodes)
+
+    def _may_run(self) -> bool:
+        """A leaving node may run the task only while no other node could take it."""
+        if self._is_stopping or self._cluster.joining_state or not self._cluster.valid():
+            return False
+        return _stays(self._cluster.myself) or not any(_stays(member) for member, _ in self._others())
+
+    def _is_unclaimed(self) -> bool:
+        return all(report.status == STANDBY for _, report in self._others())
 
     def _is_first(self) -> bool:
-        return all(self._cluster.myself.number < each.number for each in self._cluster.others_with(self._fact))
+        own = _position(self._cluster.myself, self._report)
+        return all(own < _position(member, report) for member, report in self._others())
 
-    def _fence(self) -> int | None:
-        """Return the fencing token if the task should run on this node now."""
-        may_run = self._cluster.valid() and not self._cluster.joining_state and not self._must_withdraw()
-        return self._cluster.myself.number if may_run and self._is_first() else None
+    def _has_turn(self) -> bool:
+        return self._may_run() and self._cluster.myself.node == self._claimed_as
 
     async def _next_change(self, timeout_s: float | None = None) -> None:
         self._changed.clear()
@@ -118,70 +163,85 @@ class ClusterTask:
                 await self._changed.wait()
 
     async def _supervise(self) -> None:
-        while not self._must_withdraw():
-            if (fence := self._fence()) is not None:
-                await self._take_turn(fence)
-                continue
-            if self._is_first() and any(each.status is Status.UP for each in self._cluster.others_with(self._fact)):
-                self._cluster.give_way(f"it cannot finish joining, and holds up the task {self._name}")
-            self._check_name()
-            await self._next_change()
-        del self._cluster.facts[self._fact]
+        while not self._is_stopping:
+            if self._may_run() and self._is_unclaimed() and self._is_first():
+                if await self._claim():
+                    await self._take_turn()
+                self._publish(STANDBY)
+            else:
+                await self._next_change()
+        del self._cluster.facts[_FACT + self._name]
         self._cluster.look()
 
-    def _check_name(self) -> None:
-        """Warn once if another node has a task of this name from another module. It may be a different task."""
-        same = self._cluster.others_with(self._module_fact)
-        nodes = [each.node.name for each in self._cluster.others_with(self._fact) if each not in same]
-        if nodes and not self._has_warned:
-            self._has_warned = True
-            _log.warning("cluster.task_name_shared", task=self._name, nodes=nodes)
+    async def _claim(self) -> bool:
+        """Return True if no other node has a claim. Of two nodes that claim at once, at least one sees the other."""
+        self._claimed_as = self._cluster.myself.node
+        self._publish("starting")
+        enough = self._heartbeats + _CLAIM_HEARTBEATS
+        while self._has_turn() and self._heartbeats < enough:
+            self._cluster.look()
+            await self._next_change()
+        return self._has_turn() and self._is_unclaimed()
 
-    async def _take_turn(self, fence: int) -> None:
-        _log.info("cluster.task_started", task=self._name, fence=fence)
+    async def _take_turn(self) -> None:
+        """Run the function until it ends or this node's turn does."""
         now_s = asyncio.get_running_loop().time
-        failures = 0
-        while self._fence() == fence:
-            started_s = now_s()
-            await self._run(fence)
-            failures = 1 if now_s() - started_s >= _RESTART_MAX_S else failures + 1
-            restart_s = now_s() + backoff_s(failures, _RESTART_FIRST_S, _RESTART_MAX_S)
-            while self._fence() == fence and now_s() < restart_s:
-                await self._next_change(restart_s - now_s())
-        if not self._must_withdraw():
-            _log.warning("cluster.task_lease_lost", task=self._name)
-        self._publish("standby")
-
-    async def _run(self, fence: int) -> None:
-        """Run the function once, until it ends or this node's turn does."""
-        self._publish("running")
-        call = self._call(fence)
+        started_s = now_s()
+        call = self._call()
         running = self._calls.begin(call)
         running.add_done_callback(lambda _: self._changed.set())
-        while not running.done() and self._fence() == fence:
+        while not running.done() and self._has_turn():
             await self._next_change(self._cluster.lease_left_s)
-        if running.done():
-            self._report.last_error = _outcome(running)
-            self._report.restarts += 1
-            self._publish("restarting")
-            _log.warning("cluster.task_restarting", task=self._name, why=self._report.last_error)
+        if running is self._stopper:
             return
-        self._calls.cancel()
+        if not self._has_turn():
+            await self._cancel(running, call)
+            return
+        self._failures = 1 if now_s() - started_s >= _RESTART_MAX_S else self._failures + 1
+        self._report.place = 1 + max([self._report.place, *(report.place for _, report in self._others())])
+        self._report.last_error = _outcome(running)
+        self._report.restarts += 1
+        self._publish("restarting")
+        _log.warning("cluster.task_restarting", task=self._name, why=self._report.last_error)
+        restart_s = now_s() + backoff_s(self._failures, _RESTART_FIRST_S, _RESTART_MAX_S)
+        while self._has_turn() and now_s() < restart_s:
+            await self._next_change(restart_s - now_s())
+
+    async def _call(self) -> None:
+        fence = await self._fences.next_fence(self._clock.wall_us())
+        # After a pause, this node may have got its token later than its successor.
+        if self._has_turn():
+            self._publish("running")
+            _log.info("cluster.task_started", task=self._name, fence=fence)
+            await self._function(fence)
+
+    async def _cancel(self, running: asyncio.Task[None], call: Coroutine[Any, Any, None]) -> None:
+        if not self._cluster.valid():
+            _log.warning("cluster.task_lease_lost", task=self._name)
+        running.cancel()
         await asyncio.wait([running], timeout=_CLEAN_UP_MAX_S)
         if not running.done():
             _log.error("cluster.task_not_cancelled", task=self._name, waited_s=_CLEAN_UP_MAX_S)
             # A closed coroutine is never resumed, so it can neither overlap with its successor nor block the exit.
-            with suppress(Exception):
+            with suppress(Exception, asyncio.CancelledError):
                 call.close()
             running.cancel()
 
-    async def _call(self, fence: int) -> None:
-        await self._function(fence)
-
     def _failed(self, name: str, error: BaseException) -> None:
         # After this node's turn, an error only says that the coroutine was closed.
-        if self._report.status != "standby":
+        if self._report.status != STANDBY:
             _log.error("cluster.task_failed", task=name, exc_info=error)
+
+
+def _stays(member: Member) -> bool:
+    """Return whether a member has joined and is not leaving. A client's status never changes."""
+    return member.client or member.status is Status.UP
+
+
+def _position(member: Member, report: TaskReport) -> tuple[int, int, int]:
+    """Return the key that orders the queue: members that stay, then leaving ones, then joining ones."""
+    status = Status.UP if member.client else member.status
+    return (Status.UP, Status.LEAVING, Status.JOINING).index(status), report.place, member.number
 
 
 def _outcome(ended: asyncio.Task[None]) -> str:

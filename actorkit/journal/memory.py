@@ -155,6 +155,7 @@ class MemoryJournal:
 
     removes_records = True
     counts_removals = True
+    keeps_fences = True
     keeps_notes = True
     keeps_promises = True
     keeps_run_attributes = True
@@ -179,6 +180,7 @@ class MemoryJournal:
         self._members: dict[str, Presence] = {}
         """The members, in the order in which they have joined."""
         self._joined = 0
+        self._last_fence = 0
         self._due: dict[tuple[str, bool], dict[str, _DueRow]] = {}
         """The outbox. Messages are at ``[sender, True][receiver]``, and reminders at ``[stream, False][name]``."""
         self._refused: dict[int, tuple[RefusedCall, int, int]] = {}
@@ -821,6 +823,11 @@ class MemoryJournal:
     async def list_members(self) -> list[Presence]:
         self._check_open()
         return list(self._members.values())
+
+    async def next_fence(self, now_us: int) -> int:
+        self._check_open()
+        self._last_fence = max(self._last_fence + 1, now_us)
+        return self._last_fence
 
     async def depart(self, member: str) -> None:
         self._check_open()

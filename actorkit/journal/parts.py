@@ -509,6 +509,17 @@ class RemovedIds(Protocol):
         ...
 
 
+class Fences(Protocol):
+    """The source of the fencing tokens of cluster tasks."""
+
+    async def next_fence(self, now_us: int) -> int:
+        """Store and return a number that is above every earlier one, and at least the time in microseconds.
+
+        The time keeps the numbers rising after a restore or a copy. A server may use its own clock for ``now_us``.
+        """
+        ...
+
+
 class Promises(Protocol):
     """The appends of committed transactions that the owners of their streams have not stored yet.
 
@@ -811,7 +822,7 @@ are kept for compatibility. A method that has the same name in both is not liste
 WRITES: Final = frozenset(
     {"append", "retry_refused", "drop_refused", "save_snapshot", "delete_snapshots", "acquire", "release"}
     | {"announce", "depart", "enter_release", "forget_forms", "use_feature", "write_id_pages", "remove_records"}
-    | {"delete_notes", "acknowledge", "fence", "confirm", "take_leases"}
+    | {"delete_notes", "acknowledge", "fence", "confirm", "take_leases", "next_fence"}
 )
 """The methods of ``MemoryJournal`` that change stored data. The simulator's store may delay these calls or lose
 their effects.
@@ -835,6 +846,7 @@ class OwnParts:
     bulk: BulkReads | None = None
     key_pages: KeyPages | None = None
     removed_ids: RemovedIds | None = None
+    fences: Fences | None = None
     promises: Promises | None = None
     run_attributes: RunAttributes | None = None
     gap_tables: GapTables | None = None
@@ -933,6 +945,13 @@ class StoreParts:
         """The part that counts how often each run id was removed. A flat store declares it with ``counts_removals``."""
         own: RemovedIds | None = _own(self._store, "removed_ids")
         return self._store if own is None and getattr(self._store, "counts_removals", False) else own
+
+    @property
+    def fences(self) -> Fences | None:
+        """The part that cluster tasks need. A flat store declares it with ``keeps_fences = True``."""
+        is_flat = getattr(self._store, "keeps_fences", False) is True
+        part: Fences | None = self._store if is_flat else _own(self._store, "fences")
+        return part
 
     @property
     def promises(self) -> Promises | None:

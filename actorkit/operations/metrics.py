@@ -15,6 +15,7 @@ from prometheus_client.registry import Collector
 from actorkit._util.histogram import Histogram
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
+from actorkit.cluster.tasks import task_reports
 from actorkit.clustering import Clustering
 from actorkit.journal.archive.reader import find_archive
 from actorkit.journal.partitioned.writers import Writer
@@ -322,6 +323,11 @@ def _of_members(cluster: Cluster) -> Iterator[Metric]:
     yield _gauge("cluster_unreachable_members", "Members to which this node has no connection.", unreachable)
     yield _gauge("cluster_valid", valid, cluster.valid())
     yield _counter("cluster_changes", "Membership changes, by kind.", changes, "change")
+    tasks = task_reports(cluster.facts.copy())
+    running = {name: report.status == "running" for name, report in tasks.items()}
+    restarts = {name: report.restarts for name, report in tasks.items()}
+    yield _gauge("cluster_task_running", "1 if this node runs the task; 0 if it only lists it.", running, "task")
+    yield _counter("cluster_task_restarts", "Times that the task failed or returned on this node.", restarts, "task")
 
 
 def _of_shards(node: Measured) -> Iterator[Metric]:

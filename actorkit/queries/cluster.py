@@ -14,7 +14,7 @@ import msgspec
 
 from actorkit.cluster.member import Member
 from actorkit.cluster.membership import present_facts, present_members
-from actorkit.cluster.tasks import TASK_FACT, TaskReport
+from actorkit.cluster.tasks import STANDBY, TaskReport, task_reports
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
@@ -40,13 +40,14 @@ async def cluster_tasks(store: Store, members: Sequence[Member]) -> dict[str, tu
     """Return each cluster task by name, with the name and the report of the member whose turn it is."""
     living = {member.node for member in members if member.reachable}
     present = await present_facts(store) if living else {}
-    tasks: dict[str, tuple[str, TaskReport]] = {}
-    for node, facts in present.items():
-        for name, text in facts.items():
-            if node in living and name.startswith(TASK_FACT):
-                report = msgspec.json.decode(text, type=TaskReport)
-                tasks.setdefault(name.removeprefix(TASK_FACT), (node.name, report))
-    return tasks
+    reports = [
+        (name, (node.name, report))
+        for node, facts in present.items()
+        if node in living
+        for name, report in task_reports(facts).items()
+    ]
+    # Between two turns, the last one is shown.
+    return dict(sorted(reports, key=lambda each: (each[1][1].status != STANDBY, each[1][1].place)))
 
 
 class MemberWatch:

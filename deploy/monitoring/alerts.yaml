@@ -104,6 +104,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no connection to {{ $value }} members."
           description: Run `actorkit members`, and check the network between the nodes.
+      - alert: ActorkitTaskNotRunning
+        expr: >-
+          max by (job, task) (last_over_time(actorkit_cluster_task_running[1h]))
+          unless on (job, task) actorkit_cluster_task_running == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node runs the task {{ $labels.task }}."
+          description: It fails on each node that lists it, or no running node lists it any more.
+      - alert: ActorkitTaskFailing
+        expr: sum by (job, task) (increase(actorkit_cluster_task_restarts_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The task {{ $labels.task }} keeps restarting."
+          description: The log events cluster.task_failed and cluster.task_restarting have the cause.
       - alert: ActorkitReadModelBehind
         expr: actorkit_readmodel_lag_seconds > 2
         for: 5m

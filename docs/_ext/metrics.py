@@ -20,7 +20,11 @@ from docs._ext.library import modules, prose, table
 
 
 async def _of_a_node() -> list[Metric]:
-    async with ActorSystem(PartitionedStore([Partition(n, MemoryJournal()) for n in range(2)])) as system:
+    async def idle(system: ActorSystem, fence: int) -> None:
+        await asyncio.Event().wait()
+
+    store = PartitionedStore([Partition(n, MemoryJournal()) for n in range(2)])
+    async with ActorSystem(store, tasks=[idle]) as system:
         system.runner.services.workers.figures["any"] = PoolFigures(0, 0, 0, 0, 0, 0.0)  # for the label
         return list(NodeMetrics(system).collect())
 

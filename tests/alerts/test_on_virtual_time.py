@@ -122,6 +122,29 @@ async def test_a_target_of_another_service_is_not_a_node(prometheus, start):
     await healthy(prometheus, minutes=6)
 
 
+@scenario("TaskNotRunning", "TaskFailing")
+async def test_a_cluster_task_keeps_failing_and_is_then_listed_nowhere(prometheus, actor_system, start):
+    is_broken = False
+
+    async def feed(system, fence):
+        while not is_broken:
+            await asyncio.sleep(10)
+        raise OSError("The broker is down.")
+
+    system = prometheus.watch(await actor_system(AlertTill, tasks=[feed]))
+    await healthy(prometheus, minutes=6)
+    is_broken = True
+    await prometheus.passes(12)
+    prometheus.firing("TaskNotRunning", "TaskFailing")
+    is_broken = False
+    await prometheus.passes(7)
+    prometheus.firing()
+    await system.stop()
+    await start()
+    await prometheus.passes(7)
+    prometheus.firing("TaskNotRunning")
+
+
 async def test_service_discovery_finds_no_node_any_more(prometheus, start):
     await start()
     await healthy(prometheus)

@@ -90,7 +90,10 @@ def test_a_mistake_ends_the_command_before_the_journal_is_opened(tmp_path, monke
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not (directory_of("typescript") / "node_modules").is_dir(), reason="the npm packages are missing")
+@pytest.mark.skipif(
+    not (directory_of("typescript") / "node_modules" / ".bin" / "tsc").exists(),
+    reason="the npm packages are missing; run `python -m tests.support.programs`",
+)
 def test_a_generated_typescript_client_fills_carts_through_a_killed_node(tmp_path):
     def run(*command):
         done = subprocess.run(command, cwd=tmp_path, env=node_environment(), capture_output=True, text=True)

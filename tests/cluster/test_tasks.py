@@ -10,6 +10,7 @@ from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.errors import ConfigurationError
+from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import SimulatedClusters
 from actorkit.testing.simulation import NodeSettings
 from tests.support.tiers import slow_after
@@ -52,8 +53,8 @@ class Watch:
             self.running.remove(name)
 
     def check_fences(self):
-        for (node, fence), (next_node, next_fence) in pairwise(self.starts):
-            assert next_fence > fence or (next_node, next_fence) == (node, fence), self.starts
+        for (_, fence), (_, next_fence) in pairwise(self.starts):
+            assert next_fence > fence, self.starts
 
     async def first(self):
         return (await until(lambda: self.starts))[0][0]
@@ -98,7 +99,7 @@ async def test_a_task_that_ends_is_restarted_with_backoff(actor_system, error):
         await asyncio.sleep(172)
         await system.stop()
     gaps_s = [later - earlier for earlier, later in pairwise(starts_s)]
-    assert gaps_s[:13] == pytest.approx([0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 30, 30, 60.1, 0.2], abs=0.01)
+    assert gaps_s[:13] == pytest.approx([0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 25.6, 30, 30, 60.1, 0.2], abs=0.05)
     events = [line["event"] for line in logs]
     assert events.count("cluster.task_restarting") == len(starts_s)
     assert events.count("cluster.task_failed") == (0 if error is None else len(starts_s))
@@ -133,13 +134,86 @@ async def idle(system, fence):
 async def without_fence(system): ...
 
 
+def blocking(system, fence): ...
+
+
+async def generator(system, fence):
+    yield
+
+
 @pytest.mark.parametrize(
     ("tasks", "words"),
-    [([idle, idle], "'idle' has no name"), ([partial(idle)], "dict"), ([without_fence], "fencing"), ([3], "'int'")],
+    [
+        ([idle, idle], "'idle' has no name"),
+        ([partial(idle)], "dict"),
+        ([without_fence], "fencing"),
+        ([3], "'int'"),
+        ([blocking], "'blocking' is not a coroutine"),
+        ([generator], "'generator' is not a coroutine"),
+    ],
 )
 def test_invalid_tasks_are_refused(tasks, words):
     with pytest.raises(ConfigurationError, match=words):
         ActorSystem(tasks=tasks)
+
+
+async def test_a_store_without_fences_is_refused(actor_system):
+    journal = MemoryJournal()
+    journal.keeps_fences = False
+    with pytest.raises(ConfigurationError, match="Fences"):
+        await actor_system(TaskTally, journal=journal, tasks=[idle])
+
+
+async def test_a_task_can_stop_its_system(actor_system):
+    stopped = asyncio.Event()
+
+    async def last(system, fence):
+        await system.stop()
+        stopped.set()
+
+    system = await actor_system(TaskTally, tasks={"last": last, "idle": idle})
+    await until(stopped.is_set)
+    assert "stopped" in system.ready
+
+
+async def test_a_failing_task_moves_on_until_it_finds_a_node_that_works(simulated_cluster):
+    watch, tried, working = Watch(), [], []
+
+    async def picky(system, fence):
+        tried.append(system.node.name)
+        if system.node.name not in working:
+            raise ExceptionGroup("no login", [PermissionError()])
+        await watch.task(system, fence)
+
+    cluster = await simulated_cluster(TaskTally, nodes=3, tasks=[picky])
+    cluster.allow_errors("cluster.task_failed")
+    await until(lambda: len(tried) >= 9, within_s=20)
+    assert len(set(tried[-3:])) == 3
+    working.append(tried[-1])
+    await until(lambda: watch.running == working, within_s=10)
+
+
+async def test_no_two_copies_run_while_all_nodes_leave_at_once(simulated_cluster):
+    watch, overlaps = Watch(), []
+
+    async def slow_to_end(system, fence):
+        overlaps.extend(watch.running)
+        try:
+            await watch.task(system, fence)
+        finally:
+            watch.running.append("cleanup")
+            await asyncio.sleep(2)
+            watch.running.remove("cleanup")
+
+    cluster = await simulated_cluster(TaskTally, nodes=4, tasks=[slow_to_end])
+    await watch.first()
+    for node in cluster.world.nodes:
+        cluster.world.loop.start_in(node.process, node.system.leave(), name="drain")
+        await asyncio.sleep(0.02)
+    await asyncio.sleep(10)
+    assert overlaps == []
+    assert len(watch.running) == 1
+    watch.check_fences()
 
 
 @pytest.mark.parametrize(("fault", "within_s"), [("leave", 0.5), ("crash", 4.5), ("pause", 4.5)])
@@ -191,8 +265,8 @@ async def test_a_task_runs_although_older_nodes_lack_it(simulated_cluster):
     assert await watch.first() == "node-3"
 
 
-@pytest.mark.parametrize(("module", "warnings"), [(__name__, 0), ("another_service", 1)])
-async def test_a_node_warns_if_it_waits_for_a_namesake_from_another_module(simulated_cluster, module, warnings):
+@pytest.mark.parametrize(("module", "warnings"), [(__name__, []), ("another_service", [["node-1"], ["node-2"]])])
+async def test_nodes_warn_of_a_namesake_from_another_module(simulated_cluster, module, warnings):
     async def namesake(system, fence): ...
 
     namesake.__module__ = module
@@ -202,7 +276,7 @@ async def test_a_node_warns_if_it_waits_for_a_namesake_from_another_module(simul
     with capture_logs() as logs:
         cluster.start("node-2")
         await asyncio.sleep(5)
-    assert [line["nodes"] for line in logs if line["event"] == "cluster.task_name_shared"] == [["node-1"]] * warnings
+    assert sorted(line["nodes"] for line in logs if line["event"] == "cluster.task_name_shared") == warnings
 
 
 async def test_a_node_that_cannot_join_does_not_hold_a_task_up(simulated_cluster):

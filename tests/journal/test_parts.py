@@ -26,7 +26,7 @@ from tests.support.postgres import PostgresServer
 from tests.support.waiting import until
 
 REQUIRED = {"log", "recent", "outbox", "runs", "snapshots", "leases", "members", "schemas"}
-MEMORY = REQUIRED | {"scan", "bulk", "key_pages", "removals", "removed_ids", "promises", "run_attributes"}
+MEMORY = REQUIRED | {"scan", "bulk", "key_pages", "removals", "removed_ids", "promises", "run_attributes", "fences"}
 DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser", "row_deletion"}
 FLAT = [name for name in dir(Store) if not name.startswith("_")]
 METHODS = [name for name in FLAT if inspect.isfunction(getattr(Store, name))]

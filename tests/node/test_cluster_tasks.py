@@ -1,7 +1,9 @@
 """Cluster tasks in the console, beside release 0.3.0, and in the manual's consumer of a Redis stream."""
 
 import asyncio
+import sqlite3
 import sys
+from contextlib import closing
 
 import pytest
 from redis import Redis
@@ -16,6 +18,13 @@ from tests.docs.pages import save_files
 from tests.support.redis_server import redis_server
 from tests.support.waiting import block_until, until
 
+MALFORMED = [
+    {"cents": 1},
+    {"wallet": "w0", "cents": "many"},
+    {"wallet": "w0", "cents": 10**30},
+    {"wallet": "", "cents": 1},
+    {"wallet": b"\xff", "cents": 1},
+]
 BALANCES = """
 from actorkit import Client
 from deposits import Wallet
@@ -52,6 +61,40 @@ async def test_the_console_of_another_node_shows_a_task_and_no_secret(tmp_path):
         assert "hunter2" not in overview + cluster
 
 
+async def fences_of(journal, turns=1):
+    """Starts a node for each turn, and returns the fences that its task got."""
+    fences = []
+
+    async def note(system, fence):
+        fences.append(fence)
+        await asyncio.Event().wait()
+
+    for count in range(1, turns + 1):
+        async with ActorSystem(journal, shards=2, tasks=[note]):
+            await until(lambda: len(fences) >= count)  # noqa: B023
+    return fences
+
+
+async def test_fences_rise_through_a_restore(tmp_path):
+    file, backup = tmp_path / "tasks.db", tmp_path / "backup.db"
+    fences = await fences_of(f"sqlite:///{file}")
+    with closing(sqlite3.connect(file)) as source, closing(sqlite3.connect(backup)) as target:
+        source.backup(target)
+    fences += await fences_of(f"sqlite:///{file}", turns=2)
+    fences += await fences_of(f"sqlite:///{backup}")
+    assert fences == sorted(set(fences))
+
+
+@pytest.mark.slow
+async def test_fences_rise_through_a_copy_to_postgresql(tmp_path, postgres):
+    source, target = f"sqlite:///{tmp_path}/tasks.db", f"{postgres.url}&schema={postgres.new_schema()}"
+    fences = await fences_of(source, turns=2)
+    copy = await asyncio.to_thread(finished, [*ACTORKIT, "journal", "copy", source, target], tmp_path)
+    assert copy.returncode == 0, copy.stderr
+    fences += await fences_of(target, turns=2)
+    assert fences == sorted(set(fences))
+
+
 @pytest.mark.slow
 async def test_a_task_runs_beside_an_older_node_that_owns_all_shards(tmp_path):
     journal = f"sqlite:///{tmp_path}/tasks.db"
@@ -85,6 +128,11 @@ def test_the_manuals_consumer_applies_each_entry_once_through_a_killed_node(tmp_
     with redis_server(tmp_path) as address, Redis.from_url(address, decode_responses=True) as redis:
         monkeypatch.setenv("REDIS_URL", address)
         add(range(1, 21))
+        # An earlier consumer has left an entry pending, which has since been trimmed.
+        redis.xgroup_create("deposits", "wallets", id="0")
+        bad = [redis.xadd("deposits", {"wallet": "w0", "cents": 1000})]
+        redis.xreadgroup("wallets", "the-task", {"deposits": ">"})
+        redis.xdel("deposits", *bad)
         with started([*node, "--shards", "8"], tmp_path) as first:
             block_until(is_consumed)
             # The first node is killed between a deposit and its acknowledgement.
@@ -96,9 +144,8 @@ def test_the_manuals_consumer_applies_each_entry_once_through_a_killed_node(tmp_
                 first.kill()
                 first.wait()
                 assert redis.xpending("deposits", "wallets")["pending"] > 0
-                bad = add([0])
-                for fields in ({"cents": 1}, {"wallet": "w0", "cents": "many"}, {"wallet": "", "cents": 1}):
-                    bad.append(redis.xadd("deposits", fields))
+                bad += add([0])
+                bad += [redis.xadd("deposits", fields) for fields in MALFORMED]
                 add(range(41, 61))
                 redis.execute_command("ACL", "SETUSER", "default", "+xack")
                 block_until(is_consumed)

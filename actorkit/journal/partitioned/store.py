@@ -56,6 +56,7 @@ class PartitionedStore(ComposedStore):
             snapshots=PartitionedSnapshots(partitions),
             leases=PartitionedLeases(partitions),
             members=home.members,
+            fences=home.fences,
             schemas=PartitionedSchemas(partitions),
             removals=PartitionedRemovals(partitions),
             removed_ids=home.removed_ids,

@@ -21,6 +21,9 @@ from actorkit.journal.records import Presence
 
 _HEARTBEAT: Final = "SELECT * FROM {schema}.announce($1, $2, $3, $4, $5) WHERE {guard}"
 _HEADS: Final = "SELECT shard, epoch, head FROM shard WHERE shard = ANY($1::integer[])"
+_NEXT_FENCE: Final = """
+    INSERT INTO {schema}.meta SELECT 'fence', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint WHERE {guard}
+    ON CONFLICT (name) DO UPDATE SET value = greatest(meta.value + 1, excluded.value) RETURNING value"""
 
 FUNCTIONS: Final = """
 -- Members join one at a time, under the lock of the counter, so that their numbers follow the order of joining.
@@ -47,7 +50,7 @@ END $$;
 
 
 class PostgresMembers:
-    """The ``Members`` of a PostgreSQL journal."""
+    """The ``Members`` and ``Fences`` of a PostgreSQL journal."""
 
     def __init__(self, connections: Connections, files: MemberFiles | None, acknowledged: Acknowledged) -> None:
         self._acknowledged = acknowledged
@@ -85,6 +88,10 @@ class PostgresMembers:
         await self._connections.write("DELETE FROM member WHERE member = $1", stored_name(member))
         if self._files is not None:
             self._files.remove(member)
+
+    async def next_fence(self, now_us: int) -> int:
+        fence: int = (await self._connections.write(_NEXT_FENCE))[0][0]
+        return fence
 
     def close(self) -> None:
         """Delete this process's lock files. A member that has not left keeps its lease."""

@@ -126,6 +126,7 @@ class SingleStore(ComposedStore):
             snapshots=PostgresSnapshots(general),
             leases=PostgresLeases(writes=database.leases, reads=database.members),
             members=self._members,
+            fences=self._members,
             schemas=schemas,
             removals=PostgresRemovals(general, schemas, gap_tables, self.archive),
             removed_ids=PostgresRemovedIds(general),

@@ -18,10 +18,13 @@ from actorkit.journal.sqlite.generations import begin_generation, generation_of
 _MEMBERS = "SELECT member, number, beats, record FROM member ORDER BY number"
 _HEADS = "SELECT shard, epoch, head FROM shard WHERE shard IN (SELECT value FROM json_each(?))"
 _TOUCH = "UPDATE meta SET value = value + 1 WHERE name = 'touched' RETURNING value"
+_NEXT_FENCE = """
+    INSERT INTO meta VALUES ('fence', ?)
+    ON CONFLICT (name) DO UPDATE SET value = max(value + 1, excluded.value) RETURNING value"""
 
 
 class SqliteMembers:
-    """The ``Members`` of a SQLite store."""
+    """The ``Members`` and ``Fences`` of a SQLite store."""
 
     def __init__(
         self, database: SqliteDatabase, on_generation: Callable[[int], None], acknowledged: Acknowledged
@@ -71,6 +74,10 @@ class SqliteMembers:
     async def leave(self, member: str) -> None:
         files = self._database.require_writer().member_files
         await self._database.write(lambda db: _remove(db, files, member))
+
+    async def next_fence(self, now_us: int) -> int:
+        fence: int = await self._database.write(lambda db: db.execute(_NEXT_FENCE, (now_us,)).fetchall()[0][0])
+        return fence
 
     async def list_members(self) -> list[Presence]:
         files = self._database.require_writer().member_files

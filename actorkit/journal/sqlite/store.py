@@ -98,6 +98,7 @@ class SqliteJournal(ComposedStore):
         self.archive = ArchiveReader(self, SqliteArchiveIndex(database), self._settings.archive)
         self._appender = SqliteAppender(shards=self.shards, settings=self._settings)
         log = ArchivedLog(recent, self.archive)
+        members = SqliteMembers(database, self._set_generation, self._appender.acknowledged)
         self.own_parts = OwnParts(
             log=log,
             bulk=log,
@@ -109,7 +110,8 @@ class SqliteJournal(ComposedStore):
             run_attributes=SqliteRunAttributes(database),
             snapshots=SqliteSnapshots(database),
             leases=SqliteLeases(database),
-            members=SqliteMembers(database, self._set_generation, self._appender.acknowledged),
+            members=members,
+            fences=members,
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),
             removed_ids=SqliteRemovedIds(database),

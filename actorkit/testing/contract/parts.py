@@ -78,3 +78,8 @@ class PartsSpec(StoreSpec):
         assert await members.list_members() == await members.list_members() == joined
         await members.leave(OWNER)
         assert await members.list_members() == joined[1:]
+
+    async def test_fences_rise_whatever_the_clock_says(self, store: Store) -> None:
+        if (fences := parts_of(store).fences) is not None:
+            first = await fences.next_fence(10**15)
+            assert 10**15 <= first < await fences.next_fence(0) < await fences.next_fence(10**15)
