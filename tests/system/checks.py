@@ -67,6 +67,7 @@ async def nodes_are_ready(model: Model, real: Deployment) -> None:
 
 @eventually
 async def one_node_runs_the_cluster_task(model: Model, real: Deployment) -> None:
+    assert real.task_fences == sorted(set(real.task_fences))
     assert len(real.task_nodes) == 1
     assert real.task_nodes[0] in [node.system for node in real.nodes]
 

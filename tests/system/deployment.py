@@ -119,6 +119,7 @@ class Deployment:
         self.nodes: list[Node] = []
         self.task_nodes: list[ActorSystem] = []
         """The nodes on which the cluster task is running."""
+        self.task_fences: list[int] = []
         self.release = 1
         self.has_projections = True
         self.has_workers = False
@@ -183,6 +184,7 @@ class Deployment:
 
     async def _watch(self, system: ActorSystem, fence: int) -> None:
         self.task_nodes.append(system)
+        self.task_fences.append(fence)
         try:
             await asyncio.Event().wait()
         finally:

@@ -614,6 +614,8 @@ async def repartition(model: Model, real: Deployment, partitions: int, hours: in
 async def _move_to(target: Database, model: Model, real: Deployment) -> None:
     async with real.stopped():
         assert (await cli("journal", "copy", real.journal.url, target.url)).stdout == "The copy is complete.\n"
+        if isinstance(target, Sqlite) != isinstance(real.journal, Sqlite):
+            real.task_fences.clear()  # PostgreSQL takes them from its own clock, and SQLite from the test's.
         real.journal, real.archive = target, real.new_path("archive")
     model.copy()
     model.is_on_postgres = not isinstance(target, Sqlite)
