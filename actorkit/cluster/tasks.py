@@ -228,8 +228,10 @@ class ClusterTask:
             running.cancel()
 
     def _failed(self, name: str, error: BaseException) -> None:
-        # After this node's turn, an error only says that the coroutine was closed.
-        if self._report.status != STANDBY:
+        # Before the start, the journal has given no token. After the turn, the coroutine has been closed.
+        if self._report.status == "starting":
+            _log.warning("cluster.task_not_started", task=name, why=str(error))
+        elif self._report.status != STANDBY:
             _log.error("cluster.task_failed", task=name, exc_info=error)
 
 

@@ -9,9 +9,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
-from actorkit.errors import ConfigurationError
+from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import SimulatedClusters
+from actorkit.testing.faulty_journal import FaultyJournal
 from actorkit.testing.simulation import NodeSettings
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
@@ -162,6 +163,17 @@ async def test_a_store_without_fences_is_refused(actor_system):
     journal.keeps_fences = False
     with pytest.raises(ConfigurationError, match="Fences"):
         await actor_system(TaskTally, journal=journal, tasks=[idle])
+
+
+async def test_a_journal_that_gives_no_fence_is_no_error_of_the_task(actor_system):
+    journal, watch = FaultyJournal(MemoryJournal()), Watch()
+    faults = [JournalUnavailable("The disk is full.")]
+    journal.on_read = lambda name: faults.pop() if faults and name == "fences.next_fence" else None
+    with capture_logs() as logs:
+        await actor_system(TaskTally, journal=journal, tasks=[watch.task])
+        await watch.first()
+    assert [line["why"] for line in logs if line["event"] == "cluster.task_not_started"] == ["The disk is full."]
+    assert [line for line in logs if line["log_level"] == "error"] == []
 
 
 async def test_a_task_can_stop_its_system(actor_system):
