@@ -64,8 +64,6 @@ class _AsgiExchange:
         self._receive = receive
         self._send = send
         self._is_streaming = False
-        self._cycle: Any = getattr(receive, "__self__", None)
-        """uvicorn's object for this request, unless a middleware has wrapped ``receive``."""
 
     async def read(self, max_bytes: int, timeout_s: float) -> bytes:
         body = bytearray()
@@ -86,17 +84,8 @@ class _AsgiExchange:
     async def write(self, chunk: bytes) -> None:
         await self._send({"type": "http.response.body", "body": chunk, "more_body": True})
 
-    def _is_stopping(self, was_kept_alive: bool) -> bool:
-        # ASGI announces a shutdown only after the last response has ended. But uvicorn ends the keep-alive of its
-        # connections, and in the main thread its signal handler is a method of its server, which has a flag.
-        if was_kept_alive and not self._cycle.keep_alive:
-            return True
-        return getattr(getattr(signal.getsignal(signal.SIGTERM), "__self__", None), "should_exit", False)
-
     async def ended(self) -> None:
-        # Read it after the stream has begun, because a middleware's ``Connection: close`` also ends the keep-alive.
-        was_kept_alive = getattr(self._cycle, "keep_alive", False)
-        while not self._is_stopping(was_kept_alive):
+        while not _is_server_stopping():
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_S):
                     if (await self._receive())["type"] == "http.disconnect":
@@ -105,10 +94,6 @@ class _AsgiExchange:
 
     async def finish(self, response: Response) -> None:
         if self._is_streaming:
-            transport = getattr(self._cycle, "transport", None)
-            if transport is not None and not transport.is_closing() and transport.get_write_buffer_size():
-                transport.abort()  # The client does not read, so closing the connection would wait for ever.
-                await asyncio.sleep(0)  # The server notices the loss, and then drops the last message.
             async with asyncio.timeout(POLL_S):
                 await self._send({"type": "http.response.body"})
         else:
@@ -118,6 +103,15 @@ class _AsgiExchange:
     async def _begin(self, status: int, headers: dict[str, str]) -> None:
         encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
         await self._send({"type": "http.response.start", "status": status, "headers": encoded})
+
+
+def _is_server_stopping() -> bool:
+    """Return whether uvicorn is stopping. ASGI announces a shutdown only after the last response has ended.
+
+    In the main thread, uvicorn's signal handler is a method of its ``Server``, which has the flag ``should_exit``.
+    """
+    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return getattr(server, "should_exit", False)
 
 
 def _segments(scope: Message, root: str) -> list[str]:

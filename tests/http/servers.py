@@ -28,10 +28,10 @@ async def with_aiohttp(api, middlewares=()):
 
 
 @asynccontextmanager
-async def with_uvicorn(api):
+async def with_uvicorn(api, **options):
     app = Starlette()
     app.mount("/rpc", api)
-    async with uvicorn_of(app) as base:
+    async with uvicorn_of(app, **options) as base:
         yield base + "/rpc"
 
 

@@ -1,7 +1,6 @@
 """What is particular to one adapter: lifespan, prefixes and middleware."""
 
 import asyncio
-import signal
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -106,16 +105,12 @@ async def test_a_stream_works_behind_the_middleware_of_fastapi(system):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("sign", ["keep-alive", "signal handler"])
-async def test_either_sign_of_a_shutdown_of_uvicorn_ends_a_stream(system, monkeypatch, sign):
+async def test_a_shutdown_of_uvicorn_ends_a_stream_behind_a_middleware(system, monkeypatch):
     monkeypatch.setattr(asgi, "POLL_S", 0.01)
-    app = api = shop_api(system)
-    if sign == "keep-alive":
-        monkeypatch.setattr(asgi.signal, "getsignal", lambda number: signal.SIG_DFL)  # as in another thread
-    else:
+    api = shop_api(system)
 
-        async def app(scope, receive, send):
-            await api(scope, lambda: receive(), send)
+    async def app(scope, receive, send):
+        await api(scope, lambda: receive(), send)
 
     async with asyncio.timeout(PATIENCE_S), AsyncExitStack() as clients:
         async with uvicorn_of(app) as base:

@@ -4,6 +4,7 @@ import asyncio
 import socket
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from functools import partial
 
 import httpx
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from actorkit import ActorSystem, Presence, View, by
 from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
 from actorkit.readmodel import before, one_of
-from tests.http.servers import client_of, ids, next_page, on_both, problem, stream
+from tests.http.servers import client_of, ids, next_page, on_both, problem, stream, with_aiohttp, with_uvicorn
 from tests.http.shop import Cart, shop_api
 from tests.support.waiting import PATIENCE_S, until
 
@@ -223,7 +224,9 @@ async def test_a_server_stops_although_a_stream_and_a_wait_are_open(server, syst
         assert (await result).status_code == 202
 
 
-@on_both
+@pytest.mark.parametrize(
+    "server", [with_aiohttp, partial(with_uvicorn, timeout_graceful_shutdown=0.1)], ids=["aiohttp", "uvicorn"]
+)
 async def test_a_client_that_does_not_read_loses_its_stream_and_does_not_keep_the_server_running(server, system):
     for number in range(100):
         online.set(system, str(number), Seen("x" * 60_000), ttl_s=1e4)
