@@ -76,7 +76,9 @@ def _collect_leftovers() -> None:
 
 def module_of(cls: type[Any]) -> str:
     """Return the module that defines an entity class, or the workflow function whose runs the class stores."""
-    return getattr(vars(cls).get("workflow"), "function", cls).__module__
+    module = getattr(vars(cls).get("workflow"), "function", cls).__module__
+    # These modules have no files of their own, so they count as part of the module that loads them.
+    return "tests.system.deployment" if module.startswith("tests.system.release_") else module
 
 
 @cache
