@@ -8,7 +8,7 @@ from decimal import Inexact
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, overload
 
-from actorkit.errors import DeclarationError
+from actorkit.errors import DeclarationError, Unavailable
 from actorkit.persistence.indexes import check_field
 from actorkit.readmodel.index import ByRange, Condition
 from actorkit.readmodel.live_pages import LivePage
@@ -27,7 +27,8 @@ class Query(Generic[V]):
     """The entries of a view that meet some conditions. Create it with `View.select`.
 
     A query is immutable and holds no entries: each method reads the view as it is then. Like `View.find`, the methods
-    raise `JournalUnavailable` if the view lacks a partition.
+    raise `JournalUnavailable` if the view lacks a partition. Once the system has stopped, `page`, `count` and `sum`
+    raise `Unavailable`.
     """
 
     def __init__(
@@ -75,7 +76,8 @@ class Query(Generic[V]):
         Raises:
             Overloaded: The view has `ReadModelSettings.waiting_max` followers, or `subscribers_max` distinct queries.
         """
-        self._check_readable()
+        self._check()
+        self._require()
         self._order(order_by, limit)  # Raises for a wrong argument.
         compute = partial(self._page, order_by, limit, None)
         return self._values.feeds.follow((frozenset(self._conditions), order_by, limit), compute, self._require)
@@ -128,6 +130,8 @@ class Query(Generic[V]):
 
     def _check_readable(self) -> None:
         self._check()
+        if self._values.feeds.closed:
+            raise Unavailable(self._name, "its ActorSystem has stopped. After a new start, call system.view again")
         self._require()
 
     def _search(self) -> Search:

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from actorkit import PersistentActor, Presence, by_range, command, published
-from actorkit.errors import JournalUnavailable, Overloaded
+from actorkit.errors import JournalUnavailable, Overloaded, Unavailable
 from actorkit.readmodel import LivePage, Page, View, at_least, one_of
 from actorkit.readmodel.query import Query
 from tests.persistence.actors import AccountState, Put
@@ -85,6 +85,9 @@ async def test_pages_and_cursors_span_nodes_and_a_follower_outlives_a_crash(simu
     assert all_ids(here, "points") == ["p1", "p2", "p3", "p4", "p5", "p0"]
     await first.system.stop()
     await reader.task
+    for read in (here.page, here.count, lambda: here.sum("points")):
+        with pytest.raises(Unavailable, match="stopped"):
+            read()
 
 
 async def test_a_follower_gets_only_pages_that_differ_and_an_idle_view_does_no_work(computed: list[Any]) -> None:
