@@ -14,7 +14,6 @@ import enum
 from collections.abc import Iterable, Sequence
 from datetime import date, datetime, timedelta
 from decimal import Decimal
-from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -172,7 +171,6 @@ def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declare
     return Declared(tuple(fields.values()), tuple(windows), type)
 
 
-@lru_cache(maxsize=256)
 def check_field(where: str, type: Any, name: str) -> None:
     """Raise ``DeclarationError`` if ``type`` is a record without a field or a property of this name."""
     known = _fields_of(type)

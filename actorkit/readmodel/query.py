@@ -116,7 +116,9 @@ class Query(Generic[V]):
             OverflowError: The exact sum of decimals has more than 2,000 digits.
         """
         self._check_readable()
-        check_field(self._name, self._values.indexed.type, field)
+        sample = next(iter(self._values.entries.values()), None)
+        if sample is None or not hasattr(sample.value, field):
+            check_field(self._name, self._values.indexed.type, field)
         try:
             return self._total(field, by)
         except Inexact:

@@ -148,6 +148,13 @@ def test_the_sum_of_a_misspelled_field_is_refused_even_without_entries() -> None
     assert Posts({}).view.select().sum("likes") == 0
 
 
+def test_a_value_type_that_cannot_be_hashed_is_summed() -> None:
+    record = msgspec.defstruct("Record", [("likes", int)])
+    declared = declared_indexes("it", Annotated[record, {"unit": "likes"}], [])
+    assert Posts({}, declared).view.select().sum("likes") == 0
+    assert Posts({"a": record(2)}, declared).view.select().sum("likes") == 2
+
+
 @pytest.mark.parametrize("declare", [by, by_range])
 def test_a_datetime_group_is_a_condition_and_so_is_a_time_in_a_repeated_hour(declare: Any) -> None:
     def view_of(kind: Any, times: list[datetime]) -> Any:

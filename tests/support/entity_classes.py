@@ -77,8 +77,8 @@ def _collect_leftovers() -> None:
 def module_of(cls: type[Any]) -> str:
     """Return the module that defines an entity class, or the workflow function whose runs the class stores."""
     module = getattr(vars(cls).get("workflow"), "function", cls).__module__
-    # These modules have no files of their own, so they count as part of the module that loads them.
-    return "tests.system.deployment" if module.startswith("tests.system.release_") else module
+    # The whole-system test's releases have no files of their own, so they count as part of the module that loads them.
+    return re.sub(r"\.system\.release_\d+$", ".system.deployment", module)
 
 
 @cache
