@@ -106,6 +106,8 @@ class PresenceHost:
         """The presences whose entries from before their first use are still being decoded."""
         self._incarnation = cluster.myself.node
         """This node's latest incarnation that has had all its peers."""
+        self._is_starting = True
+        """True until this node has had all its peers. Until then, it may not know how high their stamps are."""
         self._is_used = False
         self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
@@ -213,6 +215,7 @@ class PresenceHost:
                 self.state.connected(address)
         if self._missing_peer() is None:
             self._incarnation = self._cluster.myself.node
+            self._is_starting = False
         self.schedule()
 
     def _peer_changed(self, event: PeerEvent) -> None:
@@ -229,6 +232,8 @@ class PresenceHost:
         # A client may have taken over the address of a member that is still listed.
         if not self._cluster.myself.client:
             self._use()
+            if self._is_starting and not self.state.connected(peer.address).is_complete:
+                self.state.repeat_if_behind(batch.stamp, self.clock.wall_us())
             self.state.take(peer.address, batch)
             self.schedule()
 
@@ -272,6 +277,7 @@ class PresenceHost:
             self._sweep_s = inf
             for table in self._tables.values():
                 table.sweep()
+                table.totals.expire()
             if self._missing_peer() is None:
                 self.state.forget()
         for address, link in list(self.state.links.items()):

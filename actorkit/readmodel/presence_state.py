@@ -31,6 +31,8 @@ SLICE: Final = 500
 """The most keys in one message, and in one turn of the event loop."""
 _BATCH_MAX_BYTES: Final = 1 << 16
 """With a last value and the notices, a batch of this size still fits into a message."""
+_AHEAD_MIN_US: Final = 1_000_000
+"""A peer whose stamp is less far ahead may simply have written later."""
 
 Slot: TypeAlias = tuple[str, str, bool]
 """The name of a presence, a key, and whether the write is held."""
@@ -148,6 +150,22 @@ class PresenceState:
         for link in self.links.values():
             link.needs_stamp = True
         self._decide(name, key)
+
+    def repeat_if_behind(self, stamp: int, wall_us: int) -> None:
+        """Repeat the writes and removals of a starting node, if a clock has put its peer's ``stamp`` far ahead."""
+        if stamp <= max(self._stamp, wall_us) + _AHEAD_MIN_US:
+            return
+        timed = [
+            (slot, self.own[slot].data, until_s) for until_s, own, slot in self._deadlines if self._is_own(slot, own)
+        ]
+        for slot in list(self.recent):
+            if not any(slot in link.writes for link in self.links.values()):
+                self.remove(slot[0], slot[1], stamp + 1)
+        for (name, key, _), holders in list(self._holders.items()):
+            for holder, write in list(holders.items()):
+                self.hold(name, key, holder, write.data, stamp + 1)
+        for (name, key, _), data, until_s in timed:
+            self.set(name, key, data, stamp + 1, until_s)
 
     def _admit(self, key: str, replaced: Write | None, data: bytes, wall_us: int) -> Write:
         count_max = self._settings.presence_max_entries

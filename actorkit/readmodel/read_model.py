@@ -47,6 +47,7 @@ from actorkit.transactions.shares import until_stored
 from actorkit.write_tokens import Scope
 
 _log = structlog.get_logger("actorkit.readmodel")
+_TOTALS_EXPIRY_S: Final = 30.0
 _UNKNOWN: Final = float("inf")
 _POLL_S: Final = 0.05
 _RECORDS_MAX: Final = 1_000
@@ -72,6 +73,7 @@ class ReadModel:
         self._randomness = randomness
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
+        self._expire_totals_s = 0.0
         self.counters = ReadModelCounters()
         self.tables = Tables(self.counters, settings)
         self._types: dict[str, EntityType] = {}
@@ -366,6 +368,10 @@ class ReadModel:
             following.wake()
         for table in self.tables:
             table.values.sweep()
+        if self._loop.time() >= self._expire_totals_s:
+            self._expire_totals_s = self._loop.time() + _TOTALS_EXPIRY_S
+            for table in self.tables:
+                table.values.totals.expire()
 
     # ------------------------------------------------------------------------------------------------- owning shards
 

@@ -42,6 +42,8 @@ class Totals:
         self._log: list[tuple[str, Entry[Any] | None]] = []
         self._position = 0
         """The number of changes that have been logged."""
+        self._expired_at = 0
+        """The position at the last call of ``expire``."""
 
     def note(self, key: str, before: Entry[Any] | None) -> None:
         """Log a change. Drop the totals that have been unused for so many changes that a scan is cheaper."""
@@ -49,8 +51,17 @@ class Totals:
         self._position += 1
         useful = len(self._entries) // _SCANNED_PER_CHANGE
         if len(self._log) > 2 * useful:
-            self.kept = {query: kept for query, kept in self.kept.items() if self._position - kept.position <= useful}
-            del self._log[: len(self._log) - useful if self.kept else None]
+            self._keep(useful)
+
+    def expire(self) -> None:
+        """Drop the changes from before the last call, so that no replaced or deleted value stays in memory."""
+        self._keep(min(len(self._log), self._position - self._expired_at))
+        self._expired_at = self._position
+
+    def _keep(self, changes: int) -> None:
+        """Keep only this many of the newest changes, and the totals that need no others."""
+        self.kept = {query: kept for query, kept in self.kept.items() if self._position - kept.position <= changes}
+        del self._log[: len(self._log) - changes if self.kept else None]
 
     def get(
         self, indexes: Indexes[Any], conditions: Collection[Condition], field: str | None, by: str | None

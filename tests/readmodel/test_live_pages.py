@@ -14,7 +14,7 @@ import pytest
 
 from actorkit import PersistentActor, Presence, by_range, command, published
 from actorkit.errors import JournalUnavailable, Overloaded, Unavailable
-from actorkit.readmodel import LivePage, Page, View, at_least, one_of
+from actorkit.readmodel import LivePage, Page, View, at_least, one_of, totals
 from actorkit.readmodel.query import Query
 from tests.persistence.actors import AccountState, Put
 from tests.readmodel.blog import Post, Posts, all_ids
@@ -88,6 +88,29 @@ async def test_pages_and_cursors_span_nodes_and_a_follower_outlives_a_crash(simu
     for read in (here.page, here.count, lambda: here.sum("points")):
         with pytest.raises(Unavailable, match="stopped"):
             read()
+
+
+async def test_a_replaced_value_leaves_the_totals_and_a_used_one_stays(
+    simulated_cluster: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(totals, "_SCANNED_MAX", 0)
+    cluster = await simulated_cluster(Player)
+    for number in range(40):
+        await cluster.get(Player, str(number)).win(1)
+    view = cluster.node("node-1").system.view(Player.standing)
+    assert view.select().sum("points") == 40
+    kept = dict(view._values.totals.kept)
+    assert kept
+    for points in range(41, 44):
+        await cluster.get(Player, "0").win(1)
+        await asyncio.sleep(20)
+        assert view.select().sum("points") == points
+    assert view._values.totals.kept == kept
+    await cluster.get(Player, "0").win(1)
+    assert view._values.totals._log
+    await asyncio.sleep(61)
+    assert not view._values.totals._log
+    assert view.select().sum("points") == 44
 
 
 async def test_a_follower_gets_only_pages_that_differ_and_an_idle_view_does_no_work(computed: list[Any]) -> None:

@@ -65,6 +65,19 @@ async def test_an_ordered_live_page_outlasts_an_empty_view(actor_system):
             assert list((await anext(pages)).entries) == ["bob", "ann"]
 
 
+async def test_a_kept_total_does_not_keep_an_ended_value(actor_system):
+    system = await actor_system()
+    for number in range(1100):
+        vans.set(system, str(number), 1, ttl_s=600)
+    view = system.view(vans)
+    assert view.select().sum("real") == 1100
+    vans.remove(system, "0")
+    assert view._values.totals._log
+    await asyncio.sleep(60)
+    assert not view._values.totals._log
+    assert view.select().sum("real") == 1099
+
+
 async def test_a_hold_serves_one_block_at_a_time(actor_system):
     system = await actor_system()
     hold = vans.hold(system, "v", 1)

@@ -155,6 +155,45 @@ async def test_a_write_beats_what_its_node_has_seen_and_the_older_value_never_re
     assert [shown(each) for each in running(cluster)] == [{}] * 3
 
 
+async def test_the_writes_of_a_starting_node_beat_older_ones_after_a_clock_has_jumped(simulated_cluster):
+    cluster, a, _, c = await three_nodes(simulated_cluster)
+    await stop(cluster, c.name)
+    a.clock.jump(3600)
+    for key in "kept", "moved", "removed", "taken":
+        put(a, key, 1)
+    await hold(a, "shared", 1)
+    await agreed(cluster, dict.fromkeys(["kept", "moved", "removed", "taken", "shared"], 1))
+    cluster.begin("partition", c.name)
+    await start(cluster, c.name)
+    put(c, "moved", 2)
+    put(c, "brief", 2, ttl_s=60)
+    await hold(c, "taken", 2)
+    await hold(c, "shared", 2)
+    leave = await hold(c, "shared", 3)
+    with inside(c):
+        vans.remove(c.system, "removed")
+    assert "kept" not in shown(c)
+    await cluster.heal()
+    await agreed(cluster, {"kept": 1, "moved": 2, "brief": 2, "taken": 2, "shared": 3})
+    await leave()
+    await asyncio.sleep(60)
+    assert [shown(each) for each in running(cluster)] == [{"kept": 1, "moved": 2, "taken": 2, "shared": 2}] * 3
+
+
+async def test_a_node_that_has_run_alone_does_not_repeat_its_writes_for_a_newcomer(simulated_cluster):
+    cluster, a, b, c = await three_nodes(simulated_cluster)
+    await stop(cluster, b.name)
+    await stop(cluster, c.name)
+    put(a, "van", 1)
+    await asyncio.sleep(5)
+    cluster.begin("partition", c.name)
+    await start(cluster, c.name)
+    c.clock.jump(3600)
+    put(c, "van", 2)
+    await cluster.heal()
+    await agreed(cluster, {"van": 2})
+
+
 async def test_a_node_that_joins_is_incomplete_until_it_has_everything(simulated_cluster):
     cluster, a, _, c = await three_nodes(simulated_cluster)
     await stop(cluster, c.name)

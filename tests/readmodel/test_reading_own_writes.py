@@ -350,6 +350,23 @@ async def test_the_transaction_of_a_run_is_shown_although_one_entity_stalls(simu
     assert await read_everywhere(cluster, written.token) == dict.fromkeys(ids, 2)
 
 
+async def test_a_run_that_waits_for_one_entity_ends_although_the_others_are_deleted_meanwhile(simulated_cluster):
+    cluster = await simulated_cluster(Item, nodes=3)
+    await settled(cluster)
+    ids, may_store = await stall_share(cluster, ["a", "b"])
+    run = cluster.get(fill_together, "r")
+    await run.start(ids)
+    await asyncio.sleep(30)
+    assert "has not confirmed its part" in (await run.status()).error
+    for id in ids:
+        if id != "c":
+            await cluster.get(Item, id).discard()
+    may_store.set()
+    with actorkit.writes() as written:
+        await asyncio.wait_for(run.result(), 120)
+    assert await read_everywhere(cluster, written.token) == {"c": 2}
+
+
 async def test_a_session_reads_the_journal_only_until_its_doubtful_write_is_repeated(simulated_cluster):
     cluster = await simulated_cluster(Item, nodes=2)
     await settled(cluster)
