@@ -22,7 +22,7 @@ from actorkit.http.inputs import Deferred, invalid, read_query
 from actorkit.http.openapi import document
 from actorkit.http.routes import Admitted, HandlerRoute, Route
 from actorkit.http.runs import run_routes
-from actorkit.http.schemas import encode, without_sealed
+from actorkit.http.schemas import encode, with_named_floats, without_sealed
 from actorkit.http.settings import ApiSettings
 from actorkit.http.views import Streams, ViewRoute
 from actorkit.ids import PersistenceId
@@ -271,6 +271,7 @@ class _Document(Route):
 
 def _encode_problem(problem: Problem) -> bytes:
     try:
+        problem.members = with_named_floats(problem.members)
         return without_sealed(problem.json())
     except (TypeError, ValueError):  # JSON has no form for some details, such as a dict whose keys are tuples.
         detail = problem.detail.encode(errors="replace").decode()

@@ -37,6 +37,16 @@ def invalid(detail: str) -> Problem:
     return Problem(400, "invalid-request", detail)
 
 
+def _undecodable(what: str, error: Exception) -> Exception:
+    """Return the error to raise. msgspec takes a validator's ``TypeError`` for invalid input, but it is a bug."""
+    cause: BaseException | None = error
+    while cause is not None:
+        if isinstance(cause, msgspec.ValidationError) and isinstance(cause.__cause__, TypeError):
+            return cause.__cause__
+        cause = cause.__cause__ or cause.__context__
+    return invalid(f"{what} is invalid: {error}")
+
+
 class Deferred(Mapping[str, Any]):
     """Arguments that are decoded on first use, so that a request which is denied before runs no validator."""
 
@@ -88,7 +98,7 @@ def read_query(query: str, parameters: Mapping[str, Parameter]) -> dict[str, Any
             else:
                 values[name] = _from_text(texts if parameter.is_list else texts[0], parameter.type)
         except UNDECODABLE as error:
-            raise invalid(f"The query parameter {name!r} is invalid: {error}") from None
+            raise _undecodable(f"The query parameter {name!r}", error) from None
     return values
 
 
@@ -124,7 +134,7 @@ class Body:
         except ValueTooLarge:
             raise
         except (*UNDECODABLE, TypeError) as error:
-            raise invalid(f"The body is invalid: {error}") from None
+            raise _undecodable("The body", error) from None
 
 
 class _Check:

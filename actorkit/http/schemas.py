@@ -46,6 +46,11 @@ def encode(value: Any) -> bytes:
     return without_sealed(body)
 
 
+def with_named_floats(value: Any) -> Any:
+    """Return a value of no declared type in its JSON form, with NaN and the infinities as text instead of null."""
+    return json.loads(json.dumps(msgspec.to_builtins(value, str_keys=True, enc_hook=str)), parse_constant=str)
+
+
 def without_sealed(body: bytes) -> bytes:
     """Hide the sealed values that no declared type has announced, such as those in the details of a rejection."""
     return _encode(with_sealed_hidden(msgspec.json.decode(body))) if b'"__sealed__"' in body else body

@@ -250,7 +250,7 @@ class Run:
 
         Raises:
             TypeError: A value has another type.
-            ValueError: A limit is exceeded, or the name is `actorkit_owner`.
+            ValueError: A limit is exceeded, or the name is `actorkit.owner`.
         """
         execution = self._execution
         execution.check_place("run.set_attributes()")

@@ -40,7 +40,7 @@ async def test_a_run_is_started_signalled_and_awaited(http, system):
     assert (await http.get("/checkout/o-1/result?wait_s=0")).json() == "100 approved by ann"
     assert (await http.post("/checkout/o-1/start", json={"cents": 100})).json()["phase"] == "done"
     assert problem(await http.post("/checkout/o-1/start", json={"cents": 1})) == (409, "rejected")
-    assert (await system.get(checkout, "o-1").status()).attributes == {"actorkit_owner": "ann"}
+    assert (await system.get(checkout, "o-1").status()).attributes == {"actorkit.owner": "ann"}
 
 
 async def test_a_signal_names_its_subject_by_the_hash_in_the_status(http):
@@ -92,7 +92,7 @@ async def test_a_run_belongs_to_the_user_who_started_it(http, system):
 
 
 async def test_code_can_start_a_run_for_a_user_who_keeps_it_when_it_is_replaced(http, system):
-    await system.get(checkout, "o-1").with_attributes(actorkit_owner="ann").start(1)
+    await system.get(checkout, "o-1").with_attributes(**{"actorkit.owner": "ann"}).start(1)
     await system.get(checkout, "o-1").replace(2)
     await system.get(checkout, "o-1").signal(Approval("code"))
     assert (await http.get("/checkout/o-1/result")).json() == "2 approved by code"
@@ -100,11 +100,11 @@ async def test_code_can_start_a_run_for_a_user_who_keeps_it_when_it_is_replaced(
 
 @workflow
 async def restless(run: Run, plan: str) -> str:
-    run.set_attributes(started_by="bob")
+    run.set_attributes(started_by="bob", actorkit_owner="bob")  # Any identifier belongs to the program.
     if plan == "again":
         run.again(restless, "stay")
     if plan == "defect":
-        run.set_attributes(actorkit_owner="bob")
+        run.set_attributes(**{"actorkit.owner": "bob"})
     return plan
 
 

@@ -14,8 +14,9 @@ import msgspec
 import pydantic
 import pytest
 from pydantic import BaseModel, Field, PlainSerializer, computed_field, field_serializer, model_serializer
+from structlog.testing import capture_logs
 
-from actorkit import ActorSystem, PersistentActor, by, by_each, by_range, command, published, query
+from actorkit import ActorSystem, PersistentActor, Rejected, by, by_each, by_range, command, published, query
 from actorkit.errors import DeclarationError
 from actorkit.http import Allow, Api
 from tests.http.servers import ids, problem
@@ -91,6 +92,26 @@ class Blurred(BaseModel):
         return "someone"
 
 
+def check_dose(mg):
+    if mg < 0:
+        raise ValueError("A dose cannot be negative.")
+    if not mg:
+        raise TypeError("an internal detail")
+    return mg
+
+
+class Dose(BaseModel):
+    mg: Annotated[int, pydantic.AfterValidator(check_dose)]
+
+
+@dataclass
+class Refill:
+    mg: int
+
+    def __post_init__(self):
+        check_dose(self.mg)
+
+
 class Lab(PersistentActor[Items, Put]):
     put = Cart.put
 
@@ -105,6 +126,14 @@ class Lab(PersistentActor[Items, Put]):
     @query
     def nan(self) -> float:
         return math.nan
+
+    @query
+    def out_of_range(self) -> None:
+        raise Rejected("Too far.", seen=[math.nan, None, 1.5], limits={"low": -math.inf, "high": math.inf})
+
+    @query
+    def give(self, dose: Dose | None = None, refill: Refill | None = None) -> None:
+        pass
 
     @query
     def rights(self, own: list[Rights], grant: Grant) -> Rights:
@@ -145,6 +174,27 @@ async def test_a_float_that_json_lacks_is_an_error_and_never_null(system):
         assert (await http.post("/lab/1/squares", json={"of": 2})).json() == [None, 4]
         for name, body in {"squares": {"of": 1e200}, "ratio": {"of": 1e200}, "nan": {}}.items():
             assert problem(await http.post(f"/lab/1/{name}", json=body)) == (500, "answer-not-encodable")
+
+
+async def test_a_rejection_names_the_floats_that_json_lacks(system):
+    async with lab(system, Lab.out_of_range) as http:
+        response = await http.post("/lab/1/out_of_range", json={})
+    assert problem(response) == (409, "rejected")
+    assert response.json()["seen"] == ["NaN", None, 1.5]
+    assert response.json()["limits"] == {"low": "-Infinity", "high": "Infinity"}
+
+
+@pytest.mark.parametrize("name", ["dose", "refill"])
+async def test_a_client_sees_a_validators_value_error_but_not_its_type_error(system, name):
+    async with lab(system, Lab.give) as http:
+        negative = await http.post("/lab/1/give", json={name: {"mg": -1}})
+        with capture_logs() as logs:
+            zero = await http.post("/lab/1/give", json={name: {"mg": 0}})
+    assert problem(negative) == (400, "invalid-request")
+    assert "cannot be negative" in negative.text
+    assert problem(zero) == (500, "internal-error")
+    assert "internal detail" not in zero.text
+    assert [str(each["exc_info"]) for each in logs if each["event"] == "http.request_failed"] == ["an internal detail"]
 
 
 async def test_flags_can_be_combined(system):

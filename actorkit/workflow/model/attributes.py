@@ -17,7 +17,7 @@ FORK_OF: Final = "actorkit.fork_of"
 FAILING: Final = "actorkit.failing"
 """Marks a run whose step keeps failing, with this name as its value. It and the next exist only in the index."""
 FAILING_SINCE: Final = "actorkit.failing_since_us"
-OWNER: Final = "actorkit_owner"
+OWNER: Final = "actorkit.owner"
 """The user who may reach the run through an HTTP API. Only the start of a run can set it."""
 _COUNT_MAX: Final = 16
 _VALUE_MAX_CHARS: Final = 256
@@ -34,7 +34,7 @@ def checked_attributes(given: Mapping[str, object], current: Mapping[str, str]) 
 
 
 def _checked(name: str, value: object) -> str | None:
-    if not _NAME.fullmatch(name):
+    if name != OWNER and not _NAME.fullmatch(name):
         raise ValueError(f"{name!r:.80} cannot name an attribute. Use a Python identifier of at most 64 characters.")
     if value is None:
         return None
