@@ -156,6 +156,11 @@ class ClusterTask:
     def _has_turn(self) -> bool:
         return self._may_run() and self._cluster.myself.node == self._claimed_as
 
+    def _runs_on_older_node(self) -> bool:
+        """A heartbeat that is stored late can hide a claim. If two nodes run the task, the younger one gives way."""
+        number = self._cluster.myself.number
+        return any(report.status == "running" and member.number < number for member, report in self._others())
+
     async def _next_change(self, timeout_s: float | None = None) -> None:
         self._changed.clear()
         with suppress(TimeoutError):
@@ -190,11 +195,11 @@ class ClusterTask:
         call = self._call()
         running = self._calls.begin(call)
         running.add_done_callback(lambda _: self._changed.set())
-        while not running.done() and self._has_turn():
+        while not running.done() and self._has_turn() and not self._runs_on_older_node():
             await self._next_change(self._cluster.lease_left_s)
         if running is self._stopper:
             return
-        if not self._has_turn():
+        if not running.done() or not self._has_turn():
             await self._cancel(running, call)
             return
         self._failures = 1 if now_s() - started_s >= _RESTART_MAX_S else self._failures + 1

@@ -54,7 +54,8 @@ class SortedKeys(Generic[_K]):
         chunks = self._chunks
         if key is not None:
             at = bisect_right(self._bounds, key)
-            chunks = [*chunks[:at], chunks[at][: bisect_left(chunks[at], key)]]
+            chunks = chunks[: at + 1]
+            chunks[at] = chunks[at][: bisect_left(chunks[at], key)]
         return chain.from_iterable(map(reversed, reversed(chunks)))
 
     def add(self, key: _K) -> None:

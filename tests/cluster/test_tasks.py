@@ -9,6 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit.cluster.tasks import ClusterTask
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import SimulatedClusters
@@ -289,6 +290,18 @@ async def test_nodes_warn_of_a_namesake_from_another_module(simulated_cluster, m
         cluster.start("node-2")
         await asyncio.sleep(5)
     assert sorted(line["nodes"] for line in logs if line["event"] == "cluster.task_name_shared") == warnings
+
+
+async def test_one_copy_ends_if_a_node_has_missed_the_claim_of_another(simulated_cluster, monkeypatch):
+    watch = Watch()
+    with monkeypatch.context() as blind:
+        blind.setattr(ClusterTask, "_others", lambda self: [])
+        await simulated_cluster(TaskTally, nodes=2, tasks=[watch.task])
+        await until(lambda: len(watch.running) == 2)
+    await until(lambda: len(watch.running) == 1, within_s=5)
+    await asyncio.sleep(30)
+    assert len(watch.running) == 1
+    assert len(watch.starts) == 2
 
 
 async def test_a_node_that_cannot_join_does_not_hold_a_task_up(simulated_cluster):
