@@ -86,6 +86,9 @@ class _PeerProgress:
         self.asked_s: float | None = None
         """The time of the unanswered ``DigestRequest`` to the peer; ``None`` if there is none."""
         self.last_asked_s = float("-inf")
+        self.last_asked_all_s = float("-inf")
+        self.must_list_all = False
+        """True if a hand-off waits for the list of the peer's copies. The next request asks for it."""
         self.received = 0
         """The number of the peer's last ``Digest``; 0 if the next one must list all shards."""
         self.voucher = Voucher()
@@ -161,11 +164,10 @@ class AntiEntropy:
         return len(peer.copies) if peer is not None and peer.is_copying else None
 
     def ask_for_copies(self, address: str, now_s: float) -> list[Effect]:
-        """Ask a peer which shards it has, unless it has just been asked."""
+        """Ask a peer which shards it has, unless it has just been asked that. Its list of changes omits its copies."""
         peer = self._peers[address]
-        if peer.asked_s is not None or now_s < peer.last_asked_s + _ASK_AGAIN_S:
-            return []
-        return [self._ask(address, now_s)]
+        peer.must_list_all = now_s >= peer.last_asked_all_s + _ASK_AGAIN_S
+        return [self._ask(address, now_s)] if peer.must_list_all and peer.asked_s is None else []
 
     def ask_for_changes(self, addresses: Container[str | None], now_s: float, interval_s: float) -> list[Effect]:
         """Ask these peers which of their shards have changed, except for those that have just been asked."""
@@ -237,6 +239,10 @@ class AntiEntropy:
     def _ask(self, address: str, now_s: float, *, wants_all: bool = True) -> Effect:
         peer = self._peers[address]
         peer.asked_s = peer.last_asked_s = now_s
+        wants_all = wants_all or peer.must_list_all
+        if wants_all:
+            peer.last_asked_all_s = now_s
+            peer.must_list_all = False
         self._counters.rounds += 1
         return Send(address, DigestRequest(self._generation(), now_s, 0 if wants_all else peer.received))
 

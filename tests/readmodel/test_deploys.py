@@ -206,3 +206,22 @@ async def test_a_joining_node_gets_no_shard_before_it_has_copied_the_views(simul
         assert shown(node) == dict.fromkeys(IDS, 1)
         await settled(cluster)
     assert counts["replayed"] == 0
+
+
+async def test_readers_with_write_tokens_do_not_delay_the_shards_of_a_joining_node(simulated_cluster):
+    slow_copies = SystemSettings(readmodel=ReadModelSettings(batch_bytes=8))
+    cluster = await simulated_cluster(Item, nodes=2, shards=32, settings=slow_copies)
+    await stop(cluster, "node-2")
+    await stock_all(cluster, IDS)  # Some shards stay empty. They move first, and the reader then asks their owner.
+    first = cluster.node("node-1")
+    joining = await start(cluster, "node-2")
+
+    async def read_until_ready():
+        until_s = shop.now() + 10
+        while joining.system.ready is not None and shop.now() < until_s:
+            await first.system.view(Item.units).caught_up(deadline_s=10)
+            await asyncio.sleep(0.01)
+
+    await on(first, read_until_ready())
+    assert joining.system.ready is None
+    assert shown(joining) == dict.fromkeys(IDS, 1)
