@@ -371,8 +371,11 @@ class Projector:
             return health.stopped.text
         for stream in filter(scope.covers, waiting):
             return f"event {waiting[stream]} of {stream} is a dead letter. See `actorkit dead-letters list`"
-        if behind := sum(max(head - positions.get(shard, 0), 0) for shard, head in heads.items()):
-            why = f"it is {behind} records behind"
+        if behind := {shard: head - at for shard, head in heads.items() if (at := positions.get(shard, 0)) < head}:
+            why = f"it is {sum(behind.values())} records behind"
+            if behind.keys().isdisjoint(self._shards()):
+                why += f" in shards of other nodes, which may not run version {self._output.version}"
+                why += " (`actorkit projection run` covers all shards)"
             why += f", and {health.blocked.text}" if health.blocked else ""
             return why + (f", and {health.waiting}" if health.waiting else "")
         return ""

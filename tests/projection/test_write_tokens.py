@@ -10,7 +10,7 @@ from actorkit import ActorSystem
 from actorkit.errors import InvalidToken
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.kept import CURSOR
-from tests.projection.test_tables import Occupancy, Pool, rows
+from tests.projection.test_tables import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
 from tests.support.waiting import until
 
@@ -59,6 +59,29 @@ async def test_one_token_serves_the_table_and_the_view_on_both_nodes_and_after_a
                 await check(other, of_other, await write(one, ids), ids, units)
             token = await write(other, few)
         await check(one, of_one, token, few, 3)
+
+
+async def test_a_separate_process_keeps_a_version_current_that_only_some_nodes_run(tmp_path):
+    journal = f"sqlite:///{tmp_path}/pools.db"
+    url = f"sqlite:///{tmp_path}/reports.db"
+    async with (
+        ActorSystem(journal, name="old", shards=1, entities=[Pool]) as old,
+        Projections(old, url, [Occupancy]),
+        ActorSystem(journal, name="new", owns=False) as new,
+        Projections(new, url, [Wider], settings=EAGER) as of_new,
+    ):
+        with actorkit.writes() as written:
+            await new.get(Pool, "a").reserve(2)
+
+        async def names_the_cause():
+            with pytest.raises(TimeoutError) as raised:
+                await of_new.caught_up(Wider, written.token, deadline_s=0.1)
+            return "in shards of other nodes, which may not run version 2" in str(raised.value)
+
+        await until(names_the_cause)
+        async with Projections(journal, url, [Wider]):
+            await of_new.caught_up(Wider, written.token, deadline_s=PATIENCE_S)
+        assert await rows(of_new, "occupancy_2") == [{"pool": "a", "doubled": 4}]
 
 
 async def test_a_dead_letter_fails_only_the_tokens_that_cover_its_entity(tmp_path):
