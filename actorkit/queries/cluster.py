@@ -19,6 +19,7 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
 from actorkit.operations.members import MemberView
+from actorkit.operations.partitions import missing_partitions
 from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 
 _SILENT_S: Final = 3.0
@@ -37,9 +38,12 @@ async def drain_node(store: Store, member: MemberView) -> None:
 
 
 async def cluster_tasks(store: Store, members: Sequence[Member]) -> dict[str, tuple[str, TaskReport]]:
-    """Return each cluster task by name, with the name and the report of the member whose turn it is."""
+    """Return each cluster task by name, with the name and the report of the member whose turn it is.
+
+    The reports are in the home partition, so none are returned while that is missing.
+    """
     living = {member.node for member in members if member.reachable}
-    present = await present_facts(store) if living else {}
+    present = await present_facts(store) if living and 0 not in missing_partitions() else {}
     reports = [
         (name, (node.name, report))
         for node, facts in present.items()

@@ -1,5 +1,6 @@
 """The latency histograms, and the dashboard and alert rules in deploy/monitoring against a running node."""
 
+import asyncio
 import json
 import re
 from pathlib import Path
@@ -46,10 +47,14 @@ def queries():
     ]
 
 
+async def idle(system, fence):
+    await asyncio.Event().wait()
+
+
 @pytest.fixture
 async def samples(tmp_path):
     async with (
-        ActorSystem(shards=1) as system,
+        ActorSystem(shards=1, tasks=[idle]) as system,
         Projections(system, f"sqlite:///{tmp_path}/t.db", [OtelTotals]) as tables,
     ):
         await system.get(OtelTill, "o").order()
