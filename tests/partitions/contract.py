@@ -76,21 +76,24 @@ class AsOneStore(ForwardingStore):
         return results
 
     async def _with_intents(self, append: Append) -> Append:
-        epochs = {each.shard: each.epoch for each in await self.status()}
         promises = tuple(
             replace(each, intent=next(_intent_numbers)) if (each.shard - append.shard) % PARTITIONS else each
             for each in append.promises
         )
-        intents = [
-            promising(
-                owing(stream=each.stream, shard=each.shard, epoch=epochs[each.shard]),
-                replace(each, shard=append.shard, body=b""),
-            )
-            for each in promises
-            if each.intent and each.shard in epochs
-        ]
-        await self.inner.append(intents)
+        for each in promises:
+            if each.intent:
+                await self._store_intent(each, append.shard)
         return replace(append, promises=promises)
+
+    async def _store_intent(self, promise: Promise, deciding: int) -> None:
+        """A node sends no decision without its intent. So an intent that an ``acquire`` has fenced is stored again."""
+        tried = None
+        while (epoch := {each.shard: each.epoch for each in await self.status()}.get(promise.shard)) != tried:
+            tried = epoch
+            own = owing(stream=promise.stream, shard=promise.shard, epoch=epoch)
+            [result] = await self.inner.append([promising(own, replace(promise, shard=deciding, body=b""))])
+            if not isinstance(result, Fenced):
+                break
 
     async def _forward(self, method: str, /, *args: Any, **options: Any) -> Any:
         result = await super()._forward(method, *args, **options)
