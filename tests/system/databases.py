@@ -60,7 +60,8 @@ async def _in_thread(function: Callable[[], Any]) -> Any:
 async def cli(*words: object, may_fail: bool = False) -> Output:
     """Runs the command line in a thread, which takes a fiftieth of the time of a new process."""
     arguments = [str(word) for word in words]
-    result = await _in_thread(lambda: CliRunner().invoke(main, arguments, catch_exceptions=False))
+    runner = CliRunner(env={"PGCONNECT_TIMEOUT": "30"})  # A busy machine can exceed the default of 3 s.
+    result = await _in_thread(lambda: runner.invoke(main, arguments, catch_exceptions=False))
     logs.configure(level="WARNING")  # the command has sent the log to its own stream
     assert may_fail or result.exit_code == 0, f"actorkit {' '.join(arguments)}: {result.output}"
     return Output(result.exit_code, result.stdout, result.output)
