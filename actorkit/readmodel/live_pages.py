@@ -34,8 +34,7 @@ _WAKE_S: Final = 12e-6
 
 
 class _Feed(Generic[V]):
-    def __init__(self, query: Hashable, compute: _Compute[V]) -> None:
-        self.query = query
+    def __init__(self, compute: _Compute[V]) -> None:
         self._compute = compute
         self.cost_s = 0.0
         self.due_s = math.inf
@@ -111,7 +110,7 @@ class Feeds:
             if len(self._feeds) >= self._queries_max:
                 what = "the view's list of distinct live pages"
                 raise Overloaded(what, limit=self._queries_max, setting="ReadModelSettings.subscribers_max")
-            feed = _Feed(query, compute)
+            feed = _Feed(compute)
             self._feeds[query] = feed
         return LivePage(self, feed, require)
 
