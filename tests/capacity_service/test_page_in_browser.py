@@ -40,6 +40,31 @@ LOSE_REPLIES = """start => { window.tamper = (url, send) => {
 HANG = """start => { window.tamper = (url, send, { signal }) => {
     if (url.startsWith(start)) return new Promise((_, reject) => signal.addEventListener("abort", reject));
 }}"""
+BLOCK_STORAGE = """
+Object.defineProperty(window, "sessionStorage", { get() { throw new DOMException("Denied", "SecurityError"); } });
+"""
+COUNT_COMMANDS = """() => {
+    window.keys = new Set();
+    window.tamper = (url, send, init) => { if (init.method === "POST") keys.add(init.headers["Idempotency-Key"]); };
+}"""
+# A minute passes in a hidden tab, and the page's timers run before and after the visitor returns.
+KEEP_INTERVALS = "window.intervals = []; window.setInterval = (call) => intervals.push(call);"
+LEAVE_AND_RETURN = """() => {
+    const show = (hidden) => {
+        Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+    };
+    const look = () => {
+        for (const call of intervals) call();
+        return document.getElementById("connection").textContent + document.getElementById("offline").textContent;
+    };
+    const now = Date.now;
+    show(true);
+    Date.now = () => now() + 60_000;
+    const whileHidden = look();
+    show(false);
+    return [whileHidden, look()];
+}"""
 
 
 async def open_page(browser, url):
@@ -181,6 +206,30 @@ async def test_repeated_clicks_and_a_reload_reserve_once_and_the_list_follows_th
             await expect(page.get_by_text("There are no pools yet")).to_be_visible()
             await expect(held).to_have_count(0)
         assert faults == []
+
+
+async def test_blocked_storage_a_password_in_the_address_a_held_key_and_a_hidden_tab(tmp_path):
+    async with chromium() as browser, serving(settings(tmp_path)) as service:
+        await service.pool("gpu", 8)
+        page = await browser.new_page()
+        page.set_default_timeout(PATIENCE_S * 1000)
+        await page.add_init_script(INSTRUMENTS + BLOCK_STORAGE + KEEP_INTERVALS)
+        await page.goto(service.base.replace("//", "//kiosk:password@"))
+        await expect(page.locator("#connection")).to_have_text("Live from n1")
+        await expect(page.locator("#replay")).to_have_text(f"actorkit demo replay --url {service.base}")
+
+        await page.evaluate(COUNT_COMMANDS)
+        reserve = page.get_by_role("button", name="Reserve gpu")
+        await reserve.focus()
+        await page.keyboard.down("Enter")
+        await expect(page.locator("#held .id")).to_have_count(1)
+        await page.keyboard.down("Enter")
+        await page.keyboard.up("Enter")
+        await reserve.dispatch_event("click", {"detail": 3})
+        assert await page.evaluate("keys.size") == 1
+
+        assert await page.evaluate(LEAVE_AND_RETURN) == ["Paused", "Paused"]
+        await expect(page.locator("#connection")).to_have_text("Live from n1")
 
 
 async def test_the_page_goes_on_when_its_node_is_killed_during_the_replay(tmp_path):

@@ -4,11 +4,24 @@ const READ_TIMEOUT_MS = 2500;
 const WRITE_TIMEOUT_MS = 7000;
 const WRITE_ATTEMPTS = 12;
 
-const home = { url: "" };
+// The address bar may have a user name and password for a proxy, and fetch refuses such a URL.
+const home = { url: new URL(".", location.origin + location.pathname).href };
 let targets = [home];
 let current = home;
 let isDirect = false;
 
+// A browser that blocks cookies blocks this storage too. The page then remembers nothing through a reload.
+function openStorage() {
+  try {
+    sessionStorage.setItem("probe", "");
+    return sessionStorage;
+  } catch {
+    const items = new Map();
+    return { getItem: (name) => items.get(name), setItem: (name, text) => items.set(name, text) };
+  }
+}
+
+export const storage = openStorage();
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 export const randomId = () => crypto.getRandomValues(new BigUint64Array(2)).reduce((id, part) => id + part.toString(36), "");
 const hostOf = (node) => node.http.replace(/:\d+$/, "");
@@ -24,7 +37,7 @@ export function learn(state) {
   targets = [home, ...others.map(target)];
 }
 
-export const urls = () => targets.map((target) => new URL(target.url || ".", location).href.slice(0, -1));
+export const urls = () => targets.map((target) => target.url.slice(0, -1));
 
 // Another program may have taken a dead node's port. The page's own address can be a load balancer, so any node may answer there.
 async function fetchFromNode(target, path, init) {
@@ -37,7 +50,7 @@ async function fetchFromNode(target, path, init) {
 
 // Returns the status and the body. The status is 0 if no node of the service has answered.
 async function request(target, path, timeoutMs, init = {}) {
-  const token = sessionStorage.getItem("token");
+  const token = storage.getItem("token");
   const headers = { ...init.headers };
   const signal = AbortSignal.timeout(timeoutMs);
   try {

@@ -1,6 +1,6 @@
 // Draws the state that page.py serves, and sends the visitor's commands. All data is written as text, never as HTML.
 
-import { isUndecided, learn, randomId, readOther, readReservation, readState, sleep, urls, write } from "./nodes.js";
+import { isUndecided, learn, randomId, readOther, readReservation, readState, sleep, storage, urls, write } from "./nodes.js";
 
 const POLL_MS = 500;
 const SILENT_MS = 3000;
@@ -18,10 +18,11 @@ const rates = [];
 let sample = null; // the totals from which the next rate is measured
 let pages = [{ cursor: "", skipped: 0 }]; // the pages of pools up to the one that is shown
 let nextPage = null;
-let held = JSON.parse(sessionStorage.getItem("held") ?? "[]");
-let undecided = JSON.parse(sessionStorage.getItem("undecided") ?? "[]"); // commands that have no result yet
+let held = JSON.parse(storage.getItem("held") ?? "[]");
+let undecided = JSON.parse(storage.getItem("undecided") ?? "[]"); // commands that have no result yet
 const sending = new Set(); // those of them that are on their way
 let answeredAt = Date.now();
+let visibleSince = Date.now();
 let asked = 0;
 let shown = 0;
 let messageTimer;
@@ -32,9 +33,9 @@ function set(element, text, className = element.className) {
   element.className = className;
 }
 
-// A double click is one command.
+// A double or triple click is one command.
 function onCommand(button, send) {
-  button.onclick = (event) => event.detail === 2 || send();
+  button.onclick = (event) => event.detail > 1 || send();
 }
 
 // Keeps the row of each key in place, so that the keyboard's focus survives an update.
@@ -137,8 +138,8 @@ function drawTotals({ totals, incomplete }) {
 
 // Both lists survive a reload of the tab.
 function drawReservations() {
-  sessionStorage.setItem("held", JSON.stringify(held));
-  sessionStorage.setItem("undecided", JSON.stringify(undecided));
+  storage.setItem("held", JSON.stringify(held));
+  storage.setItem("undecided", JSON.stringify(undecided));
   const hadFocus = document.activeElement.closest("#held, #undecided");
   drawRows($("held"), "held-row", held, (each) => each.reservation_id, (find, { reservation_id, pool_id, quantity }) => {
     const what = `${count(quantity, "unit")} of ${pool_id}`;
@@ -191,7 +192,7 @@ async function refresh() {
   $("sign-in").hidden = status === 200;
   $("data").hidden = status !== 200;
   if (status === 401) {
-    set($("sign-in-help"), sessionStorage.getItem("token") ? "The service does not accept this token." : "Enter a token from the service's --http-tokens file.");
+    set($("sign-in-help"), storage.getItem("token") ? "The service does not accept this token." : "Enter a token from the service's --http-tokens file.");
     return drawConnection("Signed out", "warning");
   }
   learn(body);
@@ -201,6 +202,7 @@ async function refresh() {
   drawRows($("latest"), "latest-row", body.latest, (pool) => pool.pool_id, drawLevel);
   if (body.incomplete) drawConnection(`Incomplete on ${body.node}`, "warning", `The numbers are incomplete. ${body.incomplete}`);
   else if (body.age_s === null || body.age_s > BEHIND_S) drawConnection(`Catching up on ${body.node}`, "warning");
+  else if (document.hidden) drawConnection("Paused", "");
   else drawConnection(`Live from ${body.node}`, "ok");
 }
 
@@ -279,18 +281,29 @@ $("create").onsubmit = (event) => {
 };
 $("sign-in").onsubmit = (event) => {
   event.preventDefault();
-  sessionStorage.setItem("token", event.target.elements.token.value.trim());
+  storage.setItem("token", event.target.elements.token.value.trim());
   event.target.reset();
   refresh();
 };
-document.onvisibilitychange = () => document.hidden || refresh();
+// A key that is held down would send its command again after each reply.
+document.addEventListener("keydown", (event) => {
+  if (event.repeat && event.key === "Enter") event.preventDefault();
+});
+// A hidden tab asks no node, so its silence is no outage, and the events that it has missed are no rate.
+document.onvisibilitychange = () => {
+  if (document.hidden) return drawConnection("Paused", "");
+  visibleSince = Date.now();
+  sample = null;
+  refresh();
+};
 $("prefix").oninput = () => showPages(pages.slice(0, 1));
 $("previous").onclick = () => pages.length > 1 && showPages(pages.slice(0, -1));
 $("next").onclick = () => nextPage && showPages([...pages, nextPage]);
 
 // Nodes that hang take seconds each to time out, and the numbers must not look live meanwhile.
 setInterval(() => {
-  if (Date.now() - answeredAt > SILENT_MS && !$("offline").textContent) drawDisconnected("No node has answered lately.");
+  const isSilent = !document.hidden && Date.now() - Math.max(answeredAt, visibleSince) > SILENT_MS;
+  if (isSilent && !$("offline").textContent) drawDisconnected("No node has answered lately.");
 }, POLL_MS);
 
 drawReservations();
