@@ -7,7 +7,7 @@ was sent, whereas other nodes start counting only after they have read that hear
 clocks need to agree on the time.
 
 A node is excluded when the store does not list it any more, when it must leave to resolve a network partition, or when
-a standby has taken over the store. Its state in memory may then be out of date. So ``ShardOwner.excluded`` discards all
+the store may have lost commits. Its state in memory may then be out of date. So ``ShardOwner.excluded`` discards all
 shards, and the process joins again as a new incarnation.
 """
 
@@ -313,14 +313,20 @@ class Cluster:
                 self._connect()
                 continue
             self._store_failure = ""
+            generation_before = self._generation
+            self._generation = generations(self._store)[0]
+            may_have_lost = self._generation != generation_before
+            if may_have_lost and heartbeat.joins:
+                # This incarnation has nothing to discard. The answer may be from the former server, so ask again.
+                self.look()
+                continue
             membership.answered(self._clock.lease_s(), present)
             self._log_shared_addresses()
             for notify in self.on_heartbeat:
                 notify()
-            if self._generation != (generation := generations(self._store)[0]):
-                self._generation = generation
+            if may_have_lost:
                 membership.exclusion_reason = (
-                    "a standby has taken over the store, and may lack commits that this node has seen"
+                    "the journal may lack commits that this node has seen, after a fail-over, a restore or a crash"
                 )
             if membership.exclusion_reason is None:
                 self._valid_until_s = sent_s + self._settings.lease_s * (1 - self._settings.clock_rate_error)

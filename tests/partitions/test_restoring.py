@@ -9,7 +9,9 @@ from urllib.parse import quote
 
 import asyncpg
 import pytest
+from structlog.testing import capture_logs
 
+from actorkit import ActorSystem
 from actorkit._postgres.driver import identifier
 from actorkit.journal.postgres import standby
 from actorkit.journal.postgres.partitions import dumps, restoring
@@ -103,6 +105,25 @@ async def check_restores(source, directory, server):
 async def test_an_old_server_restores_what_a_new_pg_dump_wrote(server_of, tmp_path, schemas):
     source = await site_with_backup(server_of(14), tmp_path, schemas)
     await check_restores(source, tmp_path, server_of(14))
+
+
+@pytest.mark.long_cases("partitioned")
+@pytest.mark.parametrize("schemas", [("a",), ("a", "b")], ids=["single", "partitioned"])
+async def test_a_node_that_starts_after_a_restore_reports_no_exclusion(postgres, tmp_path, schemas):
+    source = await Site.create(postgres, schemas)
+    await source.fill()
+    # The first node of a journal writes before it joins. Later ones discover the restore with their first heartbeat.
+    async with ActorSystem(source.urls[0]):
+        pass
+    await succeeds("backup", source.urls[0], tmp_path)
+    staging = await Site.create(postgres, schemas)
+    await staging.restore(tmp_path)
+    with capture_logs() as logs:
+        async with ActorSystem(staging.urls[0]) as system:
+            await until(lambda: system.ready is None)
+    events = [line["event"] for line in logs]
+    assert "journal.moved" in events
+    assert "cluster.excluded" not in events
 
 
 @pytest.mark.long

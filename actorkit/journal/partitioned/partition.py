@@ -214,7 +214,7 @@ class Partition:
             if (current or only_if(result)) and not parts.read_only:
                 await crossings_of(parts).confirm(current=current)
                 if generation != self.store.generation:
-                    raise JournalUnavailable("A standby took over during a read. Retry.")
+                    raise JournalUnavailable("The server failed over, crashed or was restored during a read. Retry.")
             return result
 
         return work
