@@ -53,8 +53,9 @@ _TRANSACTIONS: Final = {
     "completed": ("transactions", "Transactions and snapshots, begun on this node, that returned their replies."),
     "aborted": (
         "transactions_aborted",
-        "Transactions and snapshots, begun on this node, that ended with a rejection or another error.",
+        "Transactions and snapshots, begun on this node, that were rejected or failed without an effect.",
     ),
+    "unknown": ("transactions_unknown", "Transactions that ended with OutcomeUnknown, and so may be committed."),
     "retries": ("transaction_retries", "Attempts that were repeated, for example to put a busy entity last."),
     "doubts": (
         "transaction_doubts",

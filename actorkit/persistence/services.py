@@ -52,6 +52,7 @@ class Counters:
     transactions: int = 0
     """The transactions that were begun on this node and have ended with their replies."""
     transactions_aborted: int = 0
+    transactions_unknown: int = 0
     transaction_retries: int = 0
     transaction_doubts: int = 0
     """The number of times that a held entity got no verdict, and raised its shard's epoch to find it out."""

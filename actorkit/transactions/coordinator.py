@@ -367,9 +367,14 @@ class _Transaction:
         return None
 
     def _fail(self, error: CallError, index: int | None = None) -> None:
-        self._coordinator.services.counters.transactions_aborted += 1
         if index is not None:
             item = self._items[index]
             error.call_index = index
             error.add_note(f"From call {index} of the transaction: {item.pid}.{item.handler.name}")
         self._call.fail(error)
+        counters = self._coordinator.services.counters
+        # The call turns the failure of a repeated attempt into an unknown outcome.
+        if isinstance(error, OutcomeUnknown) or self._call.in_doubt:
+            counters.transactions_unknown += 1
+        else:
+            counters.transactions_aborted += 1
