@@ -19,6 +19,7 @@ from actorkit.ids import PersistenceId, stream_hash
 
 ENTITIES_MAX: Final = 64
 TOKEN_MAX_CHARS: Final = 1_024
+JOINED_MAX: Final = 64
 
 _KEPT: Final = 48
 """The entries that a token keeps as they are when it is full. The others give way to their types."""
@@ -52,7 +53,7 @@ class Scope:
     def __init__(self, token: str | None, types: Iterable[str], shards: int) -> None:
         """``None`` covers all entities. Raises ``InvalidToken``."""
         wanted = {_ANY, *map(_type_hash, types)}
-        entries = [_Entry(_ANY, _ANY, False)] if token is None else _decode(token)
+        entries = _decode("*" if token is None else token)
         entries = [each for each in entries if each.type in wanted]
         self._keys = {(each.type, each.stream) for each in entries}
         self.shards = _shards_of(entries, shards)
@@ -97,10 +98,21 @@ def _text(data: bytes) -> str:
 
 
 def _decode(token: object) -> list[_Entry]:
+    """Decode one token, or several with commas between them. A client outside Python cannot merge them otherwise."""
     if not isinstance(token, str):
         raise TypeError(f"A write token is a str, not a {type(token).__name__}. Pass written.token.")
+    if "," not in token:
+        return _decode_one(token)
+    if token.count(",") >= JOINED_MAX:
+        raise InvalidToken(f"More than {JOINED_MAX} write tokens are joined. Send the token * instead.")
+    return [entry for each in token.split(",") for entry in _decode_one(each.strip())]
+
+
+def _decode_one(token: str) -> list[_Entry]:
     if not token:
         return []
+    if token == "*":  # noqa: S105 - no secret
+        return [_Entry(_ANY, _ANY, False)]
     try:
         data = urlsafe_b64decode(token[:TOKEN_MAX_CHARS] + "==")[:-_CHECKSUM_BYTES]
         entries = [_Entry(*each) for each in _ENTRY.iter_unpack(data[1:])]
@@ -219,7 +231,8 @@ def writes(*earlier: str) -> Writes:
     command sends, which are delivered later.
 
     Args:
-        *earlier: Tokens that the new one also covers. `writes(a, b).token` merges two. An empty text covers nothing.
+        *earlier: Tokens that the new one also covers. `writes(a, b).token` merges two. An empty text covers nothing,
+            and `*` covers all entities. Tokens with commas between them count as one.
 
     Raises:
         InvalidToken: One of the tokens is damaged.

@@ -33,7 +33,10 @@ _KEY: Final = {
     "description": "A random UUID. A retry with the same key takes effect once, and gets the same answer.",
     "schema": _TEXT | {"minLength": 1, "maxLength": KEY_MAX_CHARS},
 }
-_TOKEN: Final = {"description": "A read shows the writes that this token covers. A write extends it.", "schema": _TEXT}
+_TOKEN: Final = {
+    "description": "A read shows the writes that this token covers. A write extends it. Join several with commas.",
+    "schema": _TEXT,
+}
 _PROBLEM: Final = {
     "description": "An error, as in RFC 9457. The details of a rejection are further members.",
     "type": "object",

@@ -108,6 +108,14 @@ async def test_without_a_token_it_waits_for_all_writes(simulated_cluster):
         assert await read_everywhere(cluster, None) == dict.fromkeys(IDS, units)
 
 
+async def test_the_tokens_of_overlapping_writes_can_be_joined_or_replaced_by_a_star(simulated_cluster):
+    cluster = await simulated_cluster(Item, nodes=3, settings=SLOW_FLUSH)
+    await settled(cluster)
+    for units, combine in enumerate([",".join, ", ".join, lambda tokens: "*"], start=1):
+        tokens = await asyncio.gather(*(stock(cluster, [id]) for id in IDS))
+        assert await read_everywhere(cluster, combine(tokens)) == dict.fromkeys(IDS, units)
+
+
 async def test_a_lost_owner_delays_only_the_tokens_of_its_shards(simulated_cluster):
     cluster = await simulated_cluster(Item, Crate, nodes=3)
     await settled(cluster)
@@ -348,6 +356,10 @@ async def test_the_transaction_of_a_run_is_shown_although_one_entity_stalls(simu
         asyncio.get_running_loop().call_later(8, may_store.set)
         await asyncio.wait_for(cluster.get(fill_together, "r")(ids), 60)
     assert await read_everywhere(cluster, written.token) == dict.fromkeys(ids, 2)
+    counters = [node.system.region.services.counters for node in running(cluster)]
+    assert sum(each.transactions_aborted for each in counters) == 0
+    assert sum(each.transactions_unknown for each in counters) > 0
+    assert sum(each.transactions for each in counters) == 2
 
 
 async def test_a_run_that_waits_for_one_entity_ends_although_the_others_are_deleted_meanwhile(simulated_cluster):

@@ -16,7 +16,7 @@ from actorkit.errors import ConfigurationError, InvalidToken
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.problems import Problem
 from actorkit.readmodel.lww_map import LwwMap
-from actorkit.write_tokens import ENTITIES_MAX, TOKEN_MAX_CHARS, Scope, current_block, token_of
+from actorkit.write_tokens import ENTITIES_MAX, JOINED_MAX, TOKEN_MAX_CHARS, Scope, current_block, token_of
 from tests.readmodel.shop import Item
 from tests.support.waiting import until
 
@@ -215,6 +215,18 @@ async def test_a_damaged_token_is_refused(actor_system):
     assert Problem.of(raised.value).status == 400
     with pytest.raises(TypeError, match=r"written\.token"):
         await view.caught_up(actorkit.writes(), deadline_s=1)
+
+
+def test_joined_tokens_are_merged_checked_and_bounded():
+    tokens = [token_of(PersistenceId("shelf", f"i{number}")) for number in range(JOINED_MAX)]
+    joined = ",".join(tokens)
+    assert actorkit.writes(joined).token == actorkit.writes(*tokens).token
+    assert actorkit.writes(f",{tokens[0]} , ").token == tokens[0]
+    assert Scope(actorkit.writes("*").token, ["shelf"], 4).shards == [0, 1, 2, 3]
+    with pytest.raises(InvalidToken, match="damaged"):
+        actorkit.writes(joined[:-1])
+    with pytest.raises(InvalidToken, match=str(JOINED_MAX)):
+        actorkit.writes(f"{joined},{tokens[0]}")
 
 
 async def test_a_token_activates_no_entity(actor_system):
