@@ -28,7 +28,7 @@ from actorkit.journal.records import (
     Sending,
     Settlement,
 )
-from tests.support.partitions import journal_in_schemas
+from tests.support.partitions import journal_in_schemas, wait_for_late_partitions
 from tests.support.waiting import until
 
 SHARDS = 4
@@ -42,7 +42,8 @@ HERE, THERE = stream_in(0), stream_in(1)
 
 
 @pytest.fixture(params=["memory", pytest.param("postgres", marks=pytest.mark.slow)])
-async def router(request):
+async def router(request, monkeypatch):
+    wait_for_late_partitions(monkeypatch)
     if request.param == "memory":
         store = PartitionedStore([Partition(n, MemoryJournal()) for n in range(2)])
     else:

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncpg
 import pytest
 
-from actorkit.journal.partitioned import partition
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Store
 from actorkit.testing.contract.kit import OWNER, SHARDS, MakeStore
 from tests.partitions.contract import PARTITIONS, RouterSpec
-from tests.support.partitions import create_journal, schema_urls
+from tests.support.partitions import create_journal, schema_urls, wait_for_late_partitions
 from tests.support.postgres import PostgresServer
-from tests.support.waiting import PATIENCE_S
 
 _TABLES = "SELECT format('%I.%I', schemaname, tablename) FROM pg_tables WHERE schemaname = ANY($1)"
 _SEQUENCES = "SELECT format('%I.%I', schemaname, sequencename) FROM pg_sequences WHERE schemaname = ANY($1)"
@@ -61,9 +59,7 @@ def journal(postgres: PostgresServer) -> ReusedJournal:
 class TestPartitionedPostgresJournal(RouterSpec):
     @pytest.fixture
     async def make_router(self, journal: ReusedJournal, monkeypatch: pytest.MonkeyPatch) -> MakeStore:
-        # A router gives up on a late partition, and a node then retries. No partition fails here, so this one waits.
-        monkeypatch.setattr(partition, "_PATIENCE_MIN_S", PATIENCE_S)
-        monkeypatch.setattr(partition, "_SILENT_S", PATIENCE_S)
+        wait_for_late_partitions(monkeypatch)
         await journal.reset()
         return lambda: PostgresJournal(journal.url)
 

@@ -6,13 +6,26 @@ import asyncio
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from actorkit._postgres.address import parse_address
+from actorkit.journal.partitioned import decisions, partition
 from actorkit.journal.postgres.partitions.creating import create_partitioned
 from actorkit.journal.postgres.partitions.layout import Connector
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import PATIENCE_S
 
-__all__ = ["create_journal", "journal_in_schemas", "schema_urls"]
+__all__ = ["create_journal", "journal_in_schemas", "schema_urls", "wait_for_late_partitions"]
+
+
+def wait_for_late_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the routers that are created next wait for a slow partition.
+
+    A router gives up on a late partition, and a node then retries. A test that calls a router itself does not.
+    """
+    monkeypatch.setattr(partition, "_PATIENCE_MIN_S", PATIENCE_S)
+    monkeypatch.setattr(partition, "_SILENT_S", PATIENCE_S)
+    monkeypatch.setattr(decisions, "_RESOLVE_S", PATIENCE_S)
 
 
 def schema_urls(server: PostgresServer, count: int) -> list[str]:
