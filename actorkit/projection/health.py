@@ -104,10 +104,15 @@ class Health:
         output: Output,
         letters_max: int,
         shards: Callable[[], Sequence[int]],
+        awaited: Callable[[], str] = str,
     ) -> None:
-        """``shards()`` are those that this process projects. On partitions, it routinely checks only their digests."""
+        """``shards()`` are those that this process projects. On partitions, it routinely checks only their digests.
+
+        ``awaited`` is ``EventSource.awaited``.
+        """
         self._store = store
         self._shards = shards
+        self._awaited = awaited
         self._progress = progress
         self._letters = letters
         self._output = output
@@ -117,6 +122,8 @@ class Health:
         self.blocked: Problem | None = None
         """Set while too many dead letters keep it from taking new events."""
         self.switch_error = ""
+        self.switch_waits = ""
+        """Set while this version has caught up, but other nodes may still read an earlier one through the views."""
         self.waits_for = ""
         """The temporary error that the last batch failed with."""
         self._missing: dict[int, str] = {}
@@ -143,7 +150,7 @@ class Health:
     @property
     def waiting(self) -> str:
         """The report of a temporary problem, or an empty string."""
-        why = " ".join(self._missing.values()).rstrip(".") or self.waits_for
+        why = " ".join(self._missing.values()).rstrip(".") or self.waits_for or self.switch_waits
         return why and WAITS + why
 
     @property
@@ -215,6 +222,8 @@ class Health:
         self.has_checked.set()
         previous, self._heads = self._heads, heads if reads_heads and not missing else None
         not_shown = ""
+        if state is None or state.state != "filling" or not self.is_active:
+            self.switch_waits = ""
         if state is not None and self.is_active:
             await self._register(state)
             if state.state != "filling":
@@ -292,6 +301,9 @@ class Health:
             return ""
         shown_version = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
         letters = sa.select(LETTER.c.version, sa.func.count()).where(LETTER.c.name == name, LETTER.c.state.in_(WAITING))
+        self.switch_waits = await self._why_switch_waits(shown_version)
+        if self.switch_waits:
+            return ""
         try:
             async with self._progress.write_lock, exclusive(self._progress.engine) as db:
                 shown = await db.scalar(shown_version) or 0
@@ -307,6 +319,14 @@ class Health:
             self.switch_error, self._switch_again_s = str(error), now_s + _REPEAT_S
         else:
             self.switch_error = ""
+        return ""
+
+    async def _why_switch_waits(self, shown_version: sa.Select[Any]) -> str:
+        version = self._output.version
+        if self._output.tables and (awaited := self._awaited()):
+            async with self._progress.engine.connect() as db:
+                if (await db.scalar(shown_version) or version) < version:
+                    return f"version {version} is shown once {awaited}"
         return ""
 
     async def _report(self, state: sa.Row[Any] | None, problem: Problem | None) -> None:

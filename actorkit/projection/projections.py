@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import nullcontext
 from types import TracebackType
-from typing import Any, Final, Protocol, Self
+from typing import Any, Final, Self
 
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
@@ -16,36 +16,25 @@ from actorkit._util.bare_loop import BareLoop
 from actorkit.call_context import detached
 from actorkit.errors import ConfigurationError
 from actorkit.ids import PersistenceId
-from actorkit.journal.partitioned.groups import activity_in, partition_count
-from actorkit.journal.partitioned.writers import Writer
 from actorkit.journal.parts import parts_of
-from actorkit.journal.protocols import Store
 from actorkit.journal.urls import journal_from_url
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.projection.engine import engine_of
+from actorkit.projection.event_sources import EventSource, NodeShards, ProjectionHost
 from actorkit.projection.layout import prepare
 from actorkit.projection.migrations import migrate
 from actorkit.projection.ordered import OrderedProjector
 from actorkit.projection.outputs import Output, Rows, output_of
 from actorkit.projection.progress import Progress
 from actorkit.projection.projection import AtLeastOnce, Projection
-from actorkit.projection.projector import EventSource, Projector
+from actorkit.projection.projector import Projector
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.table import Table
-from actorkit.sharding.region import Region
 from actorkit.write_tokens import Scope, token_of
 
 _DEADLINE_S: Final = 2.0
 _STARTS: Final = 5
 """Attempts to create tables."""
-
-
-class ProjectionHost(Protocol):
-    """The parts of an ``ActorSystem`` that projections need."""
-
-    store: Store
-    region: Region
-    writer: Writer
 
 
 class Projections:
@@ -57,8 +46,8 @@ class Projections:
             async with Projections(system, "sqlite:///reports.db", [Occupancy]):
                 ...
 
-    Open it on every node: each node projects the events of its own shards. Or pass a journal URL instead of the system,
-    to project all shards in a separate process.
+    Open it on every node: each node projects the events of its own shards, and keeps tables complete for the nodes that
+    do not run them. Or pass a journal URL instead of the system, to project all shards in a separate process.
     """
 
     def __init__(
@@ -85,20 +74,16 @@ class Projections:
         """
         self.engine = engine_of(url, password=password)
         """The engine for queries: ``async with projections.engine.connect() as db``."""
-        source: EventSource = _Apart(journal_from_url(events)) if isinstance(events, str) else _OfNode(events)
-        if parts_of(source.store).read_only:
-            # A read-only system serves no shards.
-            source = _Apart(source.store)
-        self._store = source.store if isinstance(events, str) else None
+        self._journal = journal_from_url(events) if isinstance(events, str) else events.store
+        self._store = self._journal if isinstance(events, str) else None
         """Open for this alone."""
         outputs = [output_of(each, self.engine.dialect.name, settings) for each in projections]
         # SQLite has one writer, and who comes when is chance where several wait for its lock.
         write_lock = asyncio.Lock() if self.engine.dialect.name == "sqlite" else nullcontext()
-        self._source = source
         self._progress = {each.name: Progress(self.engine, each.name, each.version, write_lock) for each in outputs}
         self._projectors = {
             each.name: (OrderedProjector if each.ordered else Projector)(
-                source, self._progress[each.name], each, settings
+                self._source_of(events, each), self._progress[each.name], each, settings
             )
             for each in outputs
         }
@@ -109,6 +94,13 @@ class Projections:
         self._outputs = dict(zip(projections, outputs, strict=True))
         self._shown_in: list[Any] = getattr(events, "projection_engines", [])
         """The databases that the node's console shows."""
+
+    def _source_of(self, events: ProjectionHost | str, output: Output) -> EventSource:
+        # A read-only system serves no shards.
+        if isinstance(events, str) or parts_of(self._journal).read_only:
+            return EventSource(self._journal)
+        # Two nodes would deliver an event twice and out of order, so a sink gets each shard from its owner alone.
+        return NodeShards(events, output.name, output.version, covers=output.telling is None)
 
     async def __aenter__(self) -> Self:
         """Creates what is missing. Raises ``JournalError``, or SQLAlchemy's errors, where a database is away, and
@@ -137,7 +129,7 @@ class Projections:
             try:
                 await migrate(self.engine)
                 for output in self._outputs.values():
-                    await prepare(self._source.store, self._progress[output.name], output)
+                    await prepare(self._journal, self._progress[output.name], output)
                 return
             except (SQLAlchemyError, OSError):
                 # A lock may time out, and release 0.1.1 creates tables without taking one.
@@ -191,8 +183,8 @@ class Projections:
     ) -> None:
         """Waits until a projection has processed the writes of a token, or else all events that are stored now.
 
-        Without a token, this may take as long as a rebuild, and does not wait for dead letters or the events behind
-        them.
+        Without a token, this may take as long as a rebuild, or as the deploy of a new version. It does not wait for
+        dead letters or the events behind them.
 
         Args:
             projection: One of the projections that were passed in.
@@ -211,7 +203,7 @@ class Projections:
         if token is None:
             await projector.caught_up(deadline_s)
             return
-        scope = Scope(token, output.sources.types, self._source.store.shards)
+        scope = Scope(token, output.sources.types, self._journal.shards)
         if scope.shards:
             await projector.reached(scope, "the writes", _DEADLINE_S if deadline_s is None else deadline_s)
 
@@ -255,7 +247,7 @@ class Projections:
                 "entity=Pool."
             )
         pid = PersistenceId(types[0], id)
-        scope = Scope(token_of(pid), types, self._source.store.shards)
+        scope = Scope(token_of(pid), types, self._journal.shards)
         await self._projectors[output.name].reached(scope, f"all events of {pid}", deadline_s)
 
     def _output(self, projection: type[Table] | Projection | AtLeastOnce) -> Output:
@@ -264,41 +256,3 @@ class Projections:
                 f"{projection!r} is not one of the running projections, which are {list(self._outputs)}."
             )
         return self._outputs[projection]
-
-
-class _OfNode:
-    """The events of a node's own shards."""
-
-    def __init__(self, node: ProjectionHost) -> None:
-        self._node = node
-
-    @property
-    def store(self) -> Store:
-        return self._node.store
-
-    def shards(self) -> list[int]:
-        return [shard.number for shard in self._node.region.served_shards]
-
-    def mark(self) -> object:
-        return self._node.writer.batches, len(self._node.region.served_shards)
-
-    def mark_of(self, partition: int) -> object:
-        # An append whose outcome is unknown may be stored until its shard has a new epoch.
-        shards = self._node.region.shards[partition :: partition_count(self.store)]
-        return activity_in(self.store, partition), [shard.epoch for shard in shards]
-
-
-class _Apart:
-    """All events, for a process that is no node."""
-
-    def __init__(self, store: Store) -> None:
-        self.store = store
-
-    def shards(self) -> range:
-        return range(self.store.shards)
-
-    def mark(self) -> object:
-        return object()
-
-    def mark_of(self, partition: int) -> object:
-        return object()

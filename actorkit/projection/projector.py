@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from math import inf
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 from prometheus_client import Counter
@@ -24,11 +24,12 @@ from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError
 from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.partitioned.partitions import partial_reads
-from actorkit.journal.protocols import Recorded, Store
+from actorkit.journal.protocols import Recorded
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.cursors import BrokenLog, Cursor, digest_of
 from actorkit.projection.deletions import forget_deleted
+from actorkit.projection.event_sources import EventSource
 from actorkit.projection.health import Health, ProjectionStopped, first_line
 from actorkit.projection.letters import DeadLetters, letters_text
 from actorkit.projection.outputs import Output, is_ended
@@ -46,27 +47,10 @@ _CHECK_S: Final = 1.0
 """The interval between health checks, and the wait after a database has failed."""
 _ASK_S: Final = 0.25
 """The interval at which a caller that waits for this process checks whether another one was quicker."""
+_UNATTENDED_CHECKS: Final = 60
+"""The number of checks without a projector for some shards before each warning. A starting node lacks one briefly."""
 
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have processed.", ["projection"])
-
-
-class EventSource(Protocol):
-    """The store and the shards from which a projector reads."""
-
-    @property
-    def store(self) -> Store: ...
-
-    def shards(self) -> Sequence[int]:
-        """The shards whose events this process projects."""
-        ...
-
-    def mark(self) -> object:
-        """A value that usually changes when something was stored in these shards."""
-        ...
-
-    def mark_of(self, partition: int) -> object:
-        """A value that changes when something was stored in these shards of one partition."""
-        ...
 
 
 class Projector:
@@ -80,7 +64,10 @@ class Projector:
         self._settings = settings
         self._letters = DeadLetters(progress, output, settings)
         self._reader: ShardReader | PartitionReader = ShardReader(source.store, settings.events_max)
-        self.health = Health(source.store, progress, self._letters, output, settings.letters_max, self._shards)
+        self.health = Health(
+            source.store, progress, self._letters, output, settings.letters_max, self._shards, source.awaited
+        )
+        self._unattended_checks = 0
         self._cursors: dict[int, Cursor] = {}
         self._is_stale = True
         """True if the stored cursors may differ from ``_cursors``."""
@@ -105,6 +92,7 @@ class Projector:
             )
         _TAKEN.labels(self._output.name)
         self.health.gauges.open()
+        self._source.open()
         self._tasks.keep_running(partial(self._repeat, self._measure_lag, _CHECK_S, first_s=_CHECK_S))
         self._tasks.begin(self._check_and_project())
 
@@ -119,6 +107,7 @@ class Projector:
             await self._tasks.close()
         finally:
             self.health.gauges.close()
+            self._source.close()
             self._reader.close()
             if self._asked is not None:
                 self._asked.cancel()
@@ -146,11 +135,19 @@ class Projector:
             await asyncio.sleep(_CHECK_S)
 
     async def _check(self) -> None:
+        self._warn_of_unattended_shards()
         known = dict(self._cursors)
         await self.health.check(is_routine=True)
         stored = self.health.cursors
         # A rebuild has reset them.
         self._is_stale |= any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items())
+
+    def _warn_of_unattended_shards(self) -> None:
+        nodes = self._source.unattended_nodes()
+        self._unattended_checks = self._unattended_checks + 1 if nodes else 0
+        if nodes and self._unattended_checks % _UNATTENDED_CHECKS == 0:
+            why = "the events of these nodes wait. Run it there too, or use `actorkit projection run` instead"
+            _log.warning("projection.unattended", projection=self._output.name, nodes=nodes, why=why)
 
     async def _measure_lag(self) -> None:
         """Batches report the lag. This does while there are none: in a pause, a stop, an outage or a slow delivery."""
@@ -296,7 +293,10 @@ class Projector:
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise TimeoutError(f"Projection {self._output.name} has not caught up within {deadline_s:g} s.") from None
+            why = self.health.waiting and f": {self.health.waiting}"
+            raise TimeoutError(
+                f"Projection {self._output.name} has not caught up within {deadline_s:g} s{why}."
+            ) from None
 
     async def _until_caught_up(self) -> None:
         heads, health = await heads_of(self._source.store), self.health
@@ -308,8 +308,10 @@ class Projector:
                 why = health.stopped.text if health.stopped else health.switch_error if is_done else self._obstacle()
                 if why:
                     raise ProjectionStopped(f"Projection {self._output.name} is stopped: {why}.")
-                if is_done:
+                if is_done and not health.switch_waits:
                     return
+                if is_done:
+                    await asyncio.sleep(_CHECK_S)
             await asyncio.sleep(self._settings.poll_s)
             await self._wait_for_own_progress(heads)
 

@@ -7,8 +7,8 @@ import pytest
 
 from actorkit import SystemSettings
 from actorkit.projection.cursors import Cursor
+from actorkit.projection.event_sources import NodeShards
 from actorkit.projection.partition_reader import PartitionReader
-from actorkit.projection.projections import _OfNode
 from actorkit.testing.simulation.store import StoreConnection
 from tests.partitions.operated import Database, journal_of
 from tests.partitions.outages import Tally, begun, ids_in, outage
@@ -68,7 +68,8 @@ async def test_a_projection_reads_only_the_partition_that_was_written(actor_syst
     store, databases = journal_of(4)
     system = await actor_system(Tally, journal=store, shards=4, settings=SystemSettings())
     await system.served()
-    reader, cursors = PartitionReader(store, 100, 4, _OfNode(system).mark_of), dict.fromkeys(range(4), Cursor(0))
+    source = NodeShards(system, "totals", 1, covers=True)
+    reader, cursors = PartitionReader(store, 100, 4, source.mark_of), dict.fromkeys(range(4), Cursor(0))
     assert await reader.next(range(4), cursors) == []
     await system.get(Tally, *ids_in(2, 1, of=4)).add(1)
     calls = count_calls(monkeypatch, Database)

@@ -1,0 +1,141 @@
+"""Decides which shards a process projects.
+
+A node projects its own shards, and lists its versions of each projection in its heartbeats. The nodes that run a
+version divide the shards of the other owners among them, so a table stays complete during a deploy. Cursors make each
+event count once, so two nodes that disagree for a moment only repeat a read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from actorkit.cluster.cluster import Cluster
+from actorkit.cluster.member import Member
+from actorkit.journal.partitioned.groups import activity_in, partition_count
+from actorkit.journal.partitioned.writers import Writer
+from actorkit.journal.protocols import Store
+from actorkit.sharding.region import Region
+
+_LISTS_VERSIONS: Final = 4
+"""The first protocol version whose nodes list their projections."""
+
+
+class ProjectionHost(Protocol):
+    """The parts of an ``ActorSystem`` that projections need."""
+
+    store: Store
+    region: Region
+    writer: Writer
+
+
+class EventSource:
+    """The store and the shards from which a projector reads. A process without a node reads all shards."""
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+
+    def open(self) -> None:
+        """Announces to other nodes that this process runs the version."""
+
+    def close(self) -> None:
+        """Withdraws that announcement."""
+
+    def shards(self) -> Sequence[int]:
+        """The shards whose events this process projects."""
+        return range(self.store.shards)
+
+    def mark(self) -> object:
+        """A value that usually changes when something was stored in these shards."""
+        return object()
+
+    def mark_of(self, partition: int) -> object:
+        """A value that changes when something was stored in these shards of one partition."""
+        return object()
+
+    def unattended_nodes(self) -> list[str]:
+        """The names of the nodes whose shards no node projects."""
+        return []
+
+    def awaited(self) -> str:
+        """What must become true before this version replaces an earlier one in its views, or an empty string."""
+        return ""
+
+
+class NodeShards(EventSource):
+    """The shards that a node projects into one version of a projection."""
+
+    def __init__(self, node: ProjectionHost, name: str, version: int, *, covers: bool) -> None:
+        """With ``covers``, the node also projects a share of the shards whose owners do not run the version."""
+        super().__init__(node.store)
+        self._node = node
+        self._fact = f"projection.{name}"
+        self._version = str(version)
+        self._covers = covers
+
+    @property
+    def _cluster(self) -> Cluster:
+        return self._node.region.services.provided(Cluster)
+
+    def open(self) -> None:
+        self._announce([*self._announced(), self._version])
+
+    def close(self) -> None:
+        versions = self._announced()
+        versions.remove(self._version)
+        self._announce(versions)
+
+    def _announced(self) -> list[str]:
+        return self._cluster.facts.get(self._fact, "").split()
+
+    def _announce(self, versions: list[str]) -> None:
+        self._cluster.facts[self._fact] = " ".join(versions)
+        self._cluster.look()
+
+    def shards(self) -> Sequence[int]:
+        return sorted({shard.number for shard in self._node.region.served_shards}.union(self._covered()))
+
+    def mark(self) -> object:
+        if self._covered():
+            return object()
+        return self._node.writer.batches, len(self._node.region.served_shards)
+
+    def mark_of(self, partition: int) -> object:
+        if self._covered():
+            return object()
+        # An append whose outcome is unknown may be stored until its shard has a new epoch.
+        shards = self._node.region.shards[partition :: partition_count(self.store)]
+        return activity_in(self.store, partition), [shard.epoch for shard in shards]
+
+    def unattended_nodes(self) -> list[str]:
+        return [] if self._covers else [member.node.name for member in self._absent()]
+
+    def awaited(self) -> str:
+        if self._cluster.joining_state:
+            return "this node has joined the cluster"
+        earlier = {member.node for member, text in self._cluster.others_with(self._fact) if self._has_earlier(text)}
+        names = [each.node.name for each in self._absent() if each.node in earlier or each.protocol < _LISTS_VERSIONS]
+        return f"it also runs on {', '.join(names)}" if names else ""
+
+    def _has_earlier(self, versions: str) -> bool:
+        return any(int(each) < int(self._version) for each in versions.split())
+
+    def _runners(self) -> list[Member]:
+        """The other nodes that run this version and may own shards."""
+        listed = self._cluster.others_with(self._fact)
+        return [member for member, versions in listed if member.owns and self._version in versions.split()]
+
+    def _absent(self) -> list[Member]:
+        """The other nodes that may own shards and do not run this version."""
+        present = {member.node for member in (self._cluster.myself, *self._runners())}
+        return [member for member in self._cluster.members if member.owns and member.node not in present]
+
+    def _covered(self) -> list[int]:
+        """This node's share of the shards that those nodes own or are about to get."""
+        myself = self._cluster.myself
+        absent = {member.address for member in self._absent()} if self._covers and myself.owns else ()
+        if not absent:
+            return []
+        others = [member.number for member in self._runners() if member.reachable]
+        share = self._node.region.shards[sum(number < myself.number for number in others) :: len(others) + 1]
+        return [shard.number for shard in share if shard.owner in absent or shard.belongs_to in absent]

@@ -1,0 +1,172 @@
+"""Projections that only some nodes run, as in a rolling deploy."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack
+
+import pytest
+import sqlalchemy as sa
+from structlog.testing import capture_logs
+
+import actorkit
+from actorkit import ActorSystem
+from actorkit.ids import shard_of
+from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, on, projector
+from actorkit.projection.event_sources import NodeShards
+from tests.projection.test_tables import Occupancy, Pool, Reserved, Wider, rows
+from tests.support.waiting import PATIENCE_S, until
+
+SHARDS = 8
+IDS = [next(f"p{n}" for n in range(999) if shard_of(f"projected.pool/p{n}", SHARDS) == s) for s in range(SHARDS)]
+"""One entity of each shard."""
+
+
+class Nodes:
+    """The nodes of one cluster, and the units that they have confirmed."""
+
+    def __init__(self, journal, url):
+        self.journal = journal
+        self.url = url
+        self.systems = {}
+        self.tables = {}
+        self.stacks = {}
+        self.held = Counter()
+
+    async def start(self, name, *projections):
+        stack = self.stacks[name] = AsyncExitStack()
+        system = ActorSystem(self.journal, name=name, shards=SHARDS, entities=[Pool])
+        self.systems[name] = await stack.enter_async_context(system)
+        if projections:
+            self.tables[name] = await stack.enter_async_context(Projections(system, self.url, projections))
+        await system.served()
+
+    async def stop(self, name):
+        self.systems.pop(name, None)
+        self.tables.pop(name, None)
+        await self.stacks.pop(name).aclose()
+
+    async def write(self, name):
+        with actorkit.writes() as written:
+            await asyncio.gather(*(self.systems[name].get(Pool, id).reserve(1) for id in IDS))
+        self.held.update(IDS)
+        return written.token
+
+    async def check(self, name, table):
+        """Write to every shard, and expect all of it in this node's version."""
+        tables = self.tables[name]
+        await tables.caught_up(table, await self.write(name), deadline_s=PATIENCE_S)
+        found = await rows(tables, tables.table(table).name)
+        assert {row["pool"]: row["held"] if table is Occupancy else row["doubled"] / 2 for row in found} == self.held
+
+
+@pytest.fixture
+async def nodes(tmp_path, url):
+    nodes = Nodes(f"sqlite:///{tmp_path}/pools.db", url)
+    yield nodes
+    for name in [*nodes.stacks]:
+        await nodes.stop(name)
+
+
+on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+
+
+@pytest.mark.slow
+@pytest.mark.long_cases("sqlite")
+async def test_both_versions_are_complete_in_a_rolling_deploy_and_the_view_switches_at_its_end(nodes):
+    await nodes.start("old-1", Occupancy)
+    await nodes.start("old-2", Occupancy)
+    await nodes.check("old-1", Occupancy)
+    await nodes.start("new-1", Wider)
+    new = nodes.tables["new-1"]
+    await nodes.check("new-1", Wider)
+    await nodes.check("old-1", Occupancy)
+    await nodes.stop("old-1")
+    await nodes.start("new-2", Wider)
+    await nodes.check("old-2", Occupancy)
+    await nodes.check("new-2", Wider)
+
+    async def waits_for_the_old_node():
+        with pytest.raises(TimeoutError) as raised:
+            await new.caught_up(Wider, deadline_s=0.5)
+        return str(raised.value).endswith("version 2 is shown once it also runs on old-2.")
+
+    await until(waits_for_the_old_node)
+    assert "held" in (await rows(new))[0]
+    await nodes.stop("old-2")
+    await new.caught_up(Wider, deadline_s=PATIENCE_S)
+    assert {row["pool"]: row["doubled"] / 2 for row in await rows(new)} == nodes.held
+    assert await new.problem(Wider) == ""
+
+
+@on_sqlite
+async def test_an_added_table_has_the_rows_of_nodes_without_it_and_they_do_not_delay_its_next_version(nodes):
+    await nodes.start("without")
+    await nodes.start("with", Occupancy)
+    await nodes.check("with", Occupancy)
+    await nodes.tables["with"].caught_up(Occupancy, deadline_s=PATIENCE_S)
+    async with Projections(nodes.systems["with"], nodes.url, [Wider]) as wider:
+        await wider.caught_up(Wider, deadline_s=PATIENCE_S)
+        assert {row["pool"]: row["doubled"] / 2 for row in await rows(wider)} == nodes.held
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_an_ordered_projection_runs_although_the_owner_of_the_first_shard_lacks_it(nodes):
+    class InOrder(Projection, name="in_order", ordered=True):
+        units = sa.Table("in_order", sa.MetaData(), sa.Column("pool", sa.Text))
+
+        @on(Reserved)
+        async def reserved(self, event, cause: Cause, db):
+            await db.execute(self.units.insert().values(pool=cause.entity))
+
+    await nodes.start("a")
+    await nodes.start("b")
+    (other,) = (system for system in nodes.systems.values() if not system.region.shards[0].belongs_here)
+    async with Projections(other, nodes.url, [in_order := InOrder()]) as tables:
+        await tables.caught_up(in_order, await nodes.write("a"), deadline_s=PATIENCE_S)
+        assert Counter(row["pool"] for row in await rows(tables, "in_order")) == nodes.held
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_each_shard_has_one_projector_and_nodes_that_all_run_a_version_read_only_their_own(nodes):
+    for name in "abc":
+        await nodes.start(name)
+    systems = nodes.systems.values()
+    a, b, c = (NodeShards(system, "occupancy", 1, covers=True) for system in systems)
+    a.open()
+    b.open()
+    await until(lambda: sorted([*a.shards(), *b.shards()]) == [*range(SHARDS)])
+    c.open()
+    c.open()
+    c.close()
+    own = [[shard.number for shard in system.region.shards if shard.belongs_here] for system in systems]
+    await until(lambda: [a.shards(), b.shards(), c.shards()] == own)
+    assert a.mark() == a.mark()
+    a.close()
+    b.close()
+    await until(lambda: c.shards() == [*range(SHARDS)])
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack_it(nodes, monkeypatch):
+    delivered = []
+
+    class Hook(AtLeastOnce, name="deploys_hook", everything=True):
+        @on(Reserved)
+        async def reserved(self, event, cause: Cause):
+            delivered.append(cause.entity)
+
+    monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 2)
+    await nodes.start("without")
+    await nodes.start("with")
+    await nodes.write("with")
+    system = nodes.systems["with"]
+    own = {IDS[shard.number] for shard in system.region.served_shards}
+    with capture_logs() as logs:
+        async with Projections(system, nodes.url, [Hook()]):
+            (warning, *_) = await until(lambda: [each for each in logs if each["event"] == "projection.unattended"])
+            await until(lambda: own <= set(delivered))
+    assert warning["nodes"] == ["without"]
+    assert set(delivered) == own
