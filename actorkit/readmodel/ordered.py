@@ -121,7 +121,7 @@ class Pairs:
             last = min(last, self._root.rank(after, after_equal=False, key=None))
         elif after is not None:
             first = max(first, self._root.rank(after, after_equal=True, key=None))
-        skipped = len(self) - last if descending else first
+        skipped = self._root.size - last if descending else first
         runs = self._root.runs(skipped, reversed if descending else iter)
         return map(_second, islice(chain.from_iterable(runs), max(0, last - first)))
 
@@ -220,9 +220,9 @@ class _Leaf:
         """Count the pairs whose ``key`` is below ``value``, and with ``after_equal`` also those where it is equal."""
         return (bisect_right if after_equal else bisect_left)(self._pairs, value, key=key)
 
-    def runs(self, skipped: int, direction: _Direction) -> Iterator[Iterator[_Pair]]:
-        """Yield the pairs leaf by leaf, without the first ones in that direction."""
-        yield islice(direction(self._pairs), skipped, None)
+    def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[_Pair]]:
+        """Return the pairs leaf by leaf, without the first ones in that direction."""
+        return [islice(direction(self._pairs), skipped, None)]
 
     def cover(self, first: int, last: int, loose: list[str], nodes: list[_Node] | None) -> None:
         """Collect the keys at these positions: as whole ``nodes`` where possible, and otherwise in ``loose``."""
@@ -300,7 +300,7 @@ class _Branch:
         at = (bisect_right if after_equal else bisect_left)(self._bounds, value, key=key)
         return sum(self._sizes[:at]) + self.children[at].rank(value, after_equal=after_equal, key=key)
 
-    def runs(self, skipped: int, direction: _Direction) -> Iterator[Iterator[_Pair]]:
+    def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[_Pair]]:
         for child in direction(self.children):
             if skipped < child.size:
                 yield from child.runs(max(0, skipped), direction)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, Final, Generic, NamedTuple, NoReturn, TypeVar
 
@@ -119,10 +120,18 @@ class Order:
         return None if self.index is None else self.index.values.get(key)
 
     def _text(self, payload: bytes) -> str:
-        scope = " ".join([self._name, *[kind.__name__ for kind in self._kinds]])
-        checksum = blake2b(scope.encode() + payload, digest_size=_CHECKSUM_BYTES).digest()
+        checksum = blake2b(_scope(self._name, self._kinds) + payload, digest_size=_CHECKSUM_BYTES).digest()
         return urlsafe_b64encode(checksum + payload).rstrip(b"=").decode()
 
 
+@lru_cache(maxsize=1_024)
+def _scope(name: str, kinds: tuple[type[Any], ...]) -> bytes:
+    """Return the description of an order that the checksums of its cursors cover."""
+    return " ".join([name, *[kind.__name__ for kind in kinds]]).encode()
+
+
 def _encode(value: Any) -> tuple[str, bytes]:
-    return next((code, encode(value)) for code, (kind, encode, _) in _CODECS.items() if isinstance(value, kind))
+    for code, (kind, encode, _) in _CODECS.items():
+        if isinstance(value, kind):
+            return code, encode(value)
+    raise AssertionError(f"A range index holds a {type(value).__name__}, for which cursors have no encoding.")

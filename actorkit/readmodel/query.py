@@ -35,8 +35,8 @@ class Query(Generic[V]):
         self,
         values: LwwMap[V],
         name: str,
-        check: Callable[[], None],
-        require: Callable[[], None],
+        check: Callable[[str], None],
+        require: Callable[[None], None],
         conditions: tuple[Condition, ...] = (),
     ) -> None:
         self._values = values
@@ -76,11 +76,12 @@ class Query(Generic[V]):
         Raises:
             Overloaded: The view has `ReadModelSettings.waiting_max` followers, or `subscribers_max` distinct queries.
         """
-        self._check()
-        self._require()
+        self._check(self._name)
+        require = partial(self._require, None)
+        require()
         self._order(order_by, limit)  # Raises for a wrong argument.
         compute = partial(self._page, order_by, limit, None)
-        return self._values.feeds.follow((frozenset(self._conditions), order_by, limit), compute, self._require)
+        return self._values.feeds.follow((frozenset(self._conditions), order_by, limit), compute, require)
 
     @overload
     def count(self, by: None = None) -> int: ...
@@ -94,7 +95,7 @@ class Query(Generic[V]):
                 group of each of its items, or of each `(key, value)` pair. Empty groups are left out.
         """
         self._check_readable()
-        search = self._search()
+        search = Search(self._values.entries, self._values.indexes, self._conditions)
         return search.size if by is None and search.is_size_exact else self._total(None, by)
 
     @overload
@@ -131,13 +132,10 @@ class Query(Generic[V]):
         return groups.get(None, 0) if by is None else groups
 
     def _check_readable(self) -> None:
-        self._check()
+        self._check(self._name)
         if self._values.feeds.closed:
             raise Unavailable(self._name, "its ActorSystem has stopped. After a new start, call system.view again")
-        self._require()
-
-    def _search(self) -> Search:
-        return Search(self._values.entries, self._values.indexes, self._conditions)
+        self._require(None)
 
     def _order(self, order_by: str | None, limit: int) -> Order:
         if operator.index(limit) < 1:
@@ -153,7 +151,7 @@ class Query(Generic[V]):
     def _page(self, order_by: str | None, limit: int, cursor: str | None) -> tuple[Page[V], float]:
         order = self._order(order_by, limit)
         entries = self._values.entries
-        search = self._search()
+        search = Search(entries, self._values.indexes, self._conditions)
         keys = search.first(min(limit, len(entries)) + 1, order, None if cursor is None else order.place(cursor))
         shown = ReadOnlyEntries({key: entries[key] for key in keys[:limit]})
         page = Page(shown, order.cursor(keys[limit - 1]) if len(keys) > limit else None)

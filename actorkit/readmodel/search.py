@@ -78,6 +78,8 @@ class Search:
     def _by_value(
         self, wanted: int, index: ByRange, limits: list[frozenset[Any]], after: Place | None, descending: bool
     ) -> list[str]:
+        if not self._conditions:
+            return list(islice(index.pairs.walk(0, len(index.pairs), after, descending=descending), wanted))
         presorted, sorted_now = self._indexes.presorted(() if limits else self._conditions, index)
         self.steps += _SORTING_STEPS * sorted_now
         if presorted is None:

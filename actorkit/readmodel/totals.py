@@ -109,7 +109,8 @@ class _Total:
             for term, keys in groups.items():
                 self._counts[term] = self._counts.get(term, 0) + sign * len(keys)
                 if field is not None:
-                    values = [value for key in keys if (value := getattr(entries[key].value, field)) is not None]
+                    members = entries.values() if keys is entries else map(entries.__getitem__, keys)
+                    values = [value for entry in members if (value := getattr(entry.value, field)) is not None]
                     self._sums.setdefault(term, _Sum(field)).add(values, sign)
         has_new_groups = not touched <= self.results.keys()
         for term in touched:

@@ -164,8 +164,8 @@ class View(Generic[V]):
             DeclarationError: A field has no index.
             TypeError: A condition does not suit its field, is `{}`, or is a range with `None` as a bound.
         """
-        query = Query(self._values, self._name, lambda: self._check(self._name), lambda: self._require(None))
-        return query.select(**conditions)
+        query = Query(self._values, self._name, self._check, self._require)
+        return query.select(**conditions) if conditions else query
 
     def changes(
         self,
