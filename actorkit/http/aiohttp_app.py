@@ -9,7 +9,7 @@ from typing import Any
 
 from aiohttp import web
 
-from actorkit.http.exchange import POLL_S, Exchange, Response
+from actorkit.http.exchange import POLL_S, TOKEN_HEADER, Exchange, Response
 
 
 def application(answer: Callable[[Exchange], Awaitable[Response]]) -> web.Application:
@@ -46,6 +46,10 @@ class _AiohttpExchange:
         self.segments = url.raw_path.split("/")[prefix.count("/") + 1 :]
         self.query = url.raw_query_string
         self.headers: Mapping[str, str] = request.headers
+        if len(request.headers.getall(TOKEN_HEADER, ())) > 1:
+            joined = request.headers.copy()
+            joined[TOKEN_HEADER] = ",".join(request.headers.getall(TOKEN_HEADER))
+            self.headers = joined
         self.native: Any = request
         self.stream: web.StreamResponse | None = None
         self._stopping = stopping

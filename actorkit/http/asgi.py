@@ -6,11 +6,11 @@ import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import AsyncExitStack, suppress
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 from urllib.parse import quote, unquote
 
 from actorkit.client import Client
-from actorkit.http.exchange import POLL_S, Exchange, Response
+from actorkit.http.exchange import POLL_S, TOKEN_HEADER, Exchange, Response
 from actorkit.node import ActorSystem
 
 Message: TypeAlias = MutableMapping[str, Any]
@@ -126,15 +126,21 @@ def _segments(scope: Message, root: str) -> list[str]:
     return quote(path, errors="replace").split("/")
 
 
+_SEPARATORS: Final = {b"cookie": b"; ", TOKEN_HEADER.lower().encode(): b","}
+"""The headers whose repetitions are joined. HTTP/2 sends each cookie by itself."""
+
+
 class _Headers(Mapping[str, str]):
-    """Headers by case-insensitive name. Of a repeated header, the first counts, as in aiohttp."""
+    """Headers by case-insensitive name. Of any other repeated header, the first counts, as in aiohttp."""
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         self._values: dict[bytes, bytes] = {}
         for name, value in pairs:
-            if name == b"cookie" and name in self._values:  # HTTP/2 sends each cookie by itself.
-                self._values[name] += b"; " + value
-            self._values.setdefault(name.lower(), value)
+            key = name.lower()
+            if key not in self._values:
+                self._values[key] = value
+            elif key in _SEPARATORS:
+                self._values[key] += _SEPARATORS[key] + value
 
     def __getitem__(self, name: str) -> str:
         return self._values[name.lower().encode()].decode("latin-1")

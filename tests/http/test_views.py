@@ -9,7 +9,7 @@ from functools import partial
 import httpx
 import pytest
 
-from actorkit import ActorSystem, Presence, View, by
+from actorkit import ActorSystem, Presence, View, by, writes
 from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
 from actorkit.readmodel import before, one_of
 from tests.http.servers import client_of, ids, next_page, on_both, problem, stream, with_aiohttp, with_uvicorn
@@ -241,6 +241,17 @@ async def test_a_client_that_does_not_read_loses_its_stream_and_does_not_keep_th
             head = b"GET /rpc/presence/online?limit=100 HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n"
             await loop.sock_sendall(client, head)
             await until(lambda: not answers and not api._streams._by_user)
+
+
+@on_both
+async def test_the_tokens_of_overlapping_writes_all_count_in_one_header_or_in_several(http):
+    puts = await asyncio.gather(*(http.post(f"/cart/{id}/put", json={"item": "fig"}) for id in "ab"))
+    tokens = [put.headers["X-Consistency-Token"] for put in puts]
+    for values in (tokens, [", ".join(tokens)]):
+        headers = [("X-Consistency-Token", value) for value in values]
+        assert ids((await http.get("/cart/rows", headers=headers)).json()) == ["a", "b"]
+        again = await http.post("/cart/a/put", json={"item": "fig"}, headers=headers)
+        assert again.headers["X-Consistency-Token"] == writes(*tokens).token
 
 
 async def test_two_nodes_share_retries_tokens_and_cursors(serve, tmp_path):
