@@ -150,7 +150,7 @@ class Health:
     @property
     def waiting(self) -> str:
         """The report of a temporary problem, or an empty string."""
-        why = " ".join(self._missing.values()).rstrip(".") or self.waits_for or self.switch_waits
+        why = " ".join(self._missing.values()).rstrip(".") or self.waits_for
         return why and WAITS + why
 
     @property
@@ -301,17 +301,18 @@ class Health:
             return ""
         shown_version = sa.select(STATE.c.version).where(STATE.c.name == name, STATE.c.shown)
         letters = sa.select(LETTER.c.version, sa.func.count()).where(LETTER.c.name == name, LETTER.c.state.in_(WAITING))
-        self.switch_waits = await self._why_switch_waits(shown_version)
-        if self.switch_waits:
-            return ""
         try:
             async with self._progress.write_lock, exclusive(self._progress.engine) as db:
                 shown = await db.scalar(shown_version) or 0
+                awaited = self._awaited() if self._output.tables and 0 < shown < version else ""
+                self.switch_waits = awaited and f"{WAITS}version {version} is shown once {awaited}"
                 if shown < version:
                     counts = {row[0]: row[1] for row in await db.execute(letters.group_by(LETTER.c.version))}
                     if counts.get(version, 0) > counts.get(shown, 0):
                         text = "it is not shown because it has more dead letters than the version that readers see"
                         return f"{text}. See `actorkit dead-letters list`"
+                    if awaited:
+                        return ""
                     await db.run_sync(show, name, version)
                 filling = self._progress.mine(STATE), STATE.c.state == "filling"
                 await db.execute(sa.update(STATE).where(*filling).values(state="complete"))
@@ -319,14 +320,6 @@ class Health:
             self.switch_error, self._switch_again_s = str(error), now_s + _REPEAT_S
         else:
             self.switch_error = ""
-        return ""
-
-    async def _why_switch_waits(self, shown_version: sa.Select[Any]) -> str:
-        version = self._output.version
-        if self._output.tables and (awaited := self._awaited()):
-            async with self._progress.engine.connect() as db:
-                if (await db.scalar(shown_version) or version) < version:
-                    return f"version {version} is shown once {awaited}"
         return ""
 
     async def _report(self, state: sa.Row[Any] | None, problem: Problem | None) -> None:
@@ -338,7 +331,7 @@ class Health:
             self._log_again_s = now_s + _REPEAT_S
         self._logged = problem
         if state is not None:
-            await self._store_report(state, problem.text if problem else self.waiting)
+            await self._store_report(state, problem.text if problem else self.waiting or self.switch_waits)
 
     async def _store_report(self, state: sa.Row[Any], text: str) -> None:
         reported, self._reported, now_s = self._reported, text, asyncio.get_running_loop().time()

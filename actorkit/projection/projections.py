@@ -184,7 +184,7 @@ class Projections:
         """Waits until a projection has processed the writes of a token, or else all events that are stored now.
 
         Without a token, this may take as long as a rebuild, or as the deploy of a new version. It does not wait for
-        dead letters or the events behind them.
+        dead letters or the events behind them. The token `*` covers all writes, and does not wait for the deploy.
 
         Args:
             projection: One of the projections that were passed in.

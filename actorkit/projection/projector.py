@@ -293,7 +293,8 @@ class Projector:
         except TimeoutError:
             if not limit.expired():
                 raise
-            why = self.health.waiting and f": {self.health.waiting}"
+            waiting = self.health.waiting or self.health.switch_waits
+            why = waiting and f": {waiting}"
             raise TimeoutError(
                 f"Projection {self._output.name} has not caught up within {deadline_s:g} s{why}."
             ) from None

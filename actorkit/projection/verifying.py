@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 from collections.abc import AsyncIterator, Callable, Collection
 from typing import Any, Final, NamedTuple
 
@@ -114,7 +115,7 @@ async def _verify(
                 continue
             aside, dropped = await _put_aside(engine, table)
             names = [name for name in streams[shard] if name not in aside]
-            faults: list[str] = []
+            faults: list[tuple[str, str]] = []
             expected: dict[str, dict[Any, _Row]] = {}
             held = 0
             for name in names:
@@ -128,7 +129,8 @@ async def _verify(
             if cursor != await _cursor(engine, table, shard):
                 continue
             left.remove(shard)
-            wrong += faults
+            early = {name for name in dict(faults) if deletes_rows(table) and await _deleted_after(store, name, cursor)}
+            wrong += [f"{name}: {fault}" for name, fault in faults if name not in early]
             compared += len(names)
             left_out += len(streams[shard]) - len(names)
             progress("compared", compared + left_out, total)
@@ -224,6 +226,11 @@ async def _before_deletion(store: Store, stream: str, until: int) -> int:
     return 0
 
 
+async def _deleted_after(store: Store, stream: str, position: int) -> bool:
+    """True if the entity was deleted after a position. Another version may then have removed its rows already."""
+    return await _before_deletion(store, stream, sys.maxsize) > await _before_deletion(store, stream, position)
+
+
 def _comparable(row: Table) -> _Row:
     return _Row(msgspec.to_builtins(row, str_keys=True, enc_hook=models.shown), canonical(msgspec.structs.astuple(row)))
 
@@ -234,7 +241,9 @@ async def _cursor(engine: AsyncEngine, table: type[Table], shard: int) -> int:
         return (await db.execute(sa.select(CURSOR.c.position).where(own))).scalar() or 0
 
 
-async def _differences(engine: AsyncEngine, columns: Columns, expected: dict[str, dict[Any, _Row]]) -> list[str]:
+async def _differences(
+    engine: AsyncEngine, columns: Columns, expected: dict[str, dict[Any, _Row]]
+) -> list[tuple[str, str]]:
     """Compares the stored rows of these entities with the expected ones, which are by stream and last key."""
     found: dict[str, dict[Any, _Row]] = {name.partition("/")[2]: {} for name in expected}
     async with engine.connect() as db:
@@ -243,7 +252,7 @@ async def _differences(engine: AsyncEngine, columns: Columns, expected: dict[str
             row = columns.of_sql(values)
             found[values[columns.key.name]][getattr(row, columns.key_names[-1])] = _comparable(row)
     return [
-        f"{name}: the table has {has.shown}, and the journal gives {gives.shown}"
+        (name, f"the table has {has.shown}, and the journal gives {gives.shown}")
         for (name, given), stored in zip(expected.items(), found.values(), strict=True)
         for has, gives in ((stored.get(key, _NO_ROW), given.get(key, _NO_ROW)) for key in given | stored)
         if has.shown != gives.shown and has.meaning != gives.meaning

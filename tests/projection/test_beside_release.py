@@ -3,21 +3,27 @@
 import asyncio
 import os
 import sys
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Literal
 
 import pytest
 
-from actorkit import ActorSystem
-from actorkit.projection import Table, child_key, key, on
+from actorkit import ActorSystem, SystemSettings
+from actorkit.cluster import ClusterSettings
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.projection import Projections, Table, child_key, key, on
 from tests.compatibility.history import unpack_release
-from tests.projection.boxes import Box, Put
+from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import run, table
+from tests.support.waiting import PATIENCE_S, until
 
+PATIENT = SystemSettings(
+    cluster=ClusterSettings(lease_s=600, patience_s=600), persistence=PersistenceSettings(deadline_default_s=60)
+)
 OLD = """
 import asyncio, sys
 from typing import Literal
-from actorkit import Event, PersistentActor, State, applies
+from actorkit import Event, PersistentActor, State, applies, command
 from actorkit.projection import Projections, Table, key, on
 
 class Put(Event, name="trouble.put"):
@@ -28,7 +34,10 @@ class Nothing(State):
     @applies(Put)
     def put(self, event: Put) -> None: ...
 
-class Box(PersistentActor[Nothing, Put], name="trouble.box"): ...
+class Box(PersistentActor[Nothing, Put], name="trouble.box"):
+    @command
+    def put(self, number: int, what: str = "") -> None:
+        self.emit(Put(number, what))
 
 class Items(Table, indexes=["n"]):
     id: str = key()
@@ -45,16 +54,29 @@ async def main():
             await tables.caught_up(Items)
             print("caught up", flush=True)
 
-asyncio.run(main())
+async def node():
+    from actorkit import ActorSystem, SystemSettings
+    from actorkit.cluster import ClusterSettings
+
+    settings = SystemSettings(cluster=ClusterSettings(lease_s=600, patience_s=600))
+    system = ActorSystem(sys.argv[1], name="old", shards=2, settings=settings)
+    async with system, Projections(system, sys.argv[2], [Items]):
+        await system.served()
+        print("caught up", flush=True)
+        for _ in ("start", "stop"):
+            await asyncio.to_thread(sys.stdin.readline)
+    print("caught up", flush=True)
+
+asyncio.run(node() if sys.argv[3:] else main())
 """
 
 
 @asynccontextmanager
-async def old_process(version, directory, journal, url):
+async def old_process(version, directory, journal, url, *arguments):
     """Yields a function that waits until the release has caught up."""
     release, pipe = unpack_release(version, directory), asyncio.subprocess.PIPE
     options = {"cwd": release, "env": {**os.environ, "PYTHONPATH": str(release)}, "stdin": pipe, "stdout": pipe}
-    old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD, journal, url, **options)
+    old = await asyncio.create_subprocess_exec(sys.executable, "-c", OLD, journal, url, *arguments, **options)
 
     async def caught_up():
         old.stdin.write(b"\n")
@@ -105,3 +127,31 @@ async def test_a_version_with_child_rows_applies_the_deletions_that_0_3_0_has_pa
         await old_caught_up()
         assert await run(system, url, Items, rows) == [("a", "egg"), ("b", "a")]
         assert await run(system, url, Items, "SELECT id, n FROM items_1 ORDER BY id") == [("a", 1), ("b", 1)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+async def test_a_new_version_is_complete_beside_a_node_of_0_3_0_and_is_shown_when_that_has_gone(tmp_path, url):
+    journal, items = f"sqlite:///{tmp_path}/j.db", table(version=2)
+    ids = [f"box-{number}" for number in range(8)]
+    shown = "SELECT version FROM actorkit_projection WHERE shown"
+    async with AsyncExitStack() as stack:
+        start = stop = await stack.enter_async_context(old_process("0.3.0", tmp_path, journal, url, "as a node"))
+        await start()
+        system = ActorSystem(journal, name="new", shards=2, entities=[Box], settings=PATIENT)
+        await stack.enter_async_context(system)
+        tables = await stack.enter_async_context(Projections(system, url, [items]))
+        await system.served()
+        for id in ids:
+            await system.get(Box, id).put(1)
+        await tables.caught_up(items, "*", deadline_s=PATIENCE_S)
+        assert await ask(tables, "SELECT id, n FROM items_2 ORDER BY id") == [(id, 1) for id in ids]
+
+        async def waits_for_the_old_node():
+            return await ask(tables, "SELECT 1 FROM actorkit_projection WHERE problem LIKE '%also runs on old'")
+
+        await until(waits_for_the_old_node)
+        assert await ask(tables, shown) == [(1,)]
+        await stop()
+        await tables.caught_up(items, deadline_s=PATIENCE_S)
+        assert await ask(tables, shown) == [(2,)]

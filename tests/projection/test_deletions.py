@@ -7,7 +7,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import ActorSystem, Deleted, Event, PersistentActor, State, applies, command
-from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on
+from actorkit.projection import AtLeastOnce, Projections, ProjectionSettings, Table, key, on, verifying
 from actorkit.projection.verifying import verify_table
 from actorkit.queries.projections import dead_letters, resolve_dead_letters
 from tests.projection.boxes import ask
@@ -75,6 +75,23 @@ async def test_other_versions_lose_a_deleted_entity_unless_they_keep_it_or_are_p
     await kim.close()
     expected[0].pop()
     assert await run(system, url, First, *queries, "id FROM notes_2") == [*expected, [("bob",)]]
+
+
+async def test_verify_accepts_that_another_version_has_removed_an_entity_first(system, url, monkeypatch):
+    ann = system.get(Notebook, "ann")
+    await ann.note("first")
+    await run(system, url, First)
+    async with Projections(system, url, [Second]) as tables:
+
+        async def delete_during_the_comparison(*arguments):
+            await ann.close()
+            await tables.caught_up(Second)
+            assert await ask(tables, "SELECT * FROM notes_1") == []
+            return await differences(*arguments)
+
+        differences = verifying._differences
+        monkeypatch.setattr(verifying, "_differences", delete_during_the_comparison)
+        assert await verify_table(system.store, tables.engine, First, lambda *_: None) == (1, 0, [])
 
 
 @pytest.mark.slow

@@ -3,6 +3,8 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
+from math import inf
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
@@ -10,10 +12,12 @@ from structlog.testing import capture_logs
 
 import actorkit
 from actorkit import ActorSystem
-from actorkit.ids import shard_of
-from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, on, projector
+from actorkit.cluster.member import Member, Status
+from actorkit.ids import NodeId, shard_of
+from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, Table, event_sources, key, on, projector
 from actorkit.projection.event_sources import NodeShards
-from tests.projection.test_tables import Occupancy, Pool, Reserved, Wider, rows
+from actorkit.queries.projections import list_projections
+from tests.projection.test_tables import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
 
 SHARDS = 8
@@ -60,7 +64,8 @@ class Nodes:
 
 
 @pytest.fixture
-async def nodes(tmp_path, url):
+async def nodes(tmp_path, url, monkeypatch):
+    monkeypatch.setattr(event_sources, "_STARTING_S", 0)
     nodes = Nodes(f"sqlite:///{tmp_path}/pools.db", url)
     yield nodes
     for name in [*nodes.stacks]:
@@ -91,6 +96,8 @@ async def test_both_versions_are_complete_in_a_rolling_deploy_and_the_view_switc
         return str(raised.value).endswith("version 2 is shown once it also runs on old-2.")
 
     await until(waits_for_the_old_node)
+    await new.caught_up(Wider, "*", deadline_s=PATIENCE_S)
+    assert await new.problem(Wider) == ""
     assert "held" in (await rows(new))[0]
     await nodes.stop("old-2")
     await new.caught_up(Wider, deadline_s=PATIENCE_S)
@@ -170,3 +177,80 @@ async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack
             await until(lambda: own <= set(delivered))
     assert warning["nodes"] == ["without"]
     assert set(delivered) == own
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, monkeypatch):
+    class Before(Table, name="occupancy"):
+        pool: str = key()
+        name: str = ""
+
+        @on(Reserved)
+        def reserved(self, event: Reserved) -> None: ...
+
+    class After(Table, name="occupancy"):
+        pool: str = key()
+        name: str = ""
+
+        @on(Renamed)
+        def renamed(self, event: Renamed) -> None:
+            self.name = event.name
+
+    monkeypatch.setattr(event_sources, "_STARTING_S", inf)
+    await nodes.start("old", Before)
+    await nodes.start("new")
+    old, new = nodes.systems.values()
+    moved, kept = (IDS[next(s.number for s in each.region.shards if s.belongs_here)] for each in (new, old))
+    await new.get(Pool, moved).rename("renamed")
+    for _ in range(2):  # The second batch began after the new event was stored.
+        await old.get(Pool, kept).reserve(1)
+        await nodes.tables["old"].reached(Before, kept, deadline_s=PATIENCE_S)
+    async with Projections(new, nodes.url, [After]) as tables:
+        await tables.reached(After, moved, deadline_s=PATIENCE_S)
+        assert {row["pool"]: row["name"] for row in await rows(tables)} == {moved: "renamed", kept: ""}
+    await old.get(Pool, moved).reserve(1)
+    await nodes.tables["old"].reached(Before, moved, deadline_s=PATIENCE_S)
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_a_version_that_fails_reports_it_while_the_old_nodes_still_run(nodes):
+    class Failing(Table, name="occupancy", version=2):
+        pool: str = key()
+
+        @on(Reserved)
+        def reserved(self, event: Reserved) -> None:
+            raise ValueError("a bug in the new release")
+
+    await nodes.start("old", Occupancy)
+    await nodes.check("old", Occupancy)
+    await nodes.start("new", Failing)
+
+    async def problems():
+        return [row.problem for row in await list_projections(nodes.tables["new"].engine) if "dead" in row.problem]
+
+    (problem,) = await until(problems)
+    assert problem.startswith("it is not shown because it has more dead letters")
+
+
+@pytest.mark.parametrize("reached", ["a", "b"])
+def test_a_node_that_cannot_join_leaves_no_shard_without_a_projector(reached):
+    def source(name):
+        members = {
+            other: Member(
+                NodeId(other, ""),
+                other,
+                Status.JOINING if other == "stuck" else Status.UP,
+                number=number,
+                reachable="stuck" not in (name, other) or reached in (name, other),
+            )
+            for number, other in enumerate(["old", "a", "b", "stuck"])
+        }
+        versions = [(members[other], "1" if other == "old" else "2") for other in members if other != name]
+        cluster = SimpleNamespace(myself=members[name], members=[*members.values()], others_with=lambda _: versions)
+        shards = [SimpleNamespace(number=number, owner="old", belongs_to="old") for number in range(SHARDS)]
+        region = SimpleNamespace(shards=shards, served_shards=[], services=SimpleNamespace(provided=lambda _: cluster))
+        return NodeShards(SimpleNamespace(store=None, region=region), "occupancy", 2, covers=True)
+
+    assert sorted([*source("a").shards(), *source("b").shards()]) == [*range(SHARDS)]
