@@ -7,13 +7,11 @@ event count once, so two nodes that disagree for a moment only repeat a read.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Final, Protocol
 
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
-from actorkit.ids import NodeId
 from actorkit.journal.partitioned.groups import activity_in, partition_count
 from actorkit.journal.partitioned.writers import Writer
 from actorkit.journal.protocols import Store
@@ -21,8 +19,6 @@ from actorkit.sharding.region import Region
 
 _LISTS_VERSIONS: Final = 4
 """The first protocol version whose nodes list their projections."""
-_STARTING_S: Final = 30.0
-"""The time that a new node has to open its projections, before the other nodes project its shards."""
 
 
 class ProjectionHost(Protocol):
@@ -76,7 +72,6 @@ class NodeShards(EventSource):
         self._fact = f"projection.{name}"
         self._version = str(version)
         self._covers = covers
-        self._starting_until_s: dict[NodeId, float] = {}
 
     @property
     def _cluster(self) -> Cluster:
@@ -113,7 +108,10 @@ class NodeShards(EventSource):
         return activity_in(self.store, partition), [shard.epoch for shard in shards]
 
     def unattended_nodes(self) -> list[str]:
-        return [] if self._covers else [member.node.name for member in self._absent()]
+        if not self._cluster.myself.owns:
+            return []
+        covered = self._covered_nodes() if self._covers else []
+        return [each.node.name for each in self._absent() if each.protocol >= _LISTS_VERSIONS and each not in covered]
 
     def awaited(self) -> str:
         if self._cluster.joining_state:
@@ -135,20 +133,22 @@ class NodeShards(EventSource):
         present = {member.node for member in (self._cluster.myself, *self._runners())}
         return [member for member in self._cluster.members if member.owns and member.node not in present]
 
-    def _started(self, members: list[Member]) -> list[Member]:
-        """Leaves out new nodes that may be about to register handlers for events that this release would skip."""
+    def _covered_nodes(self) -> list[Member]:
+        """The absent nodes whose shards the others may project.
+
+        A node that joined after one of those others, and has listed nothing yet, may be a later release that is still
+        starting. This release would skip the events for which that one is about to register handlers.
+        """
         listed = {member.node for member, _ in self._cluster.others_with(self._fact)}
-        new = [each.node for each in members if each.number > self._cluster.myself.number and each.node not in listed]
-        now_s = time.monotonic()
-        self._starting_until_s = {node: self._starting_until_s.get(node, now_s + _STARTING_S) for node in new}
-        return [each for each in members if self._starting_until_s.get(each.node, now_s) <= now_s]
+        first = min(member.number for member in (self._cluster.myself, *self._runners()))
+        return [member for member in self._absent() if member.node in listed or member.number < first]
 
     def _covered(self) -> list[int]:
         """This node's share of the shards that those nodes own or are about to get."""
         myself = self._cluster.myself
-        if not (self._covers and myself.owns and (members := self._absent())):
+        if not (self._covers and myself.owns and self._absent()):
             return []
-        absent = {member.address for member in self._started(members)}
+        absent = {member.address for member in self._covered_nodes()}
         # Only some nodes reach a joining node, so they would disagree about the shares.
         others = [member.number for member in self._runners() if member.reachable and member.status is Status.UP]
         share = self._node.region.shards[sum(number < myself.number for number in others) :: len(others) + 1]

@@ -46,8 +46,8 @@ class Projections:
             async with Projections(system, "sqlite:///reports.db", [Occupancy]):
                 ...
 
-    Open it on every node: each node projects the events of its own shards, and keeps tables complete for the nodes that
-    do not run them. Or pass a journal URL instead of the system, to project all shards in a separate process.
+    Open it on every node: each node projects the events of its own shards, and keeps its version of a table complete
+    in a deploy. Or pass a journal URL instead of the system, to project all shards in a separate process.
     """
 
     def __init__(

@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack
-from math import inf
 from types import SimpleNamespace
 
 import pytest
@@ -14,7 +13,7 @@ import actorkit
 from actorkit import ActorSystem
 from actorkit.cluster.member import Member, Status
 from actorkit.ids import NodeId, shard_of
-from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, Table, event_sources, key, on, projector
+from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, Table, key, on, projector
 from actorkit.projection.event_sources import NodeShards
 from actorkit.queries.projections import list_projections
 from tests.projection.test_tables import Occupancy, Pool, Renamed, Reserved, Wider, rows
@@ -64,8 +63,7 @@ class Nodes:
 
 
 @pytest.fixture
-async def nodes(tmp_path, url, monkeypatch):
-    monkeypatch.setattr(event_sources, "_STARTING_S", 0)
+async def nodes(tmp_path, url):
     nodes = Nodes(f"sqlite:///{tmp_path}/pools.db", url)
     yield nodes
     for name in [*nodes.stacks]:
@@ -128,18 +126,22 @@ async def test_an_ordered_projection_runs_although_the_owner_of_the_first_shard_
 
     await nodes.start("a")
     await nodes.start("b")
-    (other,) = (system for system in nodes.systems.values() if not system.region.shards[0].belongs_here)
-    async with Projections(other, nodes.url, [in_order := InOrder()]) as tables:
-        await tables.caught_up(in_order, await nodes.write("a"), deadline_s=PATIENCE_S)
-        assert Counter(row["pool"] for row in await rows(tables, "in_order")) == nodes.held
+    other = "a" if nodes.systems["b"].region.shards[0].belongs_here else "b"
+    in_order = InOrder()
+    await nodes.stop(other)
+    await nodes.start(other, in_order)
+    tables = nodes.tables[other]
+    await tables.caught_up(in_order, await nodes.write("a"), deadline_s=PATIENCE_S)
+    assert not nodes.systems[other].region.shards[0].belongs_here
+    assert Counter(row["pool"] for row in await rows(tables, "in_order")) == nodes.held
 
 
 @pytest.mark.slow
 @on_sqlite
 async def test_each_shard_has_one_projector_and_nodes_that_all_run_a_version_read_only_their_own(nodes):
-    for name in "abc":
+    for name in "cab":
         await nodes.start(name)
-    systems = nodes.systems.values()
+    systems = [nodes.systems[name] for name in "abc"]
     a, b, c = (NodeShards(system, "occupancy", 1, covers=True) for system in systems)
     a.open()
     b.open()
@@ -147,8 +149,11 @@ async def test_each_shard_has_one_projector_and_nodes_that_all_run_a_version_rea
     c.open()
     c.open()
     c.close()
-    own = [[shard.number for shard in system.region.shards if shard.belongs_here] for system in systems]
-    await until(lambda: [a.shards(), b.shards(), c.shards()] == own)
+
+    def own():
+        return [[shard.number for shard in system.region.shards if shard.belongs_here] for system in systems]
+
+    await until(lambda: [a.shards(), b.shards(), c.shards()] == own())
     assert a.mark() == a.mark()
     a.close()
     b.close()
@@ -197,7 +202,7 @@ async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_sta
         def renamed(self, event: Renamed) -> None:
             self.name = event.name
 
-    monkeypatch.setattr(event_sources, "_STARTING_S", inf)
+    monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 1)
     await nodes.start("old", Before)
     await nodes.start("new")
     old, new = nodes.systems.values()
@@ -206,6 +211,8 @@ async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_sta
     for _ in range(2):  # The second batch began after the new event was stored.
         await old.get(Pool, kept).reserve(1)
         await nodes.tables["old"].reached(Before, kept, deadline_s=PATIENCE_S)
+    with capture_logs() as logs:
+        await until(lambda: any(each["event"] == "projection.unattended" and each["nodes"] == ["new"] for each in logs))
     async with Projections(new, nodes.url, [After]) as tables:
         await tables.reached(After, moved, deadline_s=PATIENCE_S)
         assert {row["pool"]: row["name"] for row in await rows(tables)} == {moved: "renamed", kept: ""}
