@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import gc
+import sys
+import threading
 from collections.abc import Generator, Iterator
 from fnmatch import fnmatchcase
+from functools import wraps
+from typing import Any
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
+from actorkit import logs
 from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
 from tests.support.postgres import PostgresServer, running_server
@@ -74,6 +79,28 @@ def logging_as_it_was() -> Iterator[None]:
         structlog.reset_defaults()
     else:
         structlog.configure(**before)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def commands_show_only_their_own_log() -> Iterator[None]:
+    """A command that runs in a thread sends the whole process's log to its output. Keeps the test's nodes out of it."""
+    configure = logs.configure
+
+    @wraps(configure)
+    def configure_for_thread(**options: Any) -> None:
+        configure(**options)
+        if type(sys.stderr).__module__ == "click.testing" and not _is_main_thread():
+            of_command = structlog.get_config()["logger_factory"]
+            of_test = structlog.WriteLoggerFactory(sys.__stderr__)
+            structlog.configure(logger_factory=lambda *names: (of_test if _is_main_thread() else of_command)(*names))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(logs, "configure", configure_for_thread)
+        yield
+
+
+def _is_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()
 
 
 @pytest.hookimpl(wrapper=True)  # not a fixture, because it must surround the fixtures of wider scopes too
