@@ -20,6 +20,7 @@ from actorkit.journal.archive import Cleanup
 from actorkit.journal.parts import parts_of
 from actorkit.limits import read_limit
 from actorkit.projection import ProjectionStopped
+from actorkit.projection.health import WAITS
 from actorkit.queries.entities import count_entities, find_entities, read_timeline, version_at
 from actorkit.queries.messages import pending_calls, rejected_messages
 from actorkit.queries.replaying import Replayer
@@ -362,7 +363,17 @@ async def _caught_up(real: Deployment, name: str) -> None:
         assert node.projections is not None
         projection = node.outputs[name]
         await node.projections.caught_up(projection)
-        assert await node.projections.problem(projection) == ""
+        assert await _lasting_problem(node.projections, projection) == ""
+
+
+async def _lasting_problem(projections, projection) -> str:
+    """A node reports an outage until its next attempt, even if another node has done the work meanwhile."""
+
+    async def has_retried():
+        return not (await projections.problem(projection)).startswith(WAITS)
+
+    await until(has_retried)
+    return await projections.problem(projection)
 
 
 @check
