@@ -104,7 +104,7 @@ class Health:
         output: Output,
         letters_max: int,
         shards: Callable[[], Sequence[int]],
-        awaited: Callable[[], str] = str,
+        awaited: Callable[[], str],
     ) -> None:
         """``shards()`` are those that this process projects. On partitions, it routinely checks only their digests.
 
