@@ -63,9 +63,13 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def postgres() -> Iterator[PostgresServer]:
-    """A PostgreSQL server for all tests of this process."""
+    """A PostgreSQL server for the tests of one file.
+
+    Each journal adds about 100 files, which every checkpoint and every start after a crash must sync. A server for the
+    whole session would make those waits depend on the tests that happened to run before.
+    """
     with running_server() as server:
         yield server
 

@@ -121,7 +121,14 @@ class PostgresServer:
                 time.sleep(0.02)
             # After a kill, what is left of the former server may still hold the memory that they share.
             if time.monotonic() >= until_s:
-                raise TimeoutError(f"PostgreSQL does not start:\n{(self.directory / 'log').read_text()[-2000:]}")
+                raise TimeoutError(f"PostgreSQL does not start:\n{self._end_of_log()}")
+
+    def _end_of_log(self) -> str:
+        """The last lines, without those about rejected connections, which would hide what the server is doing."""
+        lines = (self.directory / "log").read_text(errors="replace").splitlines()
+        rejections = ("FATAL:  the database system is", "DETAIL:  Consistent recovery state")
+        kept = [line for line in lines if not any(text in line for text in rejections)]
+        return "\n".join(kept[-20:])
 
     def _run(self, command: list[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
         entered: tuple[str, ...] = ()
