@@ -53,9 +53,9 @@ class EventSource:
         """A value that changes when something was stored in these shards of one partition."""
         return object()
 
-    def unattended_nodes(self) -> list[str]:
-        """The names of the nodes whose shards no node projects."""
-        return []
+    def other_shards(self) -> dict[str, list[int]]:
+        """The shards that this process leaves to others, by the name of their owner."""
+        return {}
 
     def awaited(self) -> str:
         """What must become true before this version replaces an earlier one in its views, or an empty string."""
@@ -107,11 +107,14 @@ class NodeShards(EventSource):
         shards = self._node.region.shards[partition :: partition_count(self.store)]
         return activity_in(self.store, partition), [shard.epoch for shard in shards]
 
-    def unattended_nodes(self) -> list[str]:
-        if not self._cluster.myself.owns:
-            return []
-        covered = self._covered_nodes() if self._covers else []
-        return [each.node.name for each in self._absent() if each.protocol >= _LISTS_VERSIONS and each not in covered]
+    def other_shards(self) -> dict[str, list[int]]:
+        names = {member.address: member.node.name for member in self._cluster.members}
+        own = set(self.shards())
+        others: dict[str, list[int]] = {}
+        for shard in self._node.region.shards:
+            if shard.number not in own and shard.owner in names:
+                others.setdefault(names[shard.owner], []).append(shard.number)
+        return others
 
     def awaited(self) -> str:
         if self._cluster.joining_state:

@@ -68,7 +68,7 @@ class Gauges:
         self._oldest_s, self._measured_s = None if time_us is None else time_us / 1e6, time.monotonic()
 
     def set_partial(self, is_partial: bool) -> None:
-        """While a partition cannot be read, the lag grows even if the other partitions are up to date."""
+        """While a partition or another node's shards are left out, the lag grows even if the rest is up to date."""
         self._partial_since_s = (self._partial_since_s or time.monotonic()) if is_partial else None
 
     def lag_s(self) -> float:

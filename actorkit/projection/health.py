@@ -126,6 +126,8 @@ class Health:
         """Set while this version has caught up, but other nodes may still read an earlier one through the views."""
         self.waits_for = ""
         """The temporary error that the last batch failed with."""
+        self.unattended = ""
+        """Set while the events of other nodes wait for a projector."""
         self._missing: dict[int, str] = {}
         """The partitions that the last check could not read, each with the reason."""
         self.gauges = Gauges(output.name)
@@ -157,6 +159,15 @@ class Health:
     def is_outdated(self) -> bool:
         """True if the journal may have lost commits since the last check that has ended."""
         return self._checked_generation != self._store.generation
+
+    def set_unattended(self, nodes: Sequence[str]) -> None:
+        """Takes the names of the nodes whose events no process projects into this database."""
+        self.unattended = ""
+        if nodes:
+            self.unattended = (
+                f"{WAITS}no process projects the events of {', '.join(nodes)} into this database. Run the projection "
+                "on every node with the same database, or use `actorkit projection run` instead"
+            )
 
     def doubt(self) -> None:
         """Makes the next check compare all digests."""
@@ -246,7 +257,7 @@ class Health:
         for number in sorted(missing.keys() - self._missing.keys()):
             _log.warning("projection.waits", projection=self._output.name, why=missing[number])
         self._missing = dict(sorted(missing.items()))
-        self.gauges.set_partial(bool(missing))
+        self.gauges.set_partial(bool(missing or self.unattended))
 
     async def _why_stopped(
         self, state: sa.Row[Any] | None, heads: Mapping[int, int], is_thorough: bool
@@ -331,7 +342,11 @@ class Health:
             self._log_again_s = now_s + _REPEAT_S
         self._logged = problem
         if state is not None:
-            await self._store_report(state, problem.text if problem else self.waiting or self.switch_waits)
+            text = problem.text if problem else self.waiting or self.switch_waits
+            # A stalled node's own report names the cause, so it is not overwritten.
+            if not text and state.problem in ("", self._reported):
+                text = self.unattended
+            await self._store_report(state, text)
 
     async def _store_report(self, state: sa.Row[Any], text: str) -> None:
         reported, self._reported, now_s = self._reported, text, asyncio.get_running_loop().time()

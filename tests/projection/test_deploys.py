@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
+from prometheus_client import REGISTRY
 from structlog.testing import capture_logs
 
 import actorkit
@@ -15,6 +16,7 @@ from actorkit.cluster.member import Member, Status
 from actorkit.ids import NodeId, shard_of
 from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, Table, key, on, projector
 from actorkit.projection.event_sources import NodeShards
+from actorkit.projection.stalls import Stalls
 from actorkit.queries.projections import list_projections
 from tests.projection.test_tables import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
@@ -22,6 +24,14 @@ from tests.support.waiting import PATIENCE_S, until
 SHARDS = 8
 IDS = [next(f"p{n}" for n in range(999) if shard_of(f"projected.pool/p{n}", SHARDS) == s) for s in range(SHARDS)]
 """One entity of each shard."""
+
+
+class InOrder(Projection, name="in_order", ordered=True):
+    units = sa.Table("in_order", sa.MetaData(), sa.Column("pool", sa.Text))
+
+    @on(Reserved)
+    async def reserved(self, event, cause: Cause, db):
+        await db.execute(self.units.insert().values(pool=cause.entity))
 
 
 class Nodes:
@@ -68,6 +78,12 @@ async def nodes(tmp_path, url):
     yield nodes
     for name in [*nodes.stacks]:
         await nodes.stop(name)
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    monkeypatch.setattr(projector, "_WATCH_S", 0.1)
+    monkeypatch.setattr(projector, "_STALLED_S", 0.5)
 
 
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
@@ -117,13 +133,6 @@ async def test_an_added_table_has_the_rows_of_nodes_without_it_and_they_do_not_d
 @pytest.mark.slow
 @on_sqlite
 async def test_an_ordered_projection_runs_although_the_owner_of_the_first_shard_lacks_it(nodes):
-    class InOrder(Projection, name="in_order", ordered=True):
-        units = sa.Table("in_order", sa.MetaData(), sa.Column("pool", sa.Text))
-
-        @on(Reserved)
-        async def reserved(self, event, cause: Cause, db):
-            await db.execute(self.units.insert().values(pool=cause.entity))
-
     await nodes.start("a")
     await nodes.start("b")
     other = "a" if nodes.systems["b"].region.shards[0].belongs_here else "b"
@@ -162,7 +171,7 @@ async def test_each_shard_has_one_projector_and_nodes_that_all_run_a_version_rea
 
 @pytest.mark.slow
 @on_sqlite
-async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack_it(nodes, monkeypatch):
+async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack_it(nodes, impatient):
     delivered = []
 
     class Hook(AtLeastOnce, name="deploys_hook", everything=True):
@@ -170,7 +179,6 @@ async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack
         async def reserved(self, event, cause: Cause):
             delivered.append(cause.entity)
 
-    monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 2)
     await nodes.start("without")
     await nodes.start("with")
     await nodes.write("with")
@@ -186,7 +194,54 @@ async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack
 
 @pytest.mark.slow
 @on_sqlite
-async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, monkeypatch):
+@pytest.mark.parametrize("projection", [Occupancy, InOrder()], ids=["table", "ordered"])
+async def test_a_node_with_another_database_is_reported_until_it_uses_the_same(nodes, impatient, tmp_path, projection):
+    await nodes.start("a")
+    await nodes.start("b")
+    # Only the owner of the first shard runs an ordered projection.
+    stray, name = "ab" if nodes.systems["a"].region.shards[0].belongs_here else "ba"
+    async with Projections(nodes.systems[name], nodes.url, [projection]) as tables:
+
+        async def reports():
+            (row,) = await list_projections(tables.engine)
+            lag_s = REGISTRY.get_sample_value("actorkit_projection_lag_seconds", {"projection": row.name})
+            return [await tables.problem(projection), row.problem], lag_s
+
+        async def is_reported():
+            await nodes.write(name)  # Each node projects the other's shards until it has heard of its projection.
+            texts, lag_s = await reports()
+            return all(f"events of {stray} into this database" in text for text in texts) and lag_s > 2
+
+        async def is_healthy():
+            return await reports() == (["", ""], 0)
+
+        async with Projections(nodes.systems[stray], f"sqlite:///{tmp_path}/stray.db", [projection]):
+            await until(is_reported)
+            token = await nodes.write(name)
+            with pytest.raises(TimeoutError, match="with this database"):
+                await tables.caught_up(projection, token, deadline_s=2)
+            with pytest.raises(TimeoutError, match=f"events of {stray} into this database"):
+                await tables.caught_up(projection, deadline_s=0.1)
+        async with Projections(nodes.systems[stray], nodes.url, [projection]):
+            await tables.caught_up(projection, token, deadline_s=PATIENCE_S)
+            await until(is_healthy)
+
+
+def test_only_a_node_whose_cursors_all_rest_behind_the_journal_is_stalled():
+    stalls = Stalls(60)
+    others = {"idle": [0], "busy": [1, 2], "stalled": [3, 4], "late": [5]}
+    heads = {0: 7, 1: 900, 2: 900, 3: 5, 4: 1}
+    assert stalls.update(others, heads, {0: 7, 1: 10, 3: 5}, 0) == []
+    assert stalls.update(others, heads | {5: 1}, {0: 7, 1: 20, 3: 5}, 59) == []
+    assert stalls.update(others, heads | {5: 1}, {0: 7, 1: 20, 3: 5}, 60) == ["stalled"]
+    assert stalls.update(others, heads | {5: 1}, {0: 7, 1: 30, 3: 5, 4: 1}, 119) == ["late"]
+    assert stalls.update({}, {}, {}, 120) == []
+    assert stalls.update(others, heads | {5: 1}, {}, 200) == []
+
+
+@pytest.mark.slow
+@on_sqlite
+async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, impatient):
     class Before(Table, name="occupancy"):
         pool: str = key()
         name: str = ""
@@ -202,7 +257,6 @@ async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_sta
         def renamed(self, event: Renamed) -> None:
             self.name = event.name
 
-    monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 1)
     await nodes.start("old", Before)
     await nodes.start("new")
     old, new = nodes.systems.values()
