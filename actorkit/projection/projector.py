@@ -51,7 +51,7 @@ _ASK_S: Final = 0.25
 _WATCH_S: Final = 10.0
 """The interval at which the cursors of other nodes are compared with the journal."""
 _STALLED_S: Final = 60.0
-"""How long those may rest behind the journal before each warning. A node that starts projects nothing for a while."""
+"""How long those cursors may rest behind the journal before each warning. A starting node needs some time."""
 
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have processed.", ["projection"])
 
@@ -148,7 +148,9 @@ class Projector:
 
     async def _watch_other_nodes(self) -> None:
         health = self.health
-        others = self._other_shards() if health.is_active and not health.blocked else {}
+        others: Mapping[str, Sequence[int]] = {}
+        if health.is_active and not health.blocked:
+            others = self._other_shards()
         heads: dict[int, int] = {}
         positions: dict[int, int] = {}
         if others:
