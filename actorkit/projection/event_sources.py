@@ -41,6 +41,13 @@ class EventSource:
     def close(self) -> None:
         """Withdraws that announcement."""
 
+    def set_database(self, database: str) -> None:
+        """Adds the id of the version's database to that announcement. It is empty while it is unknown."""
+
+    def nodes_with_other_database(self) -> list[str]:
+        """The names of the nodes that project their shards into another database."""
+        return []
+
     def shards(self) -> Sequence[int]:
         """The shards whose events this process projects."""
         return range(self.store.shards)
@@ -53,9 +60,9 @@ class EventSource:
         """A value that changes when something was stored in these shards of one partition."""
         return object()
 
-    def other_shards(self) -> dict[str, list[int]]:
-        """The shards that this process leaves to others, by the name of their owner."""
-        return {}
+    def unattended_nodes(self) -> list[str]:
+        """The names of the nodes whose shards no node projects."""
+        return []
 
     def awaited(self) -> str:
         """What must become true before this version replaces an earlier one in its views, or an empty string."""
@@ -70,27 +77,47 @@ class NodeShards(EventSource):
         super().__init__(node.store)
         self._node = node
         self._fact = f"projection.{name}"
-        self._version = str(version)
+        self._version = version
+        self._database = ""
         self._covers = covers
 
     @property
     def _cluster(self) -> Cluster:
         return self._node.region.services.provided(Cluster)
 
+    @property
+    def _entry(self) -> str:
+        return f"{self._version}:{self._database}"
+
     def open(self) -> None:
-        self._announce([*self._announced(), self._version])
+        self._announce([*self._announced(), self._entry])
 
     def close(self) -> None:
-        versions = self._announced()
-        versions.remove(self._version)
-        self._announce(versions)
+        entries = self._announced()
+        entries.remove(self._entry)
+        self._announce(entries)
+
+    def set_database(self, database: str) -> None:
+        if database != self._database:
+            entries = self._announced()
+            entries.remove(self._entry)
+            self._database = database
+            self._announce([*entries, self._entry])
 
     def _announced(self) -> list[str]:
         return self._cluster.facts.get(self._fact, "").split()
 
-    def _announce(self, versions: list[str]) -> None:
-        self._cluster.facts[self._fact] = " ".join(versions)
+    def _announce(self, entries: list[str]) -> None:
+        self._cluster.facts[self._fact] = " ".join(entries)
         self._cluster.look()
+
+    def nodes_with_other_database(self) -> list[str]:
+        if not self._database:
+            return []
+        same_or_unknown = {self._entry, f"{self._version}:"}
+        listed = self._cluster.others_with(self._fact)
+        others = {member.node for member, entries in listed if same_or_unknown.isdisjoint(entries.split())}
+        return sorted(member.node.name for member in self._runners() if member.node in others)
 
     def shards(self) -> Sequence[int]:
         return sorted({shard.number for shard in self._node.region.served_shards}.union(self._covered()))
@@ -107,14 +134,11 @@ class NodeShards(EventSource):
         shards = self._node.region.shards[partition :: partition_count(self.store)]
         return activity_in(self.store, partition), [shard.epoch for shard in shards]
 
-    def other_shards(self) -> dict[str, list[int]]:
-        names = {member.address: member.node.name for member in self._cluster.members}
-        own = set(self.shards())
-        others: dict[str, list[int]] = {}
-        for shard in self._node.region.shards:
-            if shard.number not in own and shard.owner in names:
-                others.setdefault(names[shard.owner], []).append(shard.number)
-        return others
+    def unattended_nodes(self) -> list[str]:
+        if not self._cluster.myself.owns:
+            return []
+        covered = self._covered_nodes() if self._covers else []
+        return [each.node.name for each in self._absent() if each.protocol >= _LISTS_VERSIONS and each not in covered]
 
     def awaited(self) -> str:
         if self._cluster.joining_state:
@@ -123,13 +147,13 @@ class NodeShards(EventSource):
         names = [each.node.name for each in self._absent() if each.node in earlier or each.protocol < _LISTS_VERSIONS]
         return f"it also runs on {', '.join(names)}" if names else ""
 
-    def _has_earlier(self, versions: str) -> bool:
-        return any(int(each) < int(self._version) for each in versions.split())
+    def _has_earlier(self, entries: str) -> bool:
+        return any(each < self._version for each in _versions_in(entries))
 
     def _runners(self) -> list[Member]:
         """The other nodes that run this version and may own shards."""
         listed = self._cluster.others_with(self._fact)
-        return [member for member, versions in listed if member.owns and self._version in versions.split()]
+        return [member for member, entries in listed if member.owns and self._version in _versions_in(entries)]
 
     def _absent(self) -> list[Member]:
         """The other nodes that may own shards and do not run this version."""
@@ -156,3 +180,8 @@ class NodeShards(EventSource):
         others = [member.number for member in self._runners() if member.reachable and member.status is Status.UP]
         share = self._node.region.shards[sum(number < myself.number for number in others) :: len(others) + 1]
         return [shard.number for shard in share if shard.owner in absent or shard.belongs_to in absent]
+
+
+def _versions_in(entries: str) -> list[int]:
+    """Parses a node's announcement, which has a ``version:database`` for each of its projectors."""
+    return [int(each.partition(":")[0]) for each in entries.split()]

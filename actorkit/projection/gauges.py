@@ -22,7 +22,16 @@ _STOPPED = Gauge(
     "1 while a projection is stopped and needs an operator, by reason.",
     ["projection", "reason"],
 )
-_REASONS: Final = ("diverged", "gap", "journal_behind", "other_journal", "dropped", "dead_letters", "not_shown")
+_REASONS: Final = (
+    "diverged",
+    "gap",
+    "journal_behind",
+    "other_journal",
+    "dropped",
+    "dead_letters",
+    "not_shown",
+    "other_database",
+)
 _MEASURED_FOR_S: Final = 2.0
 """The age at which a measurement of the lag is repeated."""
 _TRUSTED_FOR_S: Final = 5.0
@@ -68,7 +77,7 @@ class Gauges:
         self._oldest_s, self._measured_s = None if time_us is None else time_us / 1e6, time.monotonic()
 
     def set_partial(self, is_partial: bool) -> None:
-        """While a partition or another node's shards are left out, the lag grows even if the rest is up to date."""
+        """While a partition cannot be read, the lag grows even if the other partitions are up to date."""
         self._partial_since_s = (self._partial_since_s or time.monotonic()) if is_partial else None
 
     def lag_s(self) -> float:

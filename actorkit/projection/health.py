@@ -19,7 +19,16 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import is_journal, journal_id
 from actorkit.projection.cursors import BrokenLog, Cursor
 from actorkit.projection.gauges import Gauges
-from actorkit.projection.kept import LETTER, STATE, WAITING, Followed, exclusive, storable
+from actorkit.projection.kept import (
+    LETTER,
+    STATE,
+    WAITING,
+    Followed,
+    database_id,
+    exclusive,
+    storable,
+    with_database_id,
+)
 from actorkit.projection.letters import DeadLetters, Letter
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress, covers
@@ -121,13 +130,15 @@ class Health:
         """Set while the projection must not touch its tables."""
         self.blocked: Problem | None = None
         """Set while too many dead letters keep it from taking new events."""
+        self.split: Problem | None = None
+        """Set while other nodes project their shards into another database."""
+        self.database = ""
+        """The id of this database, or an empty string if it is unknown."""
         self.switch_error = ""
         self.switch_waits = ""
         """Set while this version has caught up, but other nodes may still read an earlier one through the views."""
         self.waits_for = ""
         """The temporary error that the last batch failed with."""
-        self.unattended = ""
-        """Set while the events of other nodes wait for a projector."""
         self._missing: dict[int, str] = {}
         """The partitions that the last check could not read, each with the reason."""
         self.gauges = Gauges(output.name)
@@ -160,14 +171,12 @@ class Health:
         """True if the journal may have lost commits since the last check that has ended."""
         return self._checked_generation != self._store.generation
 
-    def set_unattended(self, nodes: Sequence[str]) -> None:
-        """Takes the names of the nodes whose events no process projects into this database."""
-        self.unattended = ""
+    def set_split(self, nodes: Sequence[str]) -> None:
+        """Takes the names of the nodes that run this version with another database."""
+        self.split = None
         if nodes:
-            self.unattended = (
-                f"{WAITS}no process projects the events of {', '.join(nodes)} into this database. Run the projection "
-                "on every node with the same database, or use `actorkit projection run` instead"
-            )
+            text = f"it runs with another database on {', '.join(nodes)}, so each database gets a part of the events"
+            self.split = Problem("other_database", f"{text}. Give all nodes the same database")
 
     def doubt(self) -> None:
         """Makes the next check compare all digests."""
@@ -204,6 +213,7 @@ class Health:
                 state = await self._progress.state(db)
                 self.cursors = await self._progress.cursors(db)
                 self.letters = await self._letters.read(db)
+            self.database = "" if state is None else database_id(state.events)
             self.gauges.set_dead_letters(len(self.letters))
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
             try:
@@ -227,7 +237,7 @@ class Health:
             self.blocked = Problem(
                 "dead_letters", f"{what} it from taking new events. See `actorkit dead-letters list`"
             )
-        if problem := self.stopped or self.blocked:
+        if problem := self.stopped or self.blocked or self.split:
             self.gauges.set_stopped(problem.reason)
         self._checked_generation = self._generation
         self.has_checked.set()
@@ -243,7 +253,8 @@ class Health:
                 not_shown = await self._complete()
         not_shown = not_shown or self.switch_error
         await self._report(
-            state, self.stopped or self.blocked or (Problem("not_shown", not_shown) if not_shown else None)
+            state,
+            self.stopped or self.blocked or self.split or (Problem("not_shown", not_shown) if not_shown else None),
         )
 
     def _needs_heads(self, state: sa.Row[Any] | None) -> bool:
@@ -257,7 +268,7 @@ class Health:
         for number in sorted(missing.keys() - self._missing.keys()):
             _log.warning("projection.waits", projection=self._output.name, why=missing[number])
         self._missing = dict(sorted(missing.items()))
-        self.gauges.set_partial(bool(missing or self.unattended))
+        self.gauges.set_partial(bool(missing))
 
     async def _why_stopped(
         self, state: sa.Row[Any] | None, heads: Mapping[int, int], is_thorough: bool
@@ -292,12 +303,14 @@ class Health:
         return problem
 
     async def _register(self, state: sa.Row[Any]) -> None:
-        """Records the events that this release handles and, after a rebuild, the journal."""
+        """Records the events that this release handles, the database's id and, after a rebuild, the journal."""
         self._letters.handled_anywhere(state.events)
         events, followed = {*state.events, *self._output.events}, Followed.parse(state.journal)
         if len(events) > len(state.events) or not followed.journal:
             journal = str(Followed(journal_id(self._store), excludes_old=self._output.excludes_old))
-            await self._update(state, events=sorted(events), journal=journal)
+            await self._update(state, events=with_database_id(events), journal=journal)
+        elif not database_id(events):
+            await self._update(state, events=with_database_id(events))
 
     async def _update(self, state: sa.Row[Any], **values: Any) -> None:
         """Changes the state row, unless the projection was stopped or rebuilt since the row was read."""
@@ -342,11 +355,7 @@ class Health:
             self._log_again_s = now_s + _REPEAT_S
         self._logged = problem
         if state is not None:
-            text = problem.text if problem else self.waiting or self.switch_waits
-            # A stalled node's own report names the cause, so it is not overwritten.
-            if not text and state.problem in ("", self._reported):
-                text = self.unattended
-            await self._store_report(state, text)
+            await self._store_report(state, problem.text if problem else self.waiting or self.switch_waits)
 
     async def _store_report(self, state: sa.Row[Any], text: str) -> None:
         reported, self._reported, now_s = self._reported, text, asyncio.get_running_loop().time()

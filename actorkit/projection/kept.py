@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -42,6 +43,8 @@ KEEPS_ROWS: Final = "!keeps-rows"
 """Among the ``events`` of a version that decides for itself what a deletion does to its rows."""
 CHILDREN_OF: Final = "!children-of:"
 """Among the ``events`` of a ``Table`` with a child key, followed by the column that holds the entity's id."""
+DATABASE: Final = "!database:"
+"""Among the ``events`` of a version, followed by a random id. Nodes that read different ids use different databases."""
 CURSOR: Final = sa.Table(
     "actorkit_cursor",
     OWN,
@@ -110,7 +113,22 @@ class Followed(NamedTuple):
 
 def parent_key(events: Iterable[str]) -> str | None:
     """Returns the column with the entity's id if these are the ``events`` of a ``Table`` with a child key."""
-    return next((each.removeprefix(CHILDREN_OF) for each in events if each.startswith(CHILDREN_OF)), None)
+    return _value_of(CHILDREN_OF, events)
+
+
+def database_id(events: Iterable[str]) -> str:
+    """Returns the database's id among these ``events``, or an empty string if only earlier releases wrote them."""
+    return _value_of(DATABASE, events) or ""
+
+
+def with_database_id(events: set[str]) -> list[str]:
+    """Returns the ``events`` to store, with a new id for the database if they have none."""
+    added = [] if database_id(events) else [DATABASE + secrets.token_hex(4)]
+    return sorted([*events, *added])
+
+
+def _value_of(mark: str, events: Iterable[str]) -> str | None:
+    return next((each.removeprefix(mark) for each in events if each.startswith(mark)), None)
 
 
 def upsert(dialect: str, table: sa.Table, *, only_new: bool = False) -> sa.Insert:

@@ -17,7 +17,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.projection import postgres_names
 from actorkit.projection.json_columns import decoded
-from actorkit.projection.kept import STATE, Followed, exclusive, parent_key
+from actorkit.projection.kept import STATE, Followed, exclusive, parent_key, with_database_id
 from actorkit.projection.names import folded, quoted
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress
@@ -132,7 +132,7 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
             "tables": [*output.tables],
             "json_columns": {},
         }
-        state |= {"events": sorted(output.events), "journal": followed, "state": "filling", "shown": False}
+        state |= {"events": with_database_id(output.events), "journal": followed, "state": "filling", "shown": False}
         return _Plan(True, tables, indexes, state | {"ordered": output.ordered}, not versions, False)
     added = [name for name in output.tables if name not in row.tables]
     changes: dict[str, Any] = {"tables": [*row.tables, *added]} if added else {}
@@ -169,7 +169,8 @@ def _check_kind(output: Output, row: sa.Row[Any]) -> None:
             f"Version {output.version} of a projection named {output.name} already exists with other tables "
             f"({', '.join(row.tables)}). Give this one another name=..., or raise the version of its class."
         )
-    if parent_key(row.events) != parent_key(output.events):
+    # The `projection resume` of earlier releases empties the events.
+    if row.events and parent_key(row.events) != parent_key(output.events):
         raise ConfigurationError(
             f"Version {output.version} of projection {output.name} was built with other key() and child_key() fields. "
             "To change them, raise the version of its class."

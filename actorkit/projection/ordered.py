@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import structlog
@@ -37,10 +37,6 @@ class OrderedProjector(Projector):
     def _shards(self) -> Sequence[int]:
         """The node that serves shard 0 does the work. If two processes try, one of them wins each batch."""
         return range(self._source.store.shards) if 0 in self._source.shards() else ()
-
-    def _other_shards(self) -> Mapping[str, Sequence[int]]:
-        everything = range(self._source.store.shards)
-        return {name: everything for name, shards in self._source.other_shards().items() if 0 in shards}
 
     async def _retry_letters(self) -> None:
         """``_advance`` retries the failed event, which is still ahead of the cursors."""

@@ -196,7 +196,8 @@ class Projections:
             InvalidToken: The token is damaged.
             JournalUnavailable: The journal cannot be read.
             ProjectionStopped: There is no token, and the projection needs an operator: the journal is not the one that
-                it followed, too many dead letters block it, or its view cannot be switched to this version.
+                it followed, too many dead letters block it, another node runs it with another database, or its view
+                cannot be switched to this version.
         """
         output = self._output(projection)
         projector = self._projectors[output.name]

@@ -38,7 +38,6 @@ from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.spans import TracedOutput
-from actorkit.projection.stalls import Stalls
 from actorkit.transactions.shares import until_stored
 from actorkit.write_tokens import Scope
 
@@ -48,10 +47,10 @@ _CHECK_S: Final = 1.0
 """The interval between health checks, and the wait after a database has failed."""
 _ASK_S: Final = 0.25
 """The interval at which a caller that waits for this process checks whether another one was quicker."""
-_WATCH_S: Final = 10.0
-"""The interval at which the cursors of other nodes are compared with the journal."""
-_STALLED_S: Final = 60.0
-"""How long those cursors may rest behind the journal before each warning. A starting node needs some time."""
+_UNATTENDED_CHECKS: Final = 60
+"""The number of checks without a projector for some shards before each warning. A starting node lacks one briefly."""
+_SPLIT_CHECKS: Final = 10
+"""The number of checks that must find another database. Nodes disagree briefly after a version was created again."""
 
 _TAKEN = Counter("actorkit_projection_events", "Events that projections have processed.", ["projection"])
 
@@ -70,8 +69,8 @@ class Projector:
         self.health = Health(
             source.store, progress, self._letters, output, settings.letters_max, self._shards, source.awaited
         )
-        self._stalls = Stalls(_STALLED_S)
-        self._warn_again_s = 0.0
+        self._unattended_checks = 0
+        self._split_checks = 0
         self._cursors: dict[int, Cursor] = {}
         self._is_stale = True
         """True if the stored cursors may differ from ``_cursors``."""
@@ -104,7 +103,6 @@ class Projector:
         await self._until_it_works(self._check)
         self._tasks.keep_running(partial(self._repeat, self._check, _CHECK_S, first_s=_CHECK_S))
         self._tasks.keep_running(partial(self._repeat, self._retry_letters, _CHECK_S))
-        self._tasks.keep_running(partial(self._repeat, self._watch_other_nodes, _WATCH_S, first_s=_WATCH_S))
         self._tasks.keep_running(partial(self._repeat, self._project, 0))
 
     async def close(self) -> None:
@@ -140,30 +138,26 @@ class Projector:
             await asyncio.sleep(_CHECK_S)
 
     async def _check(self) -> None:
+        self._warn_of_unattended_shards()
+        self._compare_databases()
         known = dict(self._cursors)
         await self.health.check(is_routine=True)
         stored = self.health.cursors
         # A rebuild has reset them.
         self._is_stale |= any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items())
 
-    async def _watch_other_nodes(self) -> None:
-        health = self.health
-        others: Mapping[str, Sequence[int]] = {}
-        if health.is_active and not health.blocked:
-            others = self._other_shards()
-        heads: dict[int, int] = {}
-        positions: dict[int, int] = {}
-        if others:
-            with partial_reads():
-                heads = await heads_of(self._source.store, [*chain.from_iterable(others.values())])
-            async with self._progress.engine.connect() as db:
-                positions = await self._progress.positions(db)
-        now_s = asyncio.get_running_loop().time()
-        nodes = self._stalls.update(others, heads, positions, now_s)
-        health.set_unattended(nodes)
-        if nodes and now_s >= self._warn_again_s:
-            _log.warning("projection.unattended", projection=self._output.name, nodes=nodes, why=health.unattended)
-            self._warn_again_s = now_s + _STALLED_S
+    def _warn_of_unattended_shards(self) -> None:
+        nodes = self._source.unattended_nodes()
+        self._unattended_checks = self._unattended_checks + 1 if nodes else 0
+        if nodes and self._unattended_checks % _UNATTENDED_CHECKS == 0:
+            why = "the events of these nodes wait. Run it there too, or use `actorkit projection run` instead"
+            _log.warning("projection.unattended", projection=self._output.name, nodes=nodes, why=why)
+
+    def _compare_databases(self) -> None:
+        self._source.set_database(self.health.database)
+        nodes = self._source.nodes_with_other_database()
+        self._split_checks = self._split_checks + 1 if nodes else 0
+        self.health.set_split(nodes if self._split_checks >= _SPLIT_CHECKS else [])
 
     async def _measure_lag(self) -> None:
         """Batches report the lag. This does while there are none: in a pause, a stop, an outage or a slow delivery."""
@@ -190,9 +184,6 @@ class Projector:
 
     def _shards(self) -> Sequence[int]:
         return self._source.shards()
-
-    def _other_shards(self) -> Mapping[str, Sequence[int]]:
-        return self._source.other_shards()
 
     def _waits_for(self) -> str:
         """Returns what keeps the projection from advancing although nothing has failed, or an empty string."""
@@ -312,7 +303,7 @@ class Projector:
         except TimeoutError:
             if not limit.expired():
                 raise
-            waiting = self.health.waiting or self.health.switch_waits or self.health.unattended
+            waiting = self.health.waiting or self.health.switch_waits
             why = waiting and f": {waiting}"
             raise TimeoutError(
                 f"Projection {self._output.name} has not caught up within {deadline_s:g} s{why}."
@@ -338,8 +329,8 @@ class Projector:
     def _obstacle(self) -> str:
         """Returns the reason if the projection will not advance by itself."""
         health = self.health
-        if health.stopped:
-            return health.stopped.text
+        if problem := health.stopped or health.split:
+            return problem.text
         # A receiver may come back, but a handler that has failed in this process will fail again.
         if health.blocked and self._output.telling is None and not self._has_untried_letters():
             return health.blocked.text
@@ -356,11 +347,11 @@ class Projector:
         while health.is_active and self._has_untried_letters() and asyncio.get_running_loop().time() < until_s:
             await asyncio.sleep(_ASK_S)
             await health.check()
-        if problem := health.stopped or health.blocked:
+        if problem := health.stopped or health.blocked or health.split:
             return problem.text
         if health.letters:
             return letters_text(len(health.letters))
-        return health.switch_error or health.waiting or health.unattended
+        return health.switch_error or health.waiting
 
     async def reached(self, scope: Scope, what: str, deadline_s: float) -> None:
         """Returns once everything that is stored of some entities by now is consumed. Raises ``TimeoutError``."""
@@ -397,8 +388,9 @@ class Projector:
             why = f"it is {sum(behind.values())} records behind"
             if behind.keys().isdisjoint(self._shards()):
                 why += f" in shards of other nodes, which may not run version {self._output.version}"
-                why += " with this database (`actorkit projection run` covers all shards)"
-            why += f", and {health.blocked.text}" if health.blocked else ""
+                why += " (`actorkit projection run` covers all shards)"
+            if problem := health.blocked or health.split:
+                why += f", and {problem.text}"
             return why + (f", and {health.waiting}" if health.waiting else "")
         return ""
 

@@ -17,7 +17,7 @@ from actorkit.persistence.records import stamp_of
 from actorkit.projection.admin import locked, rows_of
 from actorkit.projection.cursors import Cursor
 from actorkit.projection.health import journal_problem
-from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed, exclusive
+from actorkit.projection.kept import CURSOR, DATABASE, LETTER, STATE, WAITING, Followed, exclusive, with_database_id
 from actorkit.projection.migrations import migrate
 from actorkit.projection.reading import heads_of
 
@@ -105,7 +105,9 @@ async def copy_place(source: AsyncEngine, target: AsyncEngine, name: str, versio
                 f"{target.url!r} already has a projection named {name}. To replace it, run `actorkit projection drop "
                 f"{name} --version {version} --force` on that database first."
             )
-        await db.execute(sa.insert(STATE), dict(zip(STATE.columns.keys(), state, strict=True)))
+        copy = dict(zip(STATE.columns.keys(), state, strict=True))
+        copy["events"] = with_database_id({each for each in state.events if not each.startswith(DATABASE)})
+        await db.execute(sa.insert(STATE), copy)
         if cursors:
             await db.execute(sa.insert(CURSOR), [dict(row) for row in cursors])
         if letters:

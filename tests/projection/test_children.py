@@ -27,7 +27,10 @@ from actorkit.projection import (
     row_store,
     verifying,
 )
+from actorkit.projection.engine import engine_of
+from actorkit.projection.kept import STATE
 from actorkit.projection.verifying import verify_table
+from actorkit.queries.projections import set_paused
 from tests.projection.boxes import ask, is_soon
 from tests.projection.carts import BROKEN, Added, Cart, Cleared, Filled, Line, Lines, Reduced, Removed, Replaced, change
 from tests.projection.kit import cli, run
@@ -295,6 +298,22 @@ async def test_other_keys_need_a_new_version(system, url, tables):
     await run(system, url, tables[0])
     with pytest.raises(ConfigurationError, match="raise the version"):
         await run(system, url, tables[1])
+
+
+async def test_a_table_that_was_resumed_while_no_process_ran_starts_with_its_own_keys_only(system, url):
+    table = with_keys(a="id", b="child")
+    await run(system, url, table)
+    engine = engine_of(url)
+    try:
+        await set_paused(engine, "keyed", 1, paused=False)
+        with pytest.raises(ConfigurationError, match="raise the version"):
+            await run(system, url, with_keys(a="child", b="id"))
+        await run(system, url, table)
+        async with engine.begin() as db:  # The command of release 0.3.0 does this.
+            await db.execute(sa.update(STATE).values(state="filling", events=[]))
+        await run(system, url, table)
+    finally:
+        await engine.dispose()
 
 
 class Invited(Event, name="children.invited"):

@@ -14,10 +14,22 @@ import actorkit
 from actorkit import ActorSystem
 from actorkit.cluster.member import Member, Status
 from actorkit.ids import NodeId, shard_of
-from actorkit.projection import AtLeastOnce, Cause, Projection, Projections, Table, key, on, projector
+from actorkit.projection import (
+    AtLeastOnce,
+    Cause,
+    Projection,
+    Projections,
+    ProjectionStopped,
+    Table,
+    key,
+    on,
+    projector,
+)
+from actorkit.projection.engine import engine_of
 from actorkit.projection.event_sources import NodeShards
-from actorkit.projection.stalls import Stalls
-from actorkit.queries.projections import list_projections
+from actorkit.projection.kept import STATE, database_id
+from actorkit.projection.sinks import copy_place
+from actorkit.queries.projections import list_projections, set_paused
 from tests.projection.test_tables import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
 
@@ -32,6 +44,11 @@ class InOrder(Projection, name="in_order", ordered=True):
     @on(Reserved)
     async def reserved(self, event, cause: Cause, db):
         await db.execute(self.units.insert().values(pool=cause.entity))
+
+
+class Sink(AtLeastOnce, name="deploys_sink", everything=True):
+    @on(Reserved)
+    async def reserved(self, event): ...
 
 
 class Nodes:
@@ -78,12 +95,6 @@ async def nodes(tmp_path, url):
     yield nodes
     for name in [*nodes.stacks]:
         await nodes.stop(name)
-
-
-@pytest.fixture
-def impatient(monkeypatch):
-    monkeypatch.setattr(projector, "_WATCH_S", 0.1)
-    monkeypatch.setattr(projector, "_STALLED_S", 0.5)
 
 
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
@@ -171,7 +182,7 @@ async def test_each_shard_has_one_projector_and_nodes_that_all_run_a_version_rea
 
 @pytest.mark.slow
 @on_sqlite
-async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack_it(nodes, impatient):
+async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack_it(nodes, monkeypatch):
     delivered = []
 
     class Hook(AtLeastOnce, name="deploys_hook", everything=True):
@@ -179,6 +190,7 @@ async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack
         async def reserved(self, event, cause: Cause):
             delivered.append(cause.entity)
 
+    monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 2)
     await nodes.start("without")
     await nodes.start("with")
     await nodes.write("with")
@@ -194,54 +206,94 @@ async def test_a_sink_delivers_only_its_own_shards_and_names_the_nodes_that_lack
 
 @pytest.mark.slow
 @on_sqlite
-@pytest.mark.parametrize("projection", [Occupancy, InOrder()], ids=["table", "ordered"])
-async def test_a_node_with_another_database_is_reported_until_it_uses_the_same(nodes, impatient, tmp_path, projection):
-    await nodes.start("a")
-    await nodes.start("b")
-    # Only the owner of the first shard runs an ordered projection.
-    stray, name = "ab" if nodes.systems["a"].region.shards[0].belongs_here else "ba"
-    async with Projections(nodes.systems[name], nodes.url, [projection]) as tables:
+async def test_nodes_with_different_databases_report_it_until_they_use_the_same(nodes, monkeypatch, tmp_path):
+    monkeypatch.setattr(projector, "_SPLIT_CHECKS", 1)
+    declared = [Occupancy, InOrder(), Sink()]
+    await nodes.start("a", *declared)
+    await nodes.start("stray")
+    tables = nodes.tables["a"]
 
-        async def reports():
-            (row,) = await list_projections(tables.engine)
-            lag_s = REGISTRY.get_sample_value("actorkit_projection_lag_seconds", {"projection": row.name})
-            return [await tables.problem(projection), row.problem], lag_s
+    async def reports(tables):
+        stored = [row.problem for row in await list_projections(tables.engine)]
+        return stored + [await tables.problem(each) for each in declared]
 
-        async def is_reported():
-            await nodes.write(name)  # Each node projects the other's shards until it has heard of its projection.
-            texts, lag_s = await reports()
-            return all(f"events of {stray} into this database" in text for text in texts) and lag_s > 2
+    async def are_reported():
+        here = ["another database on stray" in text for text in await reports(tables)]
+        there = ["another database on a" in text for text in await reports(stray)]
+        return all(here + there)
 
-        async def is_healthy():
-            return await reports() == (["", ""], 0)
+    async def is_healthy():
+        return not any(await reports(tables))
 
-        async with Projections(nodes.systems[stray], f"sqlite:///{tmp_path}/stray.db", [projection]):
-            await until(is_reported)
-            token = await nodes.write(name)
-            with pytest.raises(TimeoutError, match="with this database"):
-                await tables.caught_up(projection, token, deadline_s=2)
-            with pytest.raises(TimeoutError, match=f"events of {stray} into this database"):
-                await tables.caught_up(projection, deadline_s=0.1)
-        async with Projections(nodes.systems[stray], nodes.url, [projection]):
-            await tables.caught_up(projection, token, deadline_s=PATIENCE_S)
-            await until(is_healthy)
+    labels = {"projection": "occupancy", "reason": "other_database"}
+    async with Projections(nodes.systems["stray"], f"sqlite:///{tmp_path}/stray.db", declared) as stray:
+        await until(are_reported)
+        assert REGISTRY.get_sample_value("actorkit_projection_stopped", labels) == 1
+        token = await nodes.write("a")
+        with pytest.raises(ProjectionStopped, match="another database on stray"):
+            await tables.caught_up(Occupancy, deadline_s=PATIENCE_S)
+        with pytest.raises(TimeoutError):
+            await tables.caught_up(Occupancy, token, deadline_s=0.5)
+    async with Projections(nodes.systems["stray"], nodes.url, declared):
+        await until(is_healthy)
+        await tables.caught_up(Occupancy, token, deadline_s=PATIENCE_S)
+        assert {row["pool"]: row["held"] for row in await rows(tables)} == nodes.held
+        assert REGISTRY.get_sample_value("actorkit_projection_stopped", labels) == 0
 
 
-def test_only_a_node_whose_cursors_all_rest_behind_the_journal_is_stalled():
-    stalls = Stalls(60)
-    others = {"idle": [0], "busy": [1, 2], "stalled": [3, 4], "late": [5]}
-    heads = {0: 7, 1: 900, 2: 900, 3: 5, 4: 1}
-    assert stalls.update(others, heads, {0: 7, 1: 10, 3: 5}, 0) == []
-    assert stalls.update(others, heads | {5: 1}, {0: 7, 1: 20, 3: 5}, 59) == []
-    assert stalls.update(others, heads | {5: 1}, {0: 7, 1: 20, 3: 5}, 60) == ["stalled"]
-    assert stalls.update(others, heads | {5: 1}, {0: 7, 1: 30, 3: 5, 4: 1}, 119) == ["late"]
-    assert stalls.update({}, {}, {}, 120) == []
-    assert stalls.update(others, heads | {5: 1}, {}, 200) == []
+@pytest.mark.parametrize(
+    ("entries", "owns", "is_other"),
+    [
+        ("2:here", True, False),
+        ("2:there", True, True),
+        ("2:there", False, False),
+        ("2:", True, False),
+        ("1:there", True, False),
+        ("1:here 2:there", True, True),
+        ("2:there 2:here", True, False),
+        ("", True, False),
+    ],
+)
+def test_only_an_owner_that_runs_the_same_version_elsewhere_has_another_database(entries, owns, is_other):
+    other = SimpleNamespace(node=NodeId("other", ""), owns=owns)
+    cluster = SimpleNamespace(facts={}, look=lambda: None, others_with=lambda _: [(other, entries)])
+    region = SimpleNamespace(services=SimpleNamespace(provided=lambda _: cluster))
+    source = NodeShards(SimpleNamespace(store=None, region=region), "occupancy", 2, covers=True)
+    source.open()
+    assert source.nodes_with_other_database() == []
+    source.set_database("here")
+    assert source.nodes_with_other_database() == (["other"] if is_other else [])
+    source.close()
+    assert cluster.facts == {"projection.occupancy": ""}
+
+
+async def test_a_database_keeps_its_id_but_a_copy_and_the_row_of_an_earlier_release_get_new_ones(nodes, tmp_path):
+    async def id_in(engine):
+        async with engine.connect() as db:
+            return database_id(await db.scalar(sa.select(STATE.c.events)))
+
+    await nodes.start("a", Sink())
+    engine = nodes.tables["a"].engine
+    first = await id_in(engine)
+    await set_paused(engine, "deploys_sink", 1, paused=False)
+    assert await id_in(engine) == first
+    copy = engine_of(f"sqlite:///{tmp_path}/copy.db")
+    try:
+        await copy_place(engine, copy, "deploys_sink", 1)
+        assert await id_in(copy) not in ("", first)
+    finally:
+        await copy.dispose()
+    await nodes.stop("a")
+    async with engine.begin() as db:
+        await db.execute(sa.update(STATE).values(events=["projected.pool/Reserved"]))
+    await engine.dispose()
+    await nodes.start("b", Sink())
+    assert await until(lambda: id_in(nodes.tables["b"].engine)) != first
 
 
 @pytest.mark.slow
 @on_sqlite
-async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, impatient):
+async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, monkeypatch):
     class Before(Table, name="occupancy"):
         pool: str = key()
         name: str = ""
@@ -257,6 +309,7 @@ async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_sta
         def renamed(self, event: Renamed) -> None:
             self.name = event.name
 
+    monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 1)
     await nodes.start("old", Before)
     await nodes.start("new")
     old, new = nodes.systems.values()
