@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -226,13 +228,29 @@ async def listen_on(runner: web.AppRunner, address: str) -> str:
     host, port = host_and_port(address)
     await runner.setup()
     try:
-        await web.TCPSite(runner, host, port).start()
+        sockets = await _listening_sockets(host, port)
     except OSError as error:
         if error.errno != errno.EADDRINUSE or not port:
             raise
-        await web.TCPSite(runner, host, 0).start()
+        sockets = await _listening_sockets(host, 0)
+    for each in sockets:
+        await web.SockSite(runner, each).start()
     bound_host, bound_port = runner.addresses[0][:2]
     return f"{bracketed(bound_host)}:{bound_port}"
+
+
+async def _listening_sockets(host: str, port: int) -> list[socket.socket]:
+    """Listens on each address of the host. Raises ``OSError``.
+
+    Processes that start together can all bind one port, and only ``listen`` then fails. uvloop ignores that error.
+    """
+    bound = await asyncio.get_running_loop().create_server(asyncio.Protocol, host, port, start_serving=False)
+    with closing(bound), ExitStack() as on_error:
+        sockets = [on_error.enter_context(each.dup()) for each in bound.sockets]
+        for each in sockets:
+            each.listen()
+        on_error.pop_all()
+    return sockets
 
 
 def _text(given: str) -> str:

@@ -13,6 +13,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+import uvloop
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
 from actorkit.errors import ConfigurationError
@@ -113,6 +114,31 @@ async def test_a_sister_process_takes_a_free_port(tmp_path: Path) -> None:
         async with port_of(ActorSystem(f"sqlite:///{tmp_path}/trees.db", operations=address)) as port:
             assert (await got(port, "/health/live"))[0] == 200
             assert str(port._base_url) != f"http://{address}/"
+
+
+@pytest.mark.parametrize("loop_type", [asyncio.SelectorEventLoop, uvloop.Loop])
+def test_a_port_that_another_node_takes_at_the_same_moment_is_replaced_by_a_free_one(loop_type) -> None:
+    """Both can bind the port. Only the first can listen on it."""
+    rival = socket.socket()
+    rival.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    rival.bind(("127.0.0.1", 0))
+    address = f"127.0.0.1:{rival.getsockname()[1]}"
+
+    class Overtaken(loop_type):
+        async def create_server(self, *arguments, start_serving=True, **options):
+            server = await super().create_server(*arguments, start_serving=False, **options)
+            rival.listen()
+            if start_serving:
+                await server.start_serving()
+            return server
+
+    async def main() -> None:
+        async with port_of(ActorSystem("memory://", operations=address)) as port:
+            assert str(port._base_url) != f"http://{address}/"
+            assert (await got(port, "/health/live"))[0] == 200
+
+    with rival, asyncio.Runner(loop_factory=Overtaken) as runner:
+        runner.run(main())
 
 
 async def test_it_is_there_only_where_it_is_asked_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
