@@ -284,7 +284,8 @@ class Health:
         if problem and problem.reason == "other_journal" and await has_consumed_from(self._store, self.cursors, heads):
             # A copy that release 0.2.0 has made lacks the identity of its source.
             followed = Followed.parse(state.journal)._replace(journal=journal_id(self._store))
-            await self._update(state, journal=str(followed))
+            async with self._progress.writing() as db:
+                await db.execute(self._update(state).values(journal=str(followed)))
             return None
         if problem is None:
             turns = -(-self._store.shards // _CHECKED_AT_ONCE)
@@ -305,18 +306,21 @@ class Health:
     async def _register(self, state: sa.Row[Any]) -> None:
         """Records the events that this release handles, the database's id and, after a rebuild, the journal."""
         self._letters.handled_anywhere(state.events)
-        events, followed = {*state.events, *self._output.events}, Followed.parse(state.journal)
-        if len(events) > len(state.events) or not followed.journal:
+        journal = state.journal
+        if not (self._output.events <= set(state.events) and Followed.parse(journal).journal):
             journal = str(Followed(journal_id(self._store), excludes_old=self._output.excludes_old))
-            await self._update(state, events=with_database_id(events), journal=journal)
-        elif not database_id(events):
-            await self._update(state, events=with_database_id(events))
-
-    async def _update(self, state: sa.Row[Any], **values: Any) -> None:
-        """Changes the state row, unless the projection was stopped or rebuilt since the row was read."""
-        unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
+        elif database_id(state.events):
+            return
         async with self._progress.writing() as db:
-            await db.execute(unchanged.values(**values))
+            # This locks the row. Another node may have added events since it was read.
+            stored = await db.scalar(self._update(state).values(journal=journal).returning(STATE.c.events))
+            if stored is not None:
+                events = with_database_id({*stored, *self._output.events})
+                await db.execute(sa.update(STATE).where(self._progress.mine(STATE)).values(events=events))
+
+    def _update(self, state: sa.Row[Any]) -> sa.Update:
+        """Updates the state row, unless the projection was stopped or rebuilt since the row was read."""
+        return sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
 
     async def _complete(self) -> str:
         """Shows this version, unless a later one is shown. Returns the reason if dead letters prevent that."""
@@ -366,6 +370,5 @@ class Health:
             if now_s < self._clear_again_s:
                 return
             self._clear_again_s = now_s + _REPEAT_S
-        unchanged = sa.update(STATE).where(self._progress.mine(STATE), STATE.c.journal == state.journal)
         async with self._progress.writing() as db:
-            await db.execute(unchanged.values(problem=await storable(db, text)))
+            await db.execute(self._update(state).values(problem=await storable(db, text)))

@@ -27,7 +27,7 @@ from actorkit.projection import (
 )
 from actorkit.projection.engine import engine_of
 from actorkit.projection.event_sources import NodeShards
-from actorkit.projection.kept import STATE, database_id
+from actorkit.projection.kept import DATABASE, STATE, database_id
 from actorkit.projection.sinks import copy_place
 from actorkit.queries.projections import list_projections, set_paused
 from tests.projection.test_tables import Occupancy, Pool, Renamed, Reserved, Wider, rows
@@ -289,6 +289,20 @@ async def test_a_database_keeps_its_id_but_a_copy_and_the_row_of_an_earlier_rele
     await engine.dispose()
     await nodes.start("b", Sink())
     assert await until(lambda: id_in(nodes.tables["b"].engine)) != first
+
+
+async def test_a_check_keeps_the_events_and_the_id_that_another_node_has_registered_meanwhile(nodes):
+    await nodes.start("a", Occupancy)
+    tables = nodes.tables["a"]
+    await tables.caught_up(Occupancy, deadline_s=PATIENCE_S)
+    async with tables.engine.begin() as db:
+        state = (await db.execute(sa.select(STATE))).one()
+        registered = sorted([*state.events, "projected.pool/Added"])
+        await db.execute(sa.update(STATE).values(events=registered))
+    earlier = [each for each in state.events if not each.startswith(DATABASE)]
+    await tables._projectors["occupancy"].health._register(SimpleNamespace(events=earlier, journal=state.journal))
+    async with tables.engine.connect() as db:
+        assert await db.scalar(sa.select(STATE.c.events)) == registered
 
 
 @pytest.mark.slow
