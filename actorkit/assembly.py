@@ -33,7 +33,7 @@ from actorkit.clustering import Clustering, remoting_for
 from actorkit.config import SystemSettings
 from actorkit.errors import ConfigurationError, JournalFailed
 from actorkit.journal.engine.features import check_supported
-from actorkit.journal.partitioned.groups import home_of, router_of
+from actorkit.journal.partitioned.groups import home_of, partition_count, router_of
 from actorkit.journal.partitioned.upkeep import keep_probing, keep_sweeping
 from actorkit.journal.partitioned.writers import Writer, writer_for
 from actorkit.journal.parts import Fences, parts_of
@@ -272,7 +272,7 @@ async def assemble(
     )
     runtime = ActorRuntime(clock=clock, randomness=randomness, settings=settings.actors, name=system.node.name)
     shutdown.add(Stage.PLAIN_ACTORS, partial(runtime.shutdown, settings.sharding.drain_timeout_s))
-    writer = writer_for(store, settings.writer)
+    writer = writer_for(store, settings.writer, partition_count(store))
     shutdown.add(Stage.WRITERS, writer.close)
     persistence = settings.persistence
     snapshots = SnapshotWriter(

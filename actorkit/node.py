@@ -56,7 +56,7 @@ from actorkit.workflow.storage.listing import ListedStep, RunListing
 if TYPE_CHECKING:
     from actorkit.assembly import NodeParts
     from actorkit.clustering import Clustering
-    from actorkit.journal.partitioned.writers import Writer
+    from actorkit.journal.partitioned.groups import Writer
     from actorkit.operations.activity import ActivityRecorder
     from actorkit.operations.guard import Handler
     from actorkit.outbox.relays import AnyRelay

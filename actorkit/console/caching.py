@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, TypeVar
 
-from actorkit.operations.partitions import missing_partitions
+from actorkit.journal.partitioned.groups import missing_partitions
 
 T = TypeVar("T")
 

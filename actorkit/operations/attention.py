@@ -16,7 +16,7 @@ import structlog
 from actorkit._util.clock import Clock
 from actorkit._util.loops import running_loop
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import partial_reads
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.browsing import browser_of
 from actorkit.journal.records import RunSearch

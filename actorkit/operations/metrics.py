@@ -7,7 +7,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from itertools import accumulate
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -17,8 +17,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import MemberChange, Status
 from actorkit.cluster.tasks import task_reports
 from actorkit.clustering import Clustering
-from actorkit.journal.archive.reader import find_archive
-from actorkit.journal.partitioned.writers import Writer
+from actorkit.journal.archive.log import find_archive
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
@@ -33,6 +32,9 @@ from actorkit.sharding.shedding import LoadShedder
 from actorkit.workflow.cleanup.retention import Retention
 from actorkit.workflow.per_node.worker_links import PoolFigures
 from actorkit.workflow.runner.host import RunHost
+
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.groups import Writer
 
 _ENTITIES: Final = {
     "commands": "Commands that entities executed.",

@@ -6,9 +6,8 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Literal, NamedTuple
 
-from actorkit.journal.partitioned.groups import partition_count, router_of
-from actorkit.journal.partitioned.partition import MISSING, Partition, read_standby
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import missing_partitions, partial_reads, partition_count, router_of
+from actorkit.journal.partitioned.partition import Partition, read_standby
 from actorkit.journal.parts import StoreParts
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
@@ -51,11 +50,6 @@ def has_other_views(store: Store, read_model: ReadModel, excused: set[int]) -> b
     read_model.excused |= excused
     count = partition_count(store)
     return all(shard % count in excused or read_model.has_loaded(shard) for shard in range(store.shards))
-
-
-def missing_partitions() -> set[int]:
-    """Return the partitions that the surrounding ``surveyed`` block has left out so far."""
-    return set(MISSING.get() or ())
 
 
 def is_missing(store: Store, stream: str) -> bool:

@@ -27,7 +27,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 import msgspec
 import structlog
@@ -40,7 +40,6 @@ from actorkit.errors import ActorkitError, HandlerFailed, JournalError, JournalU
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.journal.engine.checks import NUMBER_BITS
 from actorkit.journal.partitioned.groups import partition_count, router_of
-from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import ANY, Append, Appended, Due, Lane, Reminder, Sending, Settlement, Store
 from actorkit.journal.records import POSTED
@@ -58,6 +57,9 @@ from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
+
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.groups import Partition
 
 _log = structlog.get_logger("actorkit.sharding")
 

@@ -22,7 +22,7 @@ from math import inf
 from typing import Final, TypeAlias
 
 from actorkit.errors import DeclarationError, EventMismatch, JournalUnavailable
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Append, EventForm, NewEvent, Store, StoredForms
 from actorkit.logs import get_logger

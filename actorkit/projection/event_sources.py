@@ -8,14 +8,16 @@ event count once, so two nodes that disagree for a moment only repeat a read.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
 from actorkit.journal.partitioned.groups import activity_in, partition_count
-from actorkit.journal.partitioned.writers import Writer
 from actorkit.journal.protocols import Store
 from actorkit.sharding.region import Region
+
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.groups import Writer
 
 _LISTS_VERSIONS: Final = 4
 """The first protocol version whose nodes list their projections."""

@@ -12,8 +12,7 @@ import structlog
 from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError, JournalError
-from actorkit.journal.partitioned.groups import Outages, partition_count
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import Outages, partial_reads, partition_count
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import is_journal, journal_id

@@ -17,8 +17,7 @@ import structlog
 from prometheus_client import Counter
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from actorkit.journal.partitioned.groups import partition_count
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import partial_reads, partition_count
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import newest_origin
 from actorkit.projection.events import FailedEvent

@@ -22,8 +22,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection
 
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import JournalError
-from actorkit.journal.partitioned.groups import partition_count
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import partial_reads, partition_count
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.stream_starts import Deleted

@@ -16,10 +16,10 @@ from actorkit.cluster.member import Member
 from actorkit.cluster.membership import present_facts, present_members
 from actorkit.cluster.tasks import STANDBY, TaskReport, task_reports
 from actorkit.errors import ConfigurationError
+from actorkit.journal.partitioned.groups import missing_partitions
 from actorkit.journal.protocols import Store
 from actorkit.operations.activity import SAMPLE_S, SAMPLES, Sample
 from actorkit.operations.members import MemberView
-from actorkit.operations.partitions import missing_partitions
 from actorkit.queries.ports import NotAnswered, ask_node, operations_session
 
 _SILENT_S: Final = 3.0

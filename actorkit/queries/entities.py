@@ -10,10 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from actorkit.errors import EventError, JournalCorrupt, JournalUnavailable
+from actorkit.journal.partitioned.groups import missing_partitions
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.browsing import browser_of, last_sequence
 from actorkit.journal.removal import newest_origin
-from actorkit.operations.partitions import missing_partitions
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.history import plain
 from actorkit.persistence.known_schemas import modules_of

@@ -16,11 +16,12 @@ import msgspec
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import event_link, request_link
+from actorkit.journal.partitioned.groups import missing_partitions
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.browsing import browser_of, last_sequence
 from actorkit.journal.reading.events import event_at
 from actorkit.journal.records import PendingRow
-from actorkit.operations.partitions import is_missing, missing_partitions
+from actorkit.operations.partitions import is_missing
 from actorkit.persistence.records import decode_metadata
 from actorkit.queries.entities import workflow_names
 from actorkit.queries.lineage_nodes import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
-from actorkit.journal.archive.reader import find_archive
+from actorkit.journal.archive.log import find_archive
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.removal import gaps_in

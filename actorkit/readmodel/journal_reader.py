@@ -15,8 +15,7 @@ import structlog
 
 from actorkit.errors import EventError, JournalCorrupt, JournalError
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.journal.archive.files import SegmentUnreadable
-from actorkit.journal.archive.log import NeedsArchive, without_archive
+from actorkit.journal.archive.log import NeedsArchive, SegmentUnreadable, without_archive
 from actorkit.journal.partitioned.groups import in_partition
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.listing import scan_streams

@@ -26,8 +26,7 @@ from actorkit._util.clock import Clock, Randomness
 from actorkit._util.loops import check_loop
 from actorkit.errors import ConfigurationError, JournalError, JournalFailed, JournalUnavailable
 from actorkit.ids import PersistenceId, shard_of
-from actorkit.journal.partitioned.groups import Outages, PerPartition, home_of
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import Outages, PerPartition, home_of, partial_reads
 from actorkit.journal.protocols import Store
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.published import Published, Shown

@@ -27,7 +27,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import structlog
 
@@ -36,7 +36,6 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
 from actorkit.journal.partitioned.groups import by_partition, generations, router_of
-from actorkit.journal.partitioned.partition import Partition, crossings_of
 from actorkit.journal.protocols import Acquired, Held, Store
 from actorkit.journal.removal import last_records
 from actorkit.persistence.records import stamp_of
@@ -47,6 +46,9 @@ from actorkit.sharding.messages import ShardGivenUp, ShardsOwned
 from actorkit.sharding.placement import place
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
+
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.groups import Partition
 
 T = TypeVar("T")
 
@@ -272,8 +274,7 @@ class Leases:
             return
         epochs = {shard.number: shard.begin_read() for shard in shards}
         has_old_owners = any(each.owns and each.protocol < WITHOUT_HOME_SINCE for each in self._cluster.members)
-        # A former primary still shows the old epochs, but cannot commit the write that follows the read.
-        leases = await partition.replicated(lambda parts: crossings_of(parts).read_leases([*epochs]), current=True)
+        leases = await partition.read_current_leases([*epochs])
         for shard, lease in zip(shards, leases, strict=True):
             if lease.epoch == epochs[shard.number] and lease.owner == self._cluster.owner:
                 shard.steps_need_lease = has_old_owners

@@ -55,7 +55,7 @@ from actorkit.transactions.participant import HOPS, empty_query
 from actorkit.transactions.promises import PromiseKeeper
 
 if TYPE_CHECKING:
-    from actorkit.journal.partitioned.partitions import Partitions
+    from actorkit.journal.partitioned.groups import Partitions
 
 _log = structlog.get_logger("actorkit.sharding")
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections import deque
 
-    from actorkit.journal.partitioned.store import PartitionedStore
+    from actorkit.journal.partitioned.groups import PartitionedStore
 
 
 _TICK_S: Final = 0.02

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import structlog
@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalError, JournalUnavailable
 from actorkit.journal.partitioned.groups import router_of
-from actorkit.journal.partitioned.partition import Partition
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import Append, Appended, AppendResult, Conflict, Fenced, Promise, Refused
 from actorkit.persistence.ownership import ShardOwnership
@@ -26,6 +25,9 @@ from actorkit.persistence.records import decode_metadata, encode_metadata, with_
 from actorkit.persistence.services import EntityServices
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.records import TransactionRecord, decode_record, encode_record, record_for
+
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.groups import Partition
 
 _log = structlog.get_logger("actorkit.transactions")
 

@@ -10,7 +10,7 @@ import pytest
 from actorkit import ActorSystem
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.journal.archive import archive_journal, move_archive
-from actorkit.journal.partitioned.partitions import partial_reads
+from actorkit.journal.partitioned.groups import partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url

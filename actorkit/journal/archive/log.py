@@ -9,6 +9,9 @@ A stream can be read in three ways, which differ only if some of the wanted even
 - the store's own reads go through ``ArchivedLog``, and load those events;
 - ``parts_of(store).recent`` is the engine's ``DatabaseLog``, and leaves them out;
 - ``without_archive(store)`` raises ``NeedsArchive``, so that the caller can repeat its work in a separate queue.
+
+This module is the door to the archive for the layers above the journal. They use ``without_archive``,
+``NeedsArchive``, ``find_archive`` and ``SegmentUnreadable``.
 """
 
 from __future__ import annotations
@@ -19,8 +22,10 @@ from operator import attrgetter
 from struct import pack
 from typing import Final, Protocol, TypeAlias
 
+from actorkit.journal.archive.files import SegmentUnreadable as SegmentUnreadable
 from actorkit.journal.archive.index import Block
-from actorkit.journal.archive.reader import ArchiveReader, find_archive
+from actorkit.journal.archive.reader import ArchiveReader
+from actorkit.journal.archive.reader import find_archive as find_archive
 from actorkit.journal.archive.segments import fingerprint, fingerprints_of
 from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import EventReader, parts_of

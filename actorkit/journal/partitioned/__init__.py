@@ -7,5 +7,6 @@ Partition 0, *home*, also has the members, releases, features, removed run ids a
 - ``messages``, ``decisions``: the protocols for messages and transactions between partitions.
 - ``reads``, ``listings``, ``leases``, ``schemas``, ``rows``, ``archive``, ``standby``: the other routers.
 - ``writers``: a group commit for each partition. ``upkeep``: a node's background work.
-- ``groups``: lets higher layers split their work, so that a failed partition delays no other.
+- ``missing``: the mode in which listings leave out unavailable partitions.
+- ``groups``: the door for higher layers. It lets them split their work, so that a failed partition delays no other.
 """

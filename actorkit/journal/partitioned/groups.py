@@ -1,4 +1,6 @@
-"""Lets the layers above the store split their work by partition, so that a silent partition delays no other.
+"""The door to partitions: the layers above the journal import no other module of this package.
+
+It lets those layers split their work by partition, so that a silent partition delays no other.
 
 A queue, batch, limit or loop that waits for the journal exists once for each partition. Work that spans partitions
 cannot be divided like that, so it steps aside while one of its partitions is silent. A journal of one database counts
@@ -12,12 +14,17 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from actorkit.ids import shard_of
+from actorkit.journal.partitioned.missing import missing_partitions as missing_partitions
+from actorkit.journal.partitioned.missing import partial_reads as partial_reads
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 
 if TYPE_CHECKING:
-    from actorkit.journal.partitioned.partition import Partition
-    from actorkit.journal.partitioned.store import PartitionedStore
+    # For annotations only: `import actorkit` loads this module, and these would load structlog.
+    from actorkit.journal.partitioned.partition import Partition as Partition
+    from actorkit.journal.partitioned.partitions import Partitions as Partitions
+    from actorkit.journal.partitioned.store import PartitionedStore as PartitionedStore
+    from actorkit.journal.partitioned.writers import Writer as Writer
 
 
 T = TypeVar("T")

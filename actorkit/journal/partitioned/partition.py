@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from math import ceil, inf
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -17,9 +17,10 @@ import structlog
 from actorkit._util.tasks import Tasks
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalError, JournalFailed, JournalUnavailable
 from actorkit.journal.notes import Note, first_key
+from actorkit.journal.partitioned.missing import MISSING
 from actorkit.journal.parts import Crossings, StoreParts, parts_of
 from actorkit.journal.protocols import Store
-from actorkit.journal.records import Append, Appended, AppendResult, StandbyState
+from actorkit.journal.records import Append, Appended, AppendResult, ShardStatus, StandbyState
 from actorkit.journal.standby import log_standby
 
 _T = TypeVar("_T")
@@ -36,9 +37,6 @@ _PATIENCE_KEPT_S: Final = 15.0
 _SILENT_S: Final = 2.0
 _ACTIVITY_S: Final = 30.0
 _NOTES_AT_ONCE: Final = 1_000
-
-MISSING: Final[ContextVar[dict[int, str] | None]] = ContextVar("actorkit.missing_partitions", default=None)
-"""The partitions that the enclosing ``partial_reads`` has left out."""
 
 
 def required(part: _T | None) -> _T:
@@ -218,6 +216,11 @@ class Partition:
             return result
 
         return work
+
+    async def read_current_leases(self, shards: Sequence[int]) -> list[ShardStatus]:
+        """Read the owners and epochs of these shards, and raise if the server is no longer the primary."""
+        # A former primary still shows the old epochs, but cannot commit the write that follows the read.
+        return await self.replicated(lambda parts: crossings_of(parts).read_leases(shards), current=True)
 
     async def promptly(self, work: Work[_T]) -> _T:
         """Run short work for which other partitions wait. Give up once the partition is late. The work then goes on."""

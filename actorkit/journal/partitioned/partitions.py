@@ -3,28 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar, cast
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import shard_of
-from actorkit.journal.partitioned.partition import MISSING, Partition, Work
+from actorkit.journal.partitioned.missing import MISSING
+from actorkit.journal.partitioned.partition import Partition, Work
 from actorkit.journal.parts import StoreParts
 
 _T = TypeVar("_T")
 _R = TypeVar("_R")
-
-
-@contextmanager
-def partial_reads() -> Generator[dict[int, str]]:
-    """Let listings and counts leave out unavailable partitions. Yield a dict that collects each one's problem."""
-    missing: dict[int, str] = {}
-    token = MISSING.set(missing)
-    try:
-        yield missing
-    finally:
-        MISSING.reset(token)
 
 
 async def together(calls: Iterable[Awaitable[_T]]) -> list[_T]:

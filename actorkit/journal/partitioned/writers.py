@@ -8,7 +8,6 @@ from typing import TypeAlias
 
 from actorkit._util.histogram import Histogram
 from actorkit.errors import JournalFailed
-from actorkit.journal.partitioned.groups import partition_count
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append
 from actorkit.journal.settings import WriterSettings
@@ -18,8 +17,8 @@ from actorkit.journal.writer import GroupCommit
 class PartitionWriters:
     """The writers of all partitions. The attributes are those of ``GroupCommit``, for all of them together."""
 
-    def __init__(self, store: Store, settings: WriterSettings) -> None:
-        self.each = [GroupCommit(store, settings=settings) for _ in range(partition_count(store))]
+    def __init__(self, store: Store, settings: WriterSettings, partitions: int) -> None:
+        self.each = [GroupCommit(store, settings=settings) for _ in range(partitions)]
         self.commit_seconds = Histogram()
         for writer in self.each:
             writer.commit_seconds = self.commit_seconds
@@ -63,8 +62,10 @@ class PartitionWriters:
 Writer: TypeAlias = GroupCommit | PartitionWriters
 
 
-def writer_for(store: Store, settings: WriterSettings) -> Writer:
-    return GroupCommit(store, settings=settings) if partition_count(store) == 1 else PartitionWriters(store, settings)
+def writer_for(store: Store, settings: WriterSettings, partitions: int) -> Writer:
+    if partitions == 1:
+        return GroupCommit(store, settings=settings)
+    return PartitionWriters(store, settings, partitions)
 
 
 def writers_by_shard(writer: Writer, shards: int) -> list[GroupCommit]:

@@ -26,7 +26,7 @@ import structlog
 from actorkit._util.tasks import Tasks, log_crash
 from actorkit.errors import ActorkitError, JournalError, JournalFailed
 from actorkit.ids import PersistenceId
-from actorkit.journal.archive.reader import find_archive
+from actorkit.journal.archive.log import find_archive
 from actorkit.journal.partitioned.groups import PerPartition, in_partition
 from actorkit.journal.parts import Removals, parts_of
 from actorkit.journal.protocols import Feature, RunEntry, Store

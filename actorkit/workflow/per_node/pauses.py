@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import structlog
@@ -25,7 +25,6 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown
 from actorkit.journal.partitioned.groups import Outages, router_of
-from actorkit.journal.partitioned.partitions import Partitions
 from actorkit.persistence.commands import Method
 from actorkit.sharding.leases import WITHOUT_HOME_SINCE
 from actorkit.sharding.region import Region
@@ -34,6 +33,9 @@ from actorkit.workflow.model.texts import storable
 from actorkit.workflow.per_node.pause_copy import PauseCopy
 from actorkit.workflow.storage.pause_list import PAUSE_LIST, PauseList
 from actorkit.workflow.storage.stored_state import stored_state
+
+if TYPE_CHECKING:
+    from actorkit.journal.partitioned.groups import Partitions
 
 _log = structlog.get_logger("actorkit.workflow")
 
