@@ -14,6 +14,7 @@ from actorkit.readmodel.presence_host import PresenceHost
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.aiohttp_transport import AiohttpTransport
 from actorkit.remoting.events import Connected, PeerEvent
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.remoting.security import is_any_address
 from actorkit.remoting.settings import RemotingSettings
@@ -27,8 +28,6 @@ _AROUND_PAYLOAD_BYTES = 1 << 16
 """The room that a message needs beside a journal payload, for names, ids and traces."""
 _VIEWS: Final = "views"
 """The fact in which a node describes the views of its program."""
-_REMOVES_KEYS: Final = 4
-"""The first protocol version whose nodes can remove keys from the read model."""
 
 
 class NoTransport:
@@ -133,5 +132,5 @@ class Clustering:
         others = [each for each in cluster.members if each.node != myself.node and not (each.client or myself.client)]
         self._read_model.replicator.set_peers(
             (member.address for member in others if member.reachable),
-            older={member.address for member in others if member.protocol < _REMOVES_KEYS},
+            older={member.address for member in others if member.protocol < Since.KEY_REMOVAL},
         )

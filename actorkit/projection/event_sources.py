@@ -8,19 +8,17 @@ event count once, so two nodes that disagree for a moment only repeat a read.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
 from actorkit.journal.partitioned.groups import activity_in, partition_count
 from actorkit.journal.protocols import Store
+from actorkit.remoting.handshake import Since
 from actorkit.sharding.region import Region
 
 if TYPE_CHECKING:
     from actorkit.journal.partitioned.groups import Writer
-
-_LISTS_VERSIONS: Final = 4
-"""The first protocol version whose nodes list their projections."""
 
 
 class ProjectionHost(Protocol):
@@ -140,13 +138,17 @@ class NodeShards(EventSource):
         if not self._cluster.myself.owns:
             return []
         covered = self._covered_nodes() if self._covers else []
-        return [each.node.name for each in self._absent() if each.protocol >= _LISTS_VERSIONS and each not in covered]
+        return [
+            each.node.name for each in self._absent() if each.protocol >= Since.PROJECTION_LISTS and each not in covered
+        ]
 
     def awaited(self) -> str:
         if self._cluster.joining_state:
             return "this node has joined the cluster"
         earlier = {member.node for member, text in self._cluster.others_with(self._fact) if self._has_earlier(text)}
-        names = [each.node.name for each in self._absent() if each.node in earlier or each.protocol < _LISTS_VERSIONS]
+        names = [
+            each.node.name for each in self._absent() if each.node in earlier or each.protocol < Since.PROJECTION_LISTS
+        ]
         return f"it also runs on {', '.join(names)}" if names else ""
 
     def _has_earlier(self, entries: str) -> bool:

@@ -24,13 +24,12 @@ from actorkit.readmodel.presence_state import SLICE, PresenceAck, PresenceBatch,
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.view import View
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 
 V = TypeVar("V")
 
 _log = get_logger("actorkit.readmodel")
-_HAS_PRESENCE: Final = 4
-"""The first protocol version whose nodes know the messages of presence."""
 _NAMES_MAX: Final = 1000
 _FIRST_USE_SLICES: Final = 40
 """The most work that the first use of a presence does at once."""
@@ -196,7 +195,7 @@ class PresenceHost:
     # ------------------------------------------------------------------------------------------------------------ peers
 
     def _peers(self) -> list[str]:
-        members = (each for each in self._cluster.members if not each.client and each.protocol >= _HAS_PRESENCE)
+        members = (each for each in self._cluster.members if not each.client and each.protocol >= Since.PRESENCE)
         return [member.address for member in members if member.address != self._remoting.address]
 
     def _use(self) -> None:
@@ -211,7 +210,7 @@ class PresenceHost:
         for address in self._peers():
             # A node of an older release may have taken over the address of a member that is still listed.
             peer = self._remoting.connected(address)
-            if peer is not None and peer.version >= _HAS_PRESENCE:
+            if peer is not None and peer.version >= Since.PRESENCE:
                 self.state.connected(address)
         if self._missing_peer() is None:
             self._incarnation = self._cluster.myself.node

@@ -39,6 +39,34 @@ by partition, and knows the messages of presence. Version 5 adds the warm-up bef
 sending.
 """
 
+
+class Since:
+    """The protocol version at which each feature began. Compare it with ``Member.protocol`` or ``Peer.version``."""
+
+    FOLLOWING: Final = 2
+    """Nodes send an entity's events to its followers on other nodes."""
+    REPLACED_RUNS: Final = 2
+    """Nodes that wait for a run know the messages about its replacement."""
+    TRANSACTIONS: Final = 3
+    """Nodes know the hops of transactions."""
+    FAILING_MARKS: Final = 4
+    """Nodes do not list the mark of a failing step among a run's attributes."""
+    FORK_CHECKS: Final = 4
+    """Nodes record heirs, and apply the checks in the plan of a fork."""
+    KEY_REMOVAL: Final = 4
+    """Nodes can remove keys from the read model."""
+    PARTITION_PLACEMENT: Final = 4
+    """Nodes place shards by partition. While an older node may own shards, no node does so."""
+    PRESENCE: Final = 4
+    """Nodes know the messages of presence."""
+    PROJECTION_LISTS: Final = 4
+    """Nodes list their projections."""
+    WITHOUT_HOME: Final = 4
+    """Pauses allow for nodes that start steps without a lease."""
+    WARM_UP: Final = 5
+    """Nodes know the messages of a warm-up."""
+
+
 NONCE_BYTES: Final = 32
 SECRET_MIN_BYTES: Final = 16
 

@@ -22,6 +22,7 @@ from actorkit.journal.reading.browsing import last_sequence
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import decode_metadata
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.event_envelope import EventEnvelope
 from actorkit.sharding.region import Region
@@ -200,7 +201,9 @@ class Following:
             return _HERE, shard.tenure
         address = self._region.routing.owner(shard)
         peer = None if address is None else self._remoting.connected(address)
-        return None if peer is None or peer.version < 2 else (peer.address, shard.owner_tenure)
+        if peer is None or peer.version < Since.FOLLOWING:
+            return None
+        return peer.address, shard.owner_tenure
 
     def _subscribe(self, group: _ShardFeeds, feeds: Sequence[_Feed]) -> None:
         for feed in feeds:

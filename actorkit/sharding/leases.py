@@ -40,6 +40,7 @@ from actorkit.journal.protocols import Acquired, Held, Store
 from actorkit.journal.removal import last_records
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.stamps import Stamps
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.handoff import Handoffs
 from actorkit.sharding.messages import ShardGivenUp, ShardsOwned
@@ -65,10 +66,6 @@ _CONFIRM_S: Final = 0.25
 """Without the lease, the time between reads that no answer waits for. They keep ``Shard.seems_owned`` up to date."""
 _LOG_INTERVAL_S: Final = 60.0
 """The interval between ``leases.waiting`` log events, while this node waits for other nodes to give up shards."""
-_GROUPS_SINCE: Final = 4
-"""The first protocol version that places shards by partition. While an older node may own shards, no node does so."""
-WITHOUT_HOME_SINCE: Final = 4
-"""The first protocol version whose pauses allow for nodes that start steps without a lease."""
 
 
 class Leases:
@@ -184,7 +181,7 @@ class Leases:
         """Recompute the placement if the owning members have changed. If none is up, keep the old placement."""
         up = {member.node.name: member.address for member in self._cluster.up}
         owners = (member for member in self._cluster.members if member.owns and member.status is not Status.JOINING)
-        partitions = self.partitions if all(member.protocol >= _GROUPS_SINCE for member in owners) else 1
+        partitions = self.partitions if all(member.protocol >= Since.PARTITION_PLACEMENT for member in owners) else 1
         if up and (up, partitions) != self._placed_for:
             self._placed_for = up, partitions
             for shard, name in zip(self.shards, place(len(self.shards), up, partitions), strict=True):
@@ -273,7 +270,7 @@ class Leases:
         if not shards:
             return
         epochs = {shard.number: shard.begin_read() for shard in shards}
-        has_old_owners = any(each.owns and each.protocol < WITHOUT_HOME_SINCE for each in self._cluster.members)
+        has_old_owners = any(each.owns and each.protocol < Since.WITHOUT_HOME for each in self._cluster.members)
         leases = await partition.read_current_leases([*epochs])
         for shard, lease in zip(shards, leases, strict=True):
             if lease.epoch == epochs[shard.number] and lease.owner == self._cluster.owner:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -14,14 +14,12 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.fencing import FENCED_OFF, Fences
 from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.events import Peer
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.messages import RemoteCall, RemoteReply, RemoteReturn, ShardsOwned
 from actorkit.sharding.routing import TICK_S, Dispatch, Routing, Shed
 from actorkit.sharding.shard import Shard
 from actorkit.transactions.participant import EXPIRY_MARGIN_S, HOPS
-
-_HOPS_SINCE: Final = 3
-"""The first version of the wire protocol that has transactions."""
 
 
 class Router:
@@ -99,7 +97,7 @@ class Router:
         self._stamps.observe(message.stamp)
         call = self._routing.answered(peer.address, message.number)
         if call is not None:
-            if message.failure is not None and peer.version < _HOPS_SINCE and call.handler.name in HOPS:
+            if message.failure is not None and peer.version < Since.TRANSACTIONS and call.handler.name in HOPS:
                 why = f"its owner, the node at {peer.address}, runs an older release of actorkit. Upgrade that node"
                 call.fail(Unavailable(str(call.pid), why))
             else:

@@ -23,6 +23,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
 from actorkit.remoting.events import Peer
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.entities import Entities
 from actorkit.sharding.messages import WarmedUp, WarmUp
@@ -30,8 +31,6 @@ from actorkit.sharding.shard import Shard
 
 _log = structlog.get_logger("actorkit.sharding")
 
-_WARM_UP_SINCE: Final = 5
-"""The first protocol version that knows the messages of a warm-up."""
 _ENTITIES_MAX: Final = 16
 """The most entities of one shard that are loaded in advance."""
 _ASK_AGAIN_S: Final = 1.0
@@ -113,7 +112,7 @@ class WarmUps:
         return request
 
     def _can_warm_up(self, address: str) -> bool:
-        return any(member.address == address and member.protocol >= _WARM_UP_SINCE for member in self._cluster.members)
+        return any(member.address == address and member.protocol >= Since.WARM_UP for member in self._cluster.members)
 
     def _answered(self, peer: Peer, message: WarmedUp) -> None:
         request = self._requests.get(message.shard)

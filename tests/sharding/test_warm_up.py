@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from actorkit import SystemSettings
 from actorkit.cluster import ClusterSettings
 from actorkit.persistence.settings import PersistenceSettings
-from actorkit.sharding import warm_up
+from actorkit.remoting.handshake import Since
 from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.slow_world import EVENT_S, Diary, ids_owned_by, names, offer, on, run
 
@@ -64,7 +64,7 @@ def test_without_a_warm_up_calls_wait_for_the_whole_recovery():
 
 
 def test_a_node_of_an_earlier_release_gets_a_plain_hand_off(monkeypatch):
-    monkeypatch.setattr(warm_up, "_WARM_UP_SINCE", 1_000)
+    monkeypatch.setattr(Since, "WARM_UP", 1_000)
     _, left_s = leave_under_load()
     assert left_s < 1
 

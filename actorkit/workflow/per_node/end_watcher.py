@@ -22,6 +22,7 @@ from actorkit.ids import PersistenceId
 from actorkit.logs import get_logger
 from actorkit.persistence.calls import Call
 from actorkit.remoting.events import Peer
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
 from actorkit.workflow.declaration import Workflow, is_same
@@ -230,7 +231,7 @@ class EndWatcher(Follower):
         Nodes of protocol version 1 get no message, and wait for the end of the new run instead.
         """
         for address, version in self._followed.get(stream, {}).items():
-            if version > 1:
+            if version >= Since.REPLACED_RUNS:
                 self._remoting.send(address, message)
 
     def _mark(self, stream: str) -> None:

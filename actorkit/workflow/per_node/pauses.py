@@ -26,7 +26,7 @@ from actorkit.cluster.member import Status
 from actorkit.errors import ConfigurationError, JournalError, OutcomeUnknown
 from actorkit.journal.partitioned.groups import Outages, router_of
 from actorkit.persistence.commands import Method
-from actorkit.sharding.leases import WITHOUT_HOME_SINCE
+from actorkit.remoting.handshake import Since
 from actorkit.sharding.region import Region
 from actorkit.sharding.shard import Shard
 from actorkit.workflow.model.texts import storable
@@ -247,7 +247,7 @@ class Pauses:
         Release 0.3.0 does not look for excluded nodes, so it gets an unreachable version until the list has spread.
         """
         self.read()
-        if self._outages.are_possible and any(each.protocol < WITHOUT_HOME_SINCE for each in self._cluster.members):
+        if self._outages.are_possible and any(each.protocol < Since.WITHOUT_HOME for each in self._cluster.members):
             return changes + bool(self._why_not_spread(changes, stops_runs=is_any_paused))
         return changes
 

@@ -16,13 +16,13 @@ import structlog
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.persistence.declaration import EntityType
+from actorkit.remoting.handshake import Since
 from actorkit.workflow.storage.entity import RunEntity
 
 _log = structlog.get_logger("actorkit.workflow")
 
 _FACT: Final = "workflows"
 _DECODED_MAX: Final = 16
-_HIDES_MARKS: Final = 4
 
 
 class Versions:
@@ -64,7 +64,7 @@ class Versions:
 
     def may_mark_runs(self) -> bool:
         """Return False beside a member of 0.3.0, which would list the mark of a failing step as attributes."""
-        return all(member.protocol >= _HIDES_MARKS for member in self._cluster.members)
+        return all(member.protocol >= Since.FAILING_MARKS for member in self._cluster.members)
 
     def _share(self) -> None:
         self._cluster.share(_FACT, msgspec.json.encode(self._own).decode())

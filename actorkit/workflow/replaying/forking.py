@@ -22,6 +22,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, Rejected, RunCancelled
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
+from actorkit.remoting.handshake import Since
 from actorkit.sharding.region import Region
 from actorkit.workflow.background_jobs import JOB_PREFIX
 from actorkit.workflow.events import FOREIGN, Began, Ended, Paused, Restarts, RunHeld, Segment, Waits
@@ -42,8 +43,6 @@ from actorkit.workflow.storage.listing import RunFilter, RunListing
 _PREFIX_MAX_BYTES: Final = 160
 _STARTS: Final = ("start", "start_with", "replace")
 _HEIR_POLLS: Final = 30
-_CHECKS_FORKS: Final = 4
-"""The first protocol version whose nodes record heirs and apply the checks in a plan."""
 
 
 class _Original(HistoryReader):
@@ -110,7 +109,7 @@ async def fork(
             return new
         raise
     members = region.services.provided(Cluster).members
-    if older := [str(each.node) for each in members if each.owns and each.protocol < _CHECKS_FORKS]:
+    if older := [str(each.node) for each in members if each.owns and each.protocol < Since.FORK_CHECKS]:
         if not force and (owner is not None or plan.restarts or plan.id_check):
             raise Rejected(
                 f"Nodes of an earlier release ({listed(older)}) cannot keep a fork of {pid} from misusing the effects "
