@@ -18,7 +18,7 @@ FENCED_OFF: Final = "its caller has moved to another node"
 """The error text for a fenced call: its node made the call as the owner of a shard, and has lost that shard."""
 
 
-class Fences:
+class FenceChecks:
     """Rejects calls that a node makes on behalf of a shard, such as workflow steps, once that shard has moved."""
 
     def __init__(self, shard: Callable[[int], ShardOwnership]) -> None:

@@ -14,7 +14,7 @@ from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
 from actorkit.persistence.features import JournalFeatures
-from actorkit.persistence.fencing import Fences
+from actorkit.persistence.fencing import FenceChecks
 from actorkit.persistence.key_reads import KeyReads
 from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.settings import PersistenceSettings
@@ -101,7 +101,7 @@ class EntityServices:
     views: Publisher
     schemas: KnownSchemas
     features: JournalFeatures
-    fences: Fences
+    fences: FenceChecks
     settings: PersistenceSettings
     counters: Counters
     begin_task: Callable[[Coroutine[Any, Any, None], str], object]

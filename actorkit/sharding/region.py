@@ -31,7 +31,7 @@ from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.features import JournalFeatures
-from actorkit.persistence.fencing import Fences
+from actorkit.persistence.fencing import FenceChecks
 from actorkit.persistence.key_reads import KeyReads
 from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.messages import DELIVERY
@@ -149,7 +149,7 @@ class Region:
             views=views,
             schemas=schemas,
             features=features,
-            fences=Fences(self._numbered_shard),
+            fences=FenceChecks(self._numbered_shard),
             settings=persistence,
             counters=counters,
             memory=MemoryUse(keys_max_bytes=min(persistence.keys_of_all_max_bytes, settings.entities_max_bytes // 4)),

@@ -11,7 +11,7 @@ import msgspec
 from actorkit.cluster.cluster import Cluster
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
 from actorkit.persistence.calls import Call
-from actorkit.persistence.fencing import FENCED_OFF, Fences
+from actorkit.persistence.fencing import FENCED_OFF, FenceChecks
 from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import Since
@@ -34,7 +34,7 @@ class Router:
         cluster: Cluster,
         remoting: Remoting,
         deliver: Callable[[Shard, Call[Any]], None],
-        fences: Fences,
+        fences: FenceChecks,
         *,
         margin_s: float,
         stamps: Stamps,

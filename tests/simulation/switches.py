@@ -14,7 +14,7 @@ from unittest.mock import patch
 import msgspec
 
 from actorkit.journal.memory import MemoryJournal
-from actorkit.persistence.fencing import Fences
+from actorkit.persistence.fencing import FenceChecks
 from actorkit.persistence.keys import Keys
 from actorkit.persistence.output_gate import Answer, OutputGate
 from actorkit.persistence.resent_calls import ResentCalls
@@ -163,12 +163,12 @@ def _undos_are_noted_afterwards() -> list[Any]:
 
 
 def _every_step_is_believed() -> list[Any]:
-    admit = Fences.admit
+    admit = FenceChecks.admit
 
-    def admitted(self: Fences, call: Any, receiver: Any) -> bool:
+    def admitted(self: FenceChecks, call: Any, receiver: Any) -> bool:
         return call.key is not None or admit(self, call, receiver)
 
-    return [patch.object(Fences, "admit", admitted)]
+    return [patch.object(FenceChecks, "admit", admitted)]
 
 
 _ANSWERS = frozenset({"A", "B", "C", "D", "F", "G", "I", "P2", "P3", "P10", "E"})
