@@ -6,8 +6,9 @@ declared when they are first needed too.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterator, Mapping
+from pkgutil import resolve_name
+from typing import Final
 
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.persistence.declaration import EntityType, entity_type_of
@@ -16,60 +17,31 @@ from actorkit.workflow.background_jobs import JOB_STEPS, job_named
 FIRST_RUN_EVENT: Final = "Began"
 """The name of every run's first event. A stored entity type that has this event is a workflow."""
 
-
-def _debouncer() -> type[Any]:
-    from actorkit.limits.debounce import Debouncer
-
-    return Debouncer
-
-
-def _limit() -> type[Any]:
-    from actorkit.limits.entity import LimitEntity
-
-    return LimitEntity
-
-
-def _pauses() -> type[Any]:
-    from actorkit.workflow.storage.pause_list import PauseList
-
-    return PauseList
-
-
-def _pool() -> type[Any]:
-    from actorkit.workers.entity import PoolEntity
-
-    return PoolEntity
-
-
-def _schedule() -> type[Any]:
-    from actorkit.schedules.schedule import Schedule
-
-    return Schedule
-
-
-def _catalog() -> type[Any]:
-    from actorkit.schedules.declared import Catalog
-
-    return Catalog
+_CLASSES: Final = {
+    "actorkit.debounce": "actorkit.limits.debounce:Debouncer",
+    "actorkit.limit": "actorkit.limits.entity:LimitEntity",
+    "actorkit.pauses": "actorkit.workflow.storage.pause_list:PauseList",
+    "actorkit.pool": "actorkit.workers.entity:PoolEntity",
+    "actorkit.schedule": "actorkit.schedules.schedule:Schedule",
+    "actorkit.schedules": "actorkit.schedules.declared:Catalog",
+}
+"""The module and the class of each built-in entity type, by the type's stored name."""
 
 
 class _LazyTypes(Mapping[str, EntityType]):
     """Entity types by name. Only reading a value imports its class."""
 
-    def __init__(self, loaders: Mapping[str, Callable[[], type[Any]]]) -> None:
-        self._loaders = loaders
-
     def __getitem__(self, name: str) -> EntityType:
-        return entity_type_of(self._loaders[name]())
+        return entity_type_of(resolve_name(_CLASSES[name]))
 
     def __contains__(self, name: object) -> bool:
-        return name in self._loaders
+        return name in _CLASSES
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._loaders)
+        return iter(_CLASSES)
 
     def __len__(self) -> int:
-        return len(self._loaders)
+        return len(_CLASSES)
 
 
 class _JobTypes(Mapping[str, EntityType]):
@@ -93,13 +65,4 @@ class _JobTypes(Mapping[str, EntityType]):
 
 JOB_TYPES: Final[Mapping[str, EntityType]] = _JobTypes()
 
-BUILT_IN_TYPES: Final[Mapping[str, EntityType]] = _LazyTypes(
-    {
-        "actorkit.debounce": _debouncer,
-        "actorkit.limit": _limit,
-        "actorkit.pauses": _pauses,
-        "actorkit.pool": _pool,
-        "actorkit.schedule": _schedule,
-        "actorkit.schedules": _catalog,
-    }
-)
+BUILT_IN_TYPES: Final[Mapping[str, EntityType]] = _LazyTypes()
