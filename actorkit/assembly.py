@@ -51,11 +51,12 @@ from actorkit.readmodel.presence_host import PresenceHost
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
+from actorkit.retention.retention import Retention
 from actorkit.sharding.following import Following
 from actorkit.sharding.region import Region, declared_types
 from actorkit.workflow.attempt.dependencies import Dependency, step_dependencies
 from actorkit.workflow.attempt.scope import current_attempt
-from actorkit.workflow.cleanup.retention import Retention
+from actorkit.workflow.cleanup.expiry import RunSweeper, read_run
 from actorkit.workflow.runner.host import RunHost
 
 if TYPE_CHECKING:
@@ -443,7 +444,7 @@ def _start_retention(
     region: Region, schemas: KnownSchemas, types: Sequence[EntityType], listed: Sequence[type[Any]]
 ) -> Retention:
     """Start to sweep the types that have stored events or are ``listed``, and each other type at its first use."""
-    retention = Retention(region, region.services)
+    retention = Retention(region, region.services, run_sweeper=RunSweeper, read_run=read_run)
     region.subscribe(registered=retention.add)
     for declared in types:
         if schemas.has_events(declared.name) or declared.cls in listed:

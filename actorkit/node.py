@@ -64,11 +64,11 @@ if TYPE_CHECKING:
     from actorkit.persistence.snapshot_writer import SnapshotWriter
     from actorkit.readmodel.presence_host import PresenceHost
     from actorkit.readmodel.read_model import ReadModel
+    from actorkit.retention.retention import Retention
     from actorkit.schedules.cron import SchedulePlan
     from actorkit.schedules.declared import Declarations
     from actorkit.sharding.following import Following
     from actorkit.sharding.region import Region
-    from actorkit.workflow.cleanup.retention import Retention
     from actorkit.workflow.runner.host import RunHost
 
 

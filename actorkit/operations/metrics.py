@@ -27,9 +27,9 @@ from actorkit.outbox.relays import AnyRelay
 from actorkit.persistence.services import Counters
 from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.remoting import Remoting
+from actorkit.retention.retention import Retention
 from actorkit.sharding.region import Region
 from actorkit.sharding.shedding import LoadShedder
-from actorkit.workflow.cleanup.retention import Retention
 from actorkit.workflow.per_node.worker_links import PoolFigures
 from actorkit.workflow.runner.host import RunHost
 

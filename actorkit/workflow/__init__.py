@@ -8,7 +8,7 @@ Each layer imports only the layers below it:
 
 - ``runner`` executes the runs of a node, and their steps.
 - ``per_node`` has the services that all runs of a node share.
-- ``cleanup`` terminates runs and removes old records.
+- ``cleanup`` terminates runs, and deletes finished ones.
 - ``replaying`` works from a stored history: replays, rewinds and forks.
 - The API: ``declaration`` (``@workflow``), ``run_context`` (``Run``), ``steps`` (``@step``), ``reference``
   (``RunReference``), ``background_jobs``, ``names`` and ``posted`` (commands from the inbox). These modules do not

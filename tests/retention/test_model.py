@@ -28,8 +28,8 @@ from actorkit.journal.tools.comparing import lost_records
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.persistence.recovery import recover
 from actorkit.projection import Projections
+from actorkit.retention import retention, trimming
 from actorkit.testing.checkers import read_contents
-from actorkit.workflow.cleanup import retention, trimming
 from tests.projection.boxes import ask
 from tests.retention.kit import Notebook, Sizes, faults_of
 from tests.retention.site import Site

@@ -1,5 +1,5 @@
-"""Terminates runs and removes old records.
+"""Terminates runs, and deletes finished ones.
 
-- ``retention`` removes the records that ``trimming`` selects.
+- ``expiry`` deletes the runs whose ``keep=`` period has passed, for ``actorkit.retention``.
 - ``descendants`` terminates a tree of runs.
 """

@@ -7,8 +7,8 @@ step.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Container, Iterable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iterable, Sequence
+from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.errors import JournalCorrupt
 from actorkit.journal.engine.positions import POSITION_MASK
@@ -21,9 +21,6 @@ from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
 from actorkit.transactions.shares import transaction_id
-from actorkit.workflow.model.state import Phase
-from actorkit.workflow.storage.entity import RunEntity
-from actorkit.workflow.storage.stored_state import stored_state
 
 _RECORDS_AT_ONCE: Final = 100
 """The most records that retention removes in one transaction. Commands of other entities may have to wait for it."""
@@ -36,22 +33,31 @@ _KEYS_MAX: Final = 1_000
 _RUNS_CACHED_MAX: Final = 10_000
 
 
-class _Run(NamedTuple):
+class RunFacts(NamedTuple):
+    """The facts about a run that decide whether it may repeat a step."""
+
     began_us: int
     is_over: bool
     is_waiting: bool
 
 
+ReadRun: TypeAlias = Callable[[Store, str], Awaitable[RunFacts | None]]
+"""Reads the facts about the run with this stream name. Returns ``None`` if there is no such run."""
+
+
 class Trimmer:
     """Selects the records that one retention pass may remove, and caches the states of the runs that it has read."""
 
-    def __init__(self, store: Store, removing: Removals, settings: PersistenceSettings, now_us: int) -> None:
+    def __init__(
+        self, store: Store, removing: Removals, settings: PersistenceSettings, now_us: int, read_run: ReadRun
+    ) -> None:
         self._store = store
+        self._read_run = read_run
         self._removing = removing
         self._keys_since_us = now_us - keys_window_us(settings)
         self._resent_since_us = now_us - RESENT_WINDOW_MIN_US
         self._skew_us = int(settings.clocks_differ_max_s * 1e6)
-        self._runs: dict[str, _Run | None] = {}
+        self._runs: dict[str, RunFacts | None] = {}
 
     async def has_live_keys(self, stream: str) -> bool:
         """Return True if this run has stored an idempotency key that a caller or an unfinished run may still repeat."""
@@ -177,17 +183,16 @@ class Trimmer:
         run = await self._open_run(metadata.causation, record.time_us)
         return run is not None and (by_waiting_runs or not run.is_waiting)
 
-    async def _open_run(self, stream: str, time_us: int) -> _Run | None:
+    async def _open_run(self, stream: str, time_us: int) -> RunFacts | None:
         run = await self._run(stream, time_us)
         return None if run is None or run.is_over else run
 
-    async def _run(self, stream: str, time_us: int) -> _Run | None:
+    async def _run(self, stream: str, time_us: int) -> RunFacts | None:
         """Return the state of a run, or ``None`` if it does not exist or has restarted since ``time_us``."""
         if stream in self._runs:
             run = self._runs[stream]
         else:
-            state = await stored_state(self._store, RunEntity, stream)
-            run = _Run(state.began_us, state.is_over, state.phase == Phase.WAITING) if state.phase else None
+            run = await self._read_run(self._store, stream)
             if len(self._runs) >= _RUNS_CACHED_MAX:
                 self._runs.clear()
             self._runs[stream] = run

@@ -19,7 +19,7 @@ from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import structlog
 
@@ -29,18 +29,13 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.archive.log import find_archive
 from actorkit.journal.partitioned.groups import PerPartition, in_partition
 from actorkit.journal.parts import Removals, parts_of
-from actorkit.journal.protocols import Feature, RunEntry, Store
+from actorkit.journal.protocols import Feature, Store
 from actorkit.journal.reading.listing import scan_streams
-from actorkit.journal.reading.removed_ids import count_removals
 from actorkit.journal.removal import PendingOrigin, Removal, gaps_of
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.services import EntityServices
+from actorkit.retention.trimming import ReadRun, Trimmer
 from actorkit.sharding.region import Region
-from actorkit.workflow.cleanup.trimming import Trimmer
-from actorkit.workflow.model.messages import Expiry
-from actorkit.workflow.model.state import Phase
-from actorkit.workflow.storage.calls import run_call
-from actorkit.workflow.storage.entity import RunEntity
 
 T = TypeVar("T")
 
@@ -65,9 +60,14 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 class Retention:
     """Periodically removes expired runs and records from the journal, for each entity type that is in use."""
 
-    def __init__(self, region: Region, services: EntityServices) -> None:
+    def __init__(
+        self, region: Region, services: EntityServices, *, run_sweeper: type[HistorySweeper], read_run: ReadRun
+    ) -> None:
+        """``run_sweeper`` takes the place of ``HistorySweeper`` for the entity types of runs."""
         self._region = region
         self._services = services
+        self._run_sweeper = run_sweeper
+        self._read_run = read_run
         self._sweepers: list[_Sweeper] = []
         self._types: set[str] = set()
         self._expiring: set[str] = set()
@@ -85,12 +85,14 @@ class Retention:
         if keep is not None:
             self._expiring.add(entity_type.name)
 
+        history_sweeper = self._run_sweeper if entity_type.cls.__is_run__ else HistorySweeper
+
         def sweepers(partition: int) -> list[_Sweeper]:
-            parts = self._region, self._services, removing, entity_type, partition
-            return [
-                *([] if keep is None else [_HistorySweeper(*parts, keep)]),
-                _LeftoverSweeper(*parts, self._expiring),
-            ]
+            job = _Job(entity_type, partition, self._region, self._services, removing, self._read_run)
+            leftovers = _LeftoverSweeper(job, self._expiring)
+            if keep is None:
+                return [leftovers]
+            return [history_sweeper(job, keep), leftovers]
 
         for sweeper in chain.from_iterable(PerPartition(self._services.store, sweepers).all):
             self._sweepers.append(sweeper)
@@ -119,20 +121,30 @@ class Retention:
         await self._tasks.close()
 
 
+class _Job(NamedTuple):
+    """The entity type and the partition of one sweeper, and the parts that it works with."""
+
+    entity_type: EntityType
+    partition: int
+    region: Region
+    services: EntityServices
+    removing: Removals
+    read_run: ReadRun
+
+
 class _Sweeper(ABC):
     """Periodically removes one kind of expired record, for one entity type in one partition."""
 
     _first_s = _postponed_s = _INTERVAL_MAX_S
     _interval_s = _LEFTOVERS_INTERVAL_S
 
-    def __init__(
-        self, region: Region, services: EntityServices, removing: Removals, entity_type: EntityType, partition: int
-    ) -> None:
-        self._partition = partition
-        self._region = region
-        self._services = services
-        self._removing = removing
-        self.type = entity_type.name
+    def __init__(self, job: _Job) -> None:
+        self._partition = job.partition
+        self._region = job.region
+        self._services = job.services
+        self._removing = job.removing
+        self._read_run = job.read_run
+        self.type = job.entity_type.name
         self._lock = asyncio.Lock()
         self._postponed: dict[str, int] = {}
         """The entities whose records are still needed or could not be read, each with the time of the next check."""
@@ -163,7 +175,8 @@ class _Sweeper(ABC):
             services = self._services
             now_us = services.clock.wall_us()
             self._postponed = {stream: at_us for stream, at_us in self._postponed.items() if at_us > now_us}
-            await self._sweep(Trimmer(services.store, self._removing, services.settings, now_us), now_us)
+            trimmer = Trimmer(services.store, self._removing, services.settings, now_us, self._read_run)
+            await self._sweep(trimmer, now_us)
             self.faulty.intersection_update(self._postponed)
             self.has_failed = False
 
@@ -225,24 +238,12 @@ class _Sweeper(ABC):
         return found
 
 
-class _HistorySweeper(_Sweeper):
-    """Removes finished runs once they are older than ``__keep__``.
+class HistorySweeper(_Sweeper):
+    """Removes the records that precede an entity's deletion or checkpoint, once they are older than ``__keep__``."""
 
-    It does the same for the records that precede an entity's deletion or checkpoint.
-    """
-
-    def __init__(
-        self,
-        region: Region,
-        services: EntityServices,
-        removing: Removals,
-        entity_type: EntityType,
-        partition: int,
-        keep: timedelta,
-    ) -> None:
-        super().__init__(region, services, removing, entity_type, partition)
-        self._has_runs = issubclass(entity_type.cls, RunEntity)
-        self._keeps_deletion = entity_type.cls.__keeps_deletion__
+    def __init__(self, job: _Job, keep: timedelta) -> None:
+        super().__init__(job)
+        self._keeps_deletion = job.entity_type.cls.__keeps_deletion__
         self._keep = keep
         self._interval_s = min(max(keep.total_seconds() / _SWEEPS_PER_KEEP, _INTERVAL_MIN_S), _INTERVAL_MAX_S)
         self._first_s = min(self._interval_s, _FIRST_SWEEP_MAX_S)
@@ -250,24 +251,9 @@ class _HistorySweeper(_Sweeper):
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:
         until_us = max(now_us - self._keep // _MICROSECOND, 0)
-        for phase in (Phase.DONE, Phase.REFUSED) if self._has_runs else ():
-            await self._sweep_runs(trimmer, phase, until_us)
-        await self._sweep_stream_starts(trimmer, until_us)
+        await self._sweep_until(trimmer, until_us)
 
-    async def _sweep_runs(self, trimmer: Trimmer, phase: str, until_us: int) -> None:
-        async def read(store: Store, **page: Any) -> list[RunEntry]:
-            return await store.read_runs(self.type, phase, until_us=until_us, **page)
-
-        after = None
-        while runs := await self._list(read, after):
-            after = runs[-1].step, runs[-1].begun_us, runs[-1].stream
-            ended = {run.stream: run.changed_us for run in runs if run.changed_us <= until_us}
-            for streams in self._batches(ended):
-                if not (await self._turn_on("retention") and await self._turn_on("deletion")):
-                    return
-                await self._trim(trimmer, await self._expire(trimmer, streams, ended))
-
-    async def _sweep_stream_starts(self, trimmer: Trimmer, until_us: int) -> None:
+    async def _sweep_until(self, trimmer: Trimmer, until_us: int) -> None:
         async def read(store: Store, **page: Any) -> list[PendingOrigin]:
             removing = parts_of(store).removals
             assert removing is not None
@@ -281,30 +267,6 @@ class _HistorySweeper(_Sweeper):
                 if not await self._turn_on("retention"):
                     return
                 await self._trim(trimmer, {stream: newest[stream] for stream in streams})
-
-    async def _expire(self, trimmer: Trimmer, streams: list[str], ended_us: Mapping[str, int]) -> dict[str, int]:
-        """Delete the finished runs that nothing needs any more.
-
-        Return the sequence number of each deletion, by stream.
-        """
-
-        async def check(stream: str) -> Expiry | None:
-            if await trimmer.has_live_keys(stream):
-                return None
-            pid = PersistenceId.parse(stream)
-            expiry = await run_call(self._region, pid, RunEntity.expirable, ended_us[stream])
-            return None if expiry is None or await trimmer.is_awaited(expiry.parents, ended_us[stream]) else expiry
-
-        async def expire(stream: str) -> int | None:
-            arguments = ended_us[stream], needless[stream].parents, counts[stream]
-            expiry = await run_call(self._region, PersistenceId.parse(stream), RunEntity.expire, *arguments)
-            self._services.counters.runs_expired += bool(expiry.deleted_at)
-            return expiry.deleted_at or None
-
-        needless = await self._each(streams, check)
-        # The count comes first, so that the next run of an id can never get the step keys of this one.
-        counts = await count_removals(self._services.store, {name: each.removals for name, each in needless.items()})
-        return await self._each(list(needless), expire)
 
     async def _trim(self, trimmer: Trimmer, starts: Mapping[str, int]) -> None:
         """Remove the unneeded records that precede each entity's deletion or checkpoint.
@@ -328,16 +290,8 @@ class _LeftoverSweeper(_Sweeper):
     it removes the expired outcomes of transactions.
     """
 
-    def __init__(
-        self,
-        region: Region,
-        services: EntityServices,
-        removing: Removals,
-        entity_type: EntityType,
-        partition: int,
-        expiring: Container[str],
-    ) -> None:
-        super().__init__(region, services, removing, entity_type, partition)
+    def __init__(self, job: _Job, expiring: Container[str]) -> None:
+        super().__init__(job)
         self._expiring = expiring
 
     async def _sweep(self, trimmer: Trimmer, now_us: int) -> None:

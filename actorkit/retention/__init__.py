@@ -1,0 +1,5 @@
+"""Retention: removes the records of the journal that have expired, and that no retry can still need.
+
+Start reading at ``retention``, which has the background tasks. They remove the records that ``trimming`` selects.
+This package knows no workflows: ``workflow.cleanup.expiry`` supplies the sweeper for runs, and reads their states.
+"""
