@@ -7,6 +7,7 @@ Ownership:
 - ``shard``: the state of one shard on this node.
 - ``placement``: computes which node should own each shard.
 - ``leases``: acquires and gives up shards in the store.
+- ``without_home``: keeps shards in service while the home partition of a partitioned journal is away.
 - ``handoff``: decides when a shard that belongs on another node is drained and given up.
 - ``warm_up``: has the next owner load the shard's large entities first.
 

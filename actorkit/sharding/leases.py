@@ -5,9 +5,7 @@ its owner gives it up or stops being a member. So an acquired shard needs no ren
 (see ``actorkit.cluster.cluster``) renews one lease for all of its shards. The lease protects reads. A node answers from
 memory only while its lease is valid, and the lease expires before another node can take the shard.
 
-**Without home,** the lease expires, and reads confirm the shards of the other partitions. A node serves a shard only
-after it has raised its epoch. So if a read shows this node's epoch, every answer computed before that read began was
-current. This is Raft's ReadIndex (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.4).
+While the lease is not valid, ``without_home`` keeps the shards of the other partitions in service.
 
 **Fencing.** Writes do not rely on the lease or on any clock, because a process can pause between checking its lease and
 writing. Every acquisition raises the shard's epoch, every append carries the epoch under which it was decided, and the
@@ -27,7 +25,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
 import structlog
 
@@ -47,9 +45,7 @@ from actorkit.sharding.messages import ShardGivenUp, ShardsOwned
 from actorkit.sharding.placement import place
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
-
-if TYPE_CHECKING:
-    from actorkit.journal.partitioned.groups import Partition
+from actorkit.sharding.without_home import WithoutHome
 
 T = TypeVar("T")
 
@@ -62,8 +58,6 @@ _POLL_S: Final = 0.005
 """The interval at which hand-offs are polled. They are rare and depend on many conditions, so polling is simplest."""
 _DOUBTFUL_S: Final = 30.0
 """How long a failed or timed-out request is assumed to remain in doubt. The store may still carry it out meanwhile."""
-_CONFIRM_S: Final = 0.25
-"""Without the lease, the time between reads that no answer waits for. They keep ``Shard.seems_owned`` up to date."""
 _LOG_INTERVAL_S: Final = 60.0
 """The interval between ``leases.waiting`` log events, while this node waits for other nodes to give up shards."""
 
@@ -119,7 +113,16 @@ class Leases:
         self._generations = [] if self._router is None else generations(store)
         self.partitions = len(self._generations) or 1
         self._may_acquire = [asyncio.Event() for _ in range(self.partitions)]
-        self._must_confirm = [asyncio.Event() for _ in range(self.partitions)]
+        self.without_home: WithoutHome | None = None
+        """Confirms shards while the lease is not valid. Only a partitioned journal has it."""
+        if self._router is not None:
+            self.without_home = WithoutHome(
+                self._router.partitions.all,
+                self.shards,
+                cluster,
+                timeout_s=settings.acquire_timeout_s,
+                wake_waiters=self._wake_waiters,
+            )
         self._was_displaced = False
         self._releases_in_flight = 0
         self._doubtful_until_s: dict[int, float] = {}
@@ -226,9 +229,13 @@ class Leases:
             self._wake_acquirers()
             return
         self._cluster.look()
-        if partition := shard % self.partitions:
-            wake = self._must_confirm if self.shards[shard].ready else self._may_acquire
-            wake[partition].set()
+        partition = shard % self.partitions
+        if self.without_home is None or partition == 0:
+            return
+        if self.shards[shard].ready:
+            self.without_home.confirm_soon(partition)
+        else:
+            self._may_acquire[partition].set()
 
     def _given_up(self, shard: int) -> None:
         if shard < len(self.shards) and not self.shards[shard].belongs_here:
@@ -247,45 +254,6 @@ class Leases:
                     then()
                 except Exception as error:  # noqa: BLE001 - a defect there must not strand the others
                     _log.critical("leases.waiter_crashed", shard=shard.number, exc_info=error)
-
-    # ---------------------------------------------------------------------------------------------------- confirming
-
-    async def keep_confirming(self, partition: Partition) -> None:
-        """Run forever. On demand, confirm this node's shards of a partition other than home, all with one read."""
-        shards, is_wanted = self.shards[partition.number :: self.partitions], self._must_confirm[partition.number]
-        while True:
-            await is_wanted.wait()
-            is_wanted.clear()
-            # The node's readiness now depends on the other partitions.
-            partition.check(self._cluster.settings.announce_s)
-            try:
-                async with asyncio.timeout(self._settings.acquire_timeout_s):
-                    await self._confirm(partition, [shard for shard in shards if shard.ready])
-            except (JournalError, TimeoutError):
-                # The partition's probe reports the cause.
-                await asyncio.sleep(_CONFIRM_S)
-            self._wake_waiters(shards)
-
-    async def _confirm(self, partition: Partition, shards: Sequence[Shard]) -> None:
-        if not shards:
-            return
-        epochs = {shard.number: shard.begin_read() for shard in shards}
-        has_old_owners = any(each.owns and each.protocol < Since.WITHOUT_HOME for each in self._cluster.members)
-        leases = await partition.read_current_leases([*epochs])
-        for shard, lease in zip(shards, leases, strict=True):
-            if lease.epoch == epochs[shard.number] and lease.owner == self._cluster.owner:
-                shard.steps_need_lease = has_old_owners
-                shard.confirm_read()
-            else:
-                # The attempt shows whether another node has the shard, or a fail-over has raised its epoch.
-                shard.raise_epoch(epochs[shard.number])
-
-    async def keep_watching_lease(self) -> None:
-        """Run forever, and have all shards outside home confirmed while the lease is not valid."""
-        while True:
-            await asyncio.sleep(_CONFIRM_S)
-            for event in () if self._cluster.valid() else self._must_confirm:
-                event.set()
 
     # ----------------------------------------------------------------------------------------------------- acquiring
 

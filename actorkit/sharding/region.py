@@ -235,10 +235,8 @@ class Region:
         """Start the tasks that acquire shards and hand them off. They are idle until the ``Cluster`` is started."""
         for partition in range(self.leases.partitions):
             self.tasks.begin_endless(self.leases.keep_acquiring(partition), "actorkit.leases")
-        if (router := router_of(self.services.store)) is not None:
-            for each in router.partitions.all[1:]:
-                self.tasks.begin_endless(self.leases.keep_confirming(each), "actorkit.leases")
-            self.tasks.begin_endless(self.leases.keep_watching_lease(), "actorkit.leases")
+        if self.leases.without_home is not None:
+            self.leases.without_home.start(self.tasks)
         self.tasks.begin_endless(self.leases.keep_handing_off(), "actorkit.handoffs")
 
     async def stop(self) -> None:

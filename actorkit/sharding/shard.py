@@ -4,7 +4,7 @@ The epoch alone makes writes safe, because every append carries it. The lease li
 memory. It lasts as long as this node is certainly a member, so one lease covers all its shards. It is counted from
 before the node's heartbeat, and shortened by the greatest error of the clock's rate, because only that rate is trusted
 (Gray and Cheriton, "Leases", 1989). Without the lease, a read of the epoch can confirm the answers that were computed
-before that read began; see ``leases.py``.
+before that read began; see ``without_home.py``.
 
 Each period of ownership has a number, its *tenure*: the epoch since which no other node can have owned the shard.
 Tenures only grow. Calls that are unanswered when a tenure ends are routed again. This module does no I/O.

@@ -13,8 +13,8 @@ from actorkit import Rejected, Run, atomically, step, workflow
 from actorkit.cluster.member import MemberChange
 from actorkit.errors import CallError, OutcomeUnknown, Unavailable
 from actorkit.journal.partitioned.groups import router_of
-from actorkit.sharding.leases import Leases
 from actorkit.sharding.shard import Shard
+from actorkit.sharding.without_home import WithoutHome
 from actorkit.testing.clusters import SimulatedClient, SimulatedCluster, SimulatedClusters
 from actorkit.testing.simulation import Fault, stream
 from actorkit.testing.simulation.injection import INJECTIONS
@@ -305,7 +305,7 @@ async def test_without_its_confirmation_an_answer_is_stale(simulated_cluster, sw
 
 @pytest.mark.slow
 async def test_the_check_finds_stale_reads_if_epochs_are_not_compared(simulated_cluster) -> None:
-    with edited(Leases._confirm, "if lease.epoch ==", "if True or lease.epoch ==")():
+    with edited(WithoutHome._confirm, "if lease.epoch ==", "if True or lease.epoch ==")():
         cluster = await start(simulated_cluster)
         node = next(each for each in cluster.world.nodes if each.system.region.shard_of(f"account/{IDS[0]}").epoch)
         cluster.begin("store_unreachable", node.name, intensity=1)
