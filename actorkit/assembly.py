@@ -52,7 +52,7 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.retention.retention import Retention
-from actorkit.sharding.following import Following
+from actorkit.sharding.following import EventFeeds
 from actorkit.sharding.region import Region, declared_types
 from actorkit.workflow.attempt.dependencies import Dependency, step_dependencies
 from actorkit.workflow.attempt.scope import current_attempt
@@ -162,7 +162,7 @@ class NodeParts:
     region: Region
     relay: AnyRelay
     runner: RunHost
-    following: Following
+    event_feeds: EventFeeds
     retention: Retention
     port: OperationsPort | None
     console_url: str
@@ -345,9 +345,9 @@ async def assemble(
     shutdown.add(Stage.MEMBERSHIP, cluster.stop)
 
     # 6. Start the background work.
-    following = Following(region, store, remoting, settings.sharding)
-    writer.subscribe(following.stored)
-    shutdown.add(Stage.EVENT_STREAMS, following.close)
+    event_feeds = EventFeeds(region, store, remoting, settings.sharding)
+    writer.subscribe(event_feeds.stored)
+    shutdown.add(Stage.EVENT_STREAMS, event_feeds.close)
     _start_partition_upkeep(region, store, clock)
     relay.start()
     shutdown.add(Stage.OUTBOX, relay.close)
@@ -367,7 +367,7 @@ async def assemble(
         region=region,
         relay=relay,
         runner=runner,
-        following=following,
+        event_feeds=event_feeds,
         retention=retention,
         port=port,
         console_url=console_url,

@@ -67,7 +67,7 @@ if TYPE_CHECKING:
     from actorkit.retention.retention import Retention
     from actorkit.schedules.cron import SchedulePlan
     from actorkit.schedules.declared import Declarations
-    from actorkit.sharding.following import Following
+    from actorkit.sharding.following import EventFeeds
     from actorkit.sharding.region import Region
     from actorkit.workflow.runner.host import RunHost
 
@@ -279,7 +279,7 @@ class ActorSystem:
         `await system.retention.sweep()` does so at once, in the shards that this node serves. Just after the start it
         serves none, so first await `system.served()`.
         """
-        self._following: Following
+        self._event_feeds: EventFeeds
         self._schemas: KnownSchemas
         self.clustering: Clustering
         """This node's membership and connections. For advanced use."""
@@ -351,7 +351,7 @@ class ActorSystem:
         self.runner = parts.runner
         self.retention = parts.retention
         self.console_url = parts.console_url
-        self._following = parts.following
+        self._event_feeds = parts.event_feeds
         if (schedules := self._options.schedules) is not None:
             self.region.tasks.begin(schedules.apply(self.clustering.cluster, self.get), "actorkit.schedules")
         if parts.port is not None:
@@ -761,7 +761,7 @@ class ActorSystem:
         if not isinstance(after, int) or not 0 <= after < 2**63:
             raise ValueError(f"after is {after!r}, which is not a version. Pass a whole number, 0 or greater.")
         entity_type = self._registered(cls)
-        return self._following.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
+        return self._event_feeds.events(entity_type, str(PersistenceId.checked(entity_type.name, id)), after)
 
     def view(self, published: Published[Any, R | None] | Presence[R]) -> View[R]:
         """Return the read model of a published method or of a presence: `system.view(Pool.availability)`.

@@ -73,7 +73,7 @@ class _ShardFeeds:
     feeds: dict[str, _Feed]
 
 
-class Following:
+class EventFeeds:
     """Implements ``ActorSystem.events``: serves this node's readers, and notifies other nodes of new events."""
 
     def __init__(self, region: Region, journal: Store, remoting: Remoting, settings: ShardingSettings) -> None:

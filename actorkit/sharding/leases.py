@@ -62,7 +62,7 @@ _LOG_INTERVAL_S: Final = 60.0
 """The interval between ``leases.waiting`` log events, while this node waits for other nodes to give up shards."""
 
 
-class Leases:
+class LeaseKeeper:
     """Acquires and gives up shards for this node, and holds the ``Shard`` objects. Implements ``ShardOwner``."""
 
     def __init__(

@@ -40,7 +40,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.entities import Entities
-from actorkit.sharding.leases import Leases
+from actorkit.sharding.leases import LeaseKeeper
 from actorkit.sharding.router import Router
 from actorkit.sharding.routing import Routing
 from actorkit.sharding.settings import ShardingSettings
@@ -165,7 +165,7 @@ class Region:
         self._holds = Holds(self._loop, begin=self.begin, is_reachable=self._is_reachable, router=router)
         self._promises = PromiseKeeper(services)
         self.provide(self._holds)
-        self.leases = Leases(
+        self.leases = LeaseKeeper(
             store,
             cluster,
             remoting,

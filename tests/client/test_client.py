@@ -119,7 +119,7 @@ def test_a_run_continues_after_a_timeout_and_can_be_streamed(client):
 def test_a_stream_times_out_and_frees_its_subscription(client):
     with pytest.raises(TimeoutError):
         next(client.events(ClientCard, "quiet", timeout_s=0.5))
-    block_until(lambda: not client.run(lambda system: system._following._feeds))
+    block_until(lambda: not client.run(lambda system: system._event_feeds._feeds))
 
 
 def test_a_client_owns_nothing_keeps_no_read_model_and_ignores_other_clients(url, node, client):
@@ -174,7 +174,7 @@ def test_closing_wakes_a_waiting_thread_and_leaves_no_thread_behind(client):
 def test_a_stream_that_closing_cuts_short_does_not_look_complete(client):
     with ThreadPoolExecutor(1) as threads:
         following = threads.submit(list, client.events(ClientCard, "quiet"))
-        block_until(lambda: client.run(lambda system: system._following._feeds))
+        block_until(lambda: client.run(lambda system: system._event_feeds._feeds))
         client.close()
         assert isinstance(following.exception(60), ConnectionError)
 

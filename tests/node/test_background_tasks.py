@@ -48,7 +48,7 @@ ON_DEMAND = {"Dependencies._hold", "WebSocketLink.run"}
 EVERYWHERE = {
     "Cluster._keep_heartbeating",
     "Declarations.apply",
-    "Leases.keep_acquiring",
+    "LeaseKeeper.keep_acquiring",
     "PoolService._keep_syncing",
     "Projector._repeat",
     "Replicator._rounds",

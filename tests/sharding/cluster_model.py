@@ -2,7 +2,7 @@
 
 Around the three cores are a store with members and a fenced log, connections that keep order and break, entities that
 decide at once and wait for the store, nodes that crash, pause, come and go, and placements that differ. One seed gives
-one run; no asyncio, no real time. The shells' part is played as ``Leases``, ``Router`` and ``Region`` do it.
+one run; no asyncio, no real time. The shells' part is played as ``LeaseKeeper``, ``Router`` and ``Region`` do it.
 """
 
 from __future__ import annotations
@@ -707,7 +707,7 @@ class Node:
                 self._lose(shard)
 
     def _changed(self) -> None:
-        """As ``Router`` and ``Leases`` have it."""
+        """As ``Router`` and ``LeaseKeeper`` have it."""
         members, owned = self.membership.members, self.membership.owned
         self.routing.members({member.address for member in members}, has_owners=True)
         for address, shards in owned.items():

@@ -17,7 +17,7 @@ from actorkit.ids import NodeId
 from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Append, Appended, Fenced, NewEvent
 from actorkit.persistence.stamps import Stamps
-from actorkit.sharding.leases import Leases
+from actorkit.sharding.leases import LeaseKeeper
 from actorkit.sharding.messages import ShardGivenUp, ShardsOwned
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.sharding.shard import Shard
@@ -87,7 +87,7 @@ class Process:
         self.sent: list[tuple[str, Any]] = []
         self.served: dict[int, int] = {}
         this: Any = self
-        self.leases = Leases(
+        self.leases = LeaseKeeper(
             self.store,  # type: ignore[arg-type]
             this,
             this,
