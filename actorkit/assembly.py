@@ -41,6 +41,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.records import Append, Appended
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.guard import Access, Handler
+from actorkit.operations.readiness import Readiness
 from actorkit.outbox.inbox import Inbox
 from actorkit.outbox.relays import AnyRelay, relay_for
 from actorkit.persistence.declaration import EntityType
@@ -164,6 +165,7 @@ class NodeParts:
     runner: RunHost
     event_feeds: EventFeeds
     retention: Retention
+    readiness: Readiness
     port: OperationsPort | None
     console_url: str
     tasks: Sequence[ClusterTask]
@@ -369,6 +371,7 @@ async def assemble(
         runner=runner,
         event_feeds=event_feeds,
         retention=retention,
+        readiness=Readiness(store, system.standby, cluster, region.leases, read_model),
         port=port,
         console_url=console_url,
         tasks=tasks,

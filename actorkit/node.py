@@ -247,12 +247,6 @@ class ActorSystem:
         self._life = LifeCycle("ActorSystem", ConfigurationError)
         self._parts: NodeParts | None = None
         self._leaving = False
-        self._has_served = False
-        """True once this node has served its share of the shards."""
-        self._excused: set[int] = set()
-        """The failed partitions for whose views `ready` does not wait. They stay here until the views are complete, or
-        all nodes would stop being ready when a partition returns.
-        """
         self._failed: JournalFailed | None = None
         self._singletons = tuple(dict.fromkeys(singletons))
         self._event_streams: EventStreams | None = None
@@ -327,8 +321,7 @@ class ActorSystem:
         elif self._life.has_run:
             # A new incarnation, so that no peer mistakes this node for the one that has left.
             self._node = NodeId(self._node.name, self._options.randomness.token(8).hex())
-        self._leaving = self._has_served = False
-        self._excused = set()
+        self._leaving = False
         self._failed = None
         self._parts = None
 
@@ -476,29 +469,9 @@ class ActorSystem:
             return _FORKED
         if self._leaving:
             return "it is leaving"
-        if self._read_only:
+        if self._parts is None:  # A read-only system has no parts.
             return None
-        cluster, problems = self.clustering.cluster, self.partition_problems
-        leases = self.region.leases
-        needs_home = leases.is_displaced or all(number in problems for number in range(1, leases.partitions))
-        if needs_home and self.standby.state.problem:
-            return problems.get(0, self.standby.state.problem)
-        failure = problems.get(0, cluster.store_failure)
-        if waits_for := cluster.joining_state:
-            return f"it is joining the cluster: {failure or waits_for}"
-        if needs_home and not cluster.valid():
-            return ": ".join(filter(None, ["its journal does not respond or does not accept writes", failure]))
-        if not self._has_served:
-            if leases.waits_for_shards:
-                return "it is waiting for its shards"
-            self._has_served = True
-        reason = self.read_model.not_ready
-        self._excused = (self._excused | problems.keys()) - {0} if reason else problems.keys() - {0}
-        if reason and self._excused:
-            from actorkit.operations.partitions import has_other_views
-
-            return None if has_other_views(self.store, self.read_model, self._excused) else reason
-        return reason
+        return self._parts.readiness.why_not()
 
     @property
     def partition_problems(self) -> dict[int, str]:
@@ -508,9 +481,9 @@ class ActorSystem:
         """
         if not self.is_running or router_of(self.store) is None:
             return {}
-        from actorkit.operations.partitions import known_health
+        from actorkit.operations.partitions import known_problems
 
-        return {each.number: each.problem for each in known_health(self.store, self.standby) if each.problem}
+        return known_problems(self.store, self.standby)
 
     @property
     def read_model_age_s(self) -> float:

@@ -1,6 +1,7 @@
 """The operations port of a node: health checks, metrics, inspection and draining over HTTP.
 
 `NodeMetrics` also exposes the metrics through your own Prometheus registry. Start reading at `port` and `guard`.
+`readiness` decides whether the node is ready.
 """
 
 from typing import TYPE_CHECKING

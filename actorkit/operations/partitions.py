@@ -6,13 +6,12 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Literal, NamedTuple
 
-from actorkit.journal.partitioned.groups import missing_partitions, partial_reads, partition_count, router_of
+from actorkit.journal.partitioned.groups import missing_partitions, partial_reads, router_of
 from actorkit.journal.partitioned.partition import Partition, read_standby
 from actorkit.journal.parts import StoreParts
 from actorkit.journal.protocols import Store
 from actorkit.journal.records import StandbyState
 from actorkit.journal.standby import StandbyWatch
-from actorkit.readmodel.read_model import ReadModel
 
 
 class PartitionHealth(NamedTuple):
@@ -42,14 +41,9 @@ def known_health(store: Store, watch: StandbyWatch) -> list[PartitionHealth]:
     return [_health(each, each.problem, each.standby if each.number else watch.state) for each in partitions]
 
 
-def has_other_views(store: Store, read_model: ReadModel, excused: set[int]) -> bool:
-    """Return True if the read model has data for every shard outside the ``excused`` partitions.
-
-    The node may then be ready, so from now on the views refuse the reads that need one of those partitions.
-    """
-    read_model.excused |= excused
-    count = partition_count(store)
-    return all(shard % count in excused or read_model.has_loaded(shard) for shard in range(store.shards))
+def known_problems(store: Store, watch: StandbyWatch) -> dict[int, str]:
+    """Return the problem of each partition that has one in ``known_health``, by the partition's number."""
+    return {each.number: each.problem for each in known_health(store, watch) if each.problem}
 
 
 def is_missing(store: Store, stream: str) -> bool:

@@ -136,6 +136,11 @@ class LeaseKeeper:
         """The number of shards that this node has handed off to other nodes."""
         self.taken = 0
         """How often this node has acquired a shard. Raising the epoch of its own shard does not count."""
+        self.has_served = False
+        """True once this node has joined, and has served its whole share of the shards at one moment."""
+        if self._router is not None:
+            for partition in self._router.partitions.all:
+                partition.on_stall.append(lambda _: self._note_served())
         remoting.register(ShardGivenUp, lambda peer, message: self._given_up(message.shard))
         cluster.subscribe(self._place)
 
@@ -152,6 +157,11 @@ class LeaseKeeper:
     def _is_stalled(self, shard: Shard) -> bool:
         partition = shard.number % self.partitions
         return self._router is not None and partition != 0 and self._router.partitions.all[partition].is_stalled
+
+    def _note_served(self) -> None:
+        """Set ``has_served`` if it is due. Call it after each event that can end ``waits_for_shards``."""
+        if not self._cluster.joining_state and not self.waits_for_shards:
+            self.has_served = True
 
     async def served(self) -> None:
         """Wait until this node has acquired every shard that it should own."""
@@ -192,6 +202,8 @@ class LeaseKeeper:
                 shard.belongs_to = None if shard.belongs_here else up[name]
             self._placed.set()
             self._wake_acquirers()
+        if not self.has_served:
+            self._note_served()
 
     def confirmed(self) -> None:
         self._was_displaced = False
@@ -325,6 +337,8 @@ class LeaseKeeper:
                     await asyncio.sleep(0)
             else:
                 unwanted[answer.shard] = answer.epoch
+        if not self.has_served:
+            self._note_served()
         self._publish_tenures()
         self._wake_waiters()
         self._awaited[partition] = [answer.owner for answer in answers if isinstance(answer, Held)]

@@ -8,6 +8,7 @@ import pytest
 
 from actorkit import CallError, SystemSettings
 from actorkit.errors import JournalUnavailable
+from actorkit.journal.partitioned.groups import router_of
 from actorkit.operations import NodeMetrics
 from actorkit.persistence.declaration import entity_type_of
 from tests.alerts.app import AlertShelf
@@ -111,6 +112,55 @@ async def test_a_follower_that_is_waiting_when_the_outage_is_noticed_gets_the_er
     assert (await anext(pages)).entries == {}
     with pytest.raises(JournalUnavailable, match="Partition 1"):
         await asyncio.wait_for(anext(pages), 60)
+
+
+async def test_a_node_that_has_served_is_ready_although_nobody_has_asked_before(start):
+    journal, _ = journal_of()
+    system = await start(journal)
+    await system.served()
+    await until(lambda: system.read_model.not_ready is None)
+    leases = system.region.leases
+    leases._lose([leases.shards[0]])
+    assert leases.waits_for_shards
+    assert system.ready is None
+
+
+async def test_a_partition_is_excused_although_nobody_has_asked_during_its_outage(start):
+    journal, databases = journal_of()
+    system = await start(journal)
+    await system.get(AlertShelf, THERE).sell(5)
+    await system.stop()
+    databases[1].fault = "down"
+    system = await start(journal)
+    await system.served()
+    await until(lambda: system.read_model.has_loaded(0) and system.read_model.has_loaded(2))
+    databases[1].fault = ""
+    while system.partition_problems:
+        await router_of(journal).partitions.all[1].probe()
+    assert system.read_model.not_ready
+    with pytest.raises(JournalUnavailable, match="Partition 1"):
+        system.view(AlertShelf.cents).get(THERE)
+    assert system.ready is None
+
+
+async def test_asking_excuses_no_partition_and_notes_no_shards_as_served(start):
+    def state():
+        return system.region.leases.has_served, set(system.read_model.excused), set(system._parts.readiness._excused)
+
+    journal, databases = journal_of()
+    await (await start(journal)).stop()
+    system = await start(journal)
+    answers = set()
+    for fault in "down", "":
+        databases[1].fault = fault
+        for _ in range(1_000):
+            before = state()
+            answers.add(system.ready)
+            assert state() == before
+            await asyncio.sleep(0.01)
+    assert None in answers
+    assert len(answers) > 1
+    assert state() == (True, {1}, set())
 
 
 async def test_a_view_that_has_loaded_the_partition_keeps_answering(start):

@@ -73,6 +73,7 @@ class Process:
     """
 
     address = "here"
+    joining_state = ""
 
     def __init__(self) -> None:
         self.store = SlowStore()
