@@ -167,7 +167,9 @@ class AntiEntropy:
         """Ask a peer which shards it has, unless it has just been asked that. Its list of changes omits its copies."""
         peer = self._peers[address]
         peer.must_list_all = now_s >= peer.last_asked_all_s + _ASK_AGAIN_S
-        return [self._ask(address, now_s)] if peer.must_list_all and peer.asked_s is None else []
+        if peer.must_list_all and peer.asked_s is None:
+            return [self._ask(address, now_s)]
+        return []
 
     def ask_for_changes(self, addresses: Container[str | None], now_s: float, interval_s: float) -> list[Effect]:
         """Ask these peers which of their shards have changed, except for those that have just been asked."""
@@ -201,7 +203,9 @@ class AntiEntropy:
     def connected(self, address: str, now_s: float) -> list[Effect]:
         """Reset the state of replication with a newly connected peer, and ask which version of each shard it has."""
         self.lost_contact(address)
-        return [self._ask(address, now_s)] if address in self._peers else []
+        if address not in self._peers:
+            return []
+        return [self._ask(address, now_s)]
 
     def forget(self) -> None:
         """Discard all replicated values, and reset the state of replication with every peer."""
@@ -275,13 +279,16 @@ class AntiEntropy:
         size_max = self._settings.batch_bytes
         peer.begin += size_max
         if peer.begin >= len(peer.outgoing):
-            peer.begin, peer.outgoing = 0, self._missing(address, peer, size_max)
+            peer.outgoing = self._missing(address, peer, size_max)
+            peer.begin = 0
             if not peer.outgoing:
                 return []
         self._numbers += 1
-        peer.number, peer.sent_s = self._numbers, now_s
+        peer.number = self._numbers
+        peer.sent_s = now_s
         end = peer.begin + size_max
-        piece, more = peer.outgoing[peer.begin : end], end < len(peer.outgoing)
+        piece = peer.outgoing[peer.begin : end]
+        more = end < len(peer.outgoing)
         return [Send(address, Updates(self._generation(), peer.number, peer.begin, piece, more))]
 
     def _missing(self, address: str, peer: _PeerProgress, size_max: int) -> bytes:
@@ -305,7 +312,7 @@ class AntiEntropy:
         while peer.pending and size < size_max:
             shard = next(iter(peer.pending))
             size += add(shard, peer.pending.pop(shard))
-        size = min(size, size_max - 1)
+        size = min(size, size_max - 1)  # Leaves room for one whole document.
         while peer.bulk and size < size_max:
             shard = next(iter(peer.bulk))
             del peer.bulk[shard]
@@ -332,8 +339,10 @@ class AntiEntropy:
             ]
         if isinstance(message, DigestRequest):
             answers = self._answer(address, peer, message, now_s)
-            # The peer may only just have learned of this node, and so have ignored its earlier request. Ask again.
-            return answers if peer.has_answered else [*answers, *self.connected(address, now_s)]
+            if not peer.has_answered:
+                # The peer may only just have learned of this node, and so have ignored its earlier request. Ask again.
+                answers += self.connected(address, now_s)
+            return answers
         if isinstance(message, Digest):
             return self._take_digest(address, peer, message, now_s)
         if isinstance(message, Updates):
@@ -350,7 +359,9 @@ class AntiEntropy:
         return self._send_to(address, peer, now_s)
 
     def _answer(self, address: str, peer: _PeerProgress, request: DigestRequest, now_s: float) -> list[Effect]:
-        catalog, current, before = self._catalog, self._catalog.current(), peer.reported_versions
+        catalog = self._catalog
+        current = catalog.current()
+        before = peer.reported_versions
         if request.after and request.after == peer.reported:
             shards = sorted({shard for shard, _ in current.items() ^ before.items()})
         else:
@@ -358,6 +369,7 @@ class AntiEntropy:
             peer.reported = 0
         peer.reported_versions = current
         effects: list[Effect] = []
+        # An empty list is sent too, because it confirms the unchanged shards.
         for first in range(0, max(1, len(shards)), _DIGEST_SHARDS):
             end = first + _DIGEST_SHARDS
             states = tuple(catalog.state(shard, now_s, is_current=shard in current) for shard in shards[first:end])
@@ -401,8 +413,11 @@ class AntiEntropy:
             peer.is_copying = peer.is_copying and any(
                 shard not in peer.copies and catalog.has_values(shard) for shard in range(catalog.shards)
             )
-            peer.has_answered, peer.asked_s = True, None
-        return [Send(address, Want(self._generation(), 0, known))] if known else []
+            peer.has_answered = True
+            peer.asked_s = None
+        if not known:
+            return []
+        return [Send(address, Want(self._generation(), 0, known))]
 
     def _want(self, address: str, shards: Iterable[int], now_s: float) -> dict[int, Version]:
         """Choose which of these shards to request from the peer, and return the local version of each.

@@ -79,7 +79,9 @@ class _Shard:
     def sure_s(self) -> float:
         """Return the time before which every committed value is in the replica."""
         fresh_s = max(self.fresh_s, self.voucher.fresh_s)
-        return min(fresh_s, self.followed_s) if self.replica.lacking else fresh_s
+        if self.replica.lacking:
+            return min(fresh_s, self.followed_s)
+        return fresh_s
 
     def fix_freshness(self, fresh_s: float) -> None:
         self.fresh_s = fresh_s
@@ -179,7 +181,9 @@ class Catalog:
         """Return the position in the shard's log up to which all views are complete, or ``None`` if it is unknown."""
         replica = self._shards[shard].replica
         positions = [replica.position, *replica.lacking.values()]
-        return None if None in positions else min(position or 0 for position in positions)
+        if None in positions:
+            return None
+        return min(position or 0 for position in positions)
 
     # -------------------------------------------------------------------------------------------------------- changing
 
@@ -198,11 +202,13 @@ class Catalog:
             known.claim = None
             self._written.pop(shard, None)
             self.followed.discard(shard)
-        known.generation, known.epoch = generation, epoch
+        known.generation = generation
+        known.epoch = epoch
 
     def _end_doubt(self, shard: _Shard) -> None:
         if shard.doubted and shard.is_complete and None not in shard.replica.lacking.values():
-            doubted, shard.doubted = shard.doubted, {}
+            doubted = shard.doubted
+            shard.doubted = {}
             self._reloaded(key for key in doubted if key not in shard.replica.entries)
 
     def begin(self, shard: int, epoch: int, position: int | None = None) -> bool:
@@ -293,8 +299,12 @@ class Catalog:
     def _merge(self, document: Copy, values: dict[str, bytes], *, is_whole: bool) -> dict[str, bytes]:
         shard = self._shards[document.shard]
         self._written.pop(document.shard, None)
-        lacked, sure_s = shard.replica.lacking.keys(), shard.sure_s()
-        lacking = () if document.is_partial or document.views == self._views else self._lacking(document.views)
+        # ``merge`` replaces that dict and does not change it, so ``lacked`` keeps the former keys.
+        lacked = shard.replica.lacking.keys()
+        sure_s = shard.sure_s()
+        lacking: Collection[str] = ()
+        if not document.is_partial and document.views != self._views:
+            lacking = self._lacking(document.views)
         new = shard.replica.merge(document, values, is_whole=is_whole, lacking=lacking)
         if shard.replica.lacking.keys() != lacked:
             # Some views have another source now, and are only as fresh as the former one has left them.

@@ -146,8 +146,11 @@ class CatchingUp:
         """
         self._tasks.cancel()
         self._working.clear()
-        for each in {*self._goals, *self._unread_counts} if shard is None else (shard,):
-            self.abandon(each)
+        if shard is None:
+            for each in {*self._goals, *self._unread_counts}:
+                self.abandon(each)
+        else:
+            self.abandon(shard)
         for queue in self._queues.values():
             queue.clear()
         for request in self._unread.values():
@@ -167,7 +170,8 @@ class CatchingUp:
             self._working[work].append(self._tasks.begin(self._work_off(work)))
 
     async def _work_off(self, work: _Work) -> None:
-        failures, this = 0, asyncio.current_task(self._loop)
+        failures = 0
+        this = asyncio.current_task(self._loop)
         try:
             # With eager tasks, the work must not begin before its task is recorded.
             await asyncio.sleep(0)
@@ -219,7 +223,9 @@ class CatchingUp:
         for shard, goal in list(self._goals.items()):
             if goal.stage != "logs":
                 continue
-            positions: Mapping[str, int | None] | None = goal.begin() if goal.head else {}
+            positions: Mapping[str, int | None] | None = {}
+            if goal.head:
+                positions = goal.begin()
             if positions is None:
                 continue
             goals[shard] = goal
@@ -288,11 +294,12 @@ class CatchingUp:
     # ----------------------------------------------------------------------------------------------------- replaying
 
     def _request(self, stream: str, sequence: int, way: _Way) -> None:
-        shard, known = shard_of(stream, self._shards), self._unread.get(stream)
+        shard = shard_of(stream, self._shards)
+        known = self._unread.get(stream)
         if known is None:
             self._unread_counts[shard] += 1
         elif not known.sequence:
-            sequence = 0
+            sequence = 0  # The replaced request has asked for the newest version.
         self._unread[stream] = _Unread(stream, shard, sequence, way)
         self._queue(self._unread[stream], way)
 

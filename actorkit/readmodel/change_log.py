@@ -70,6 +70,7 @@ class ChangeLog:
         positions = sorted(reader.read_to for reader in self.readers)
         for key in list(self._retired):
             number = self._numbers[key]
+            # Equal places mean that no reader stands between the key's first entry and its removal.
             if bisect_left(positions, self._born.get(key, 0)) == bisect_left(positions, number):
                 del self._retired[key], self._numbers[key]
                 self._born.pop(key, None)
@@ -109,6 +110,7 @@ class ChangeLog:
         self._wake()
 
     def _wake(self) -> None:
-        waiters, self._waiters = self._waiters, set()
+        waiters = self._waiters
+        self._waiters = set()
         for wake in waiters:
             wake()

@@ -61,11 +61,16 @@ class Changes(Generic[V]):
 
         That is impossible once an entry that was removed after that position is forgotten, which takes ten seconds.
         """
-        self._fetched = self._yielded_to = after if after is not None and self.resumed else log.newest
+        self._fetched = log.newest
+        if after is not None and self.resumed:
+            self._fetched = after
+        self._yielded_to = self._fetched
         log.readers.add(self)
         yields_present = present and not self.resumed
         filtered = where is not None or any(wanted is not None for wanted in conditions.values())
-        matching = self._matching(self._ids) if yields_present or filtered else {}
+        matching: dict[str, Entry[V]] = {}
+        if yields_present or filtered:
+            matching = self._matching(self._ids)
         self._pending: deque[str] = deque(matching if yields_present else ())
         """The ids of the entities to yield next. Their entries are looked up only when they are yielded."""
         self._present = yields_present
@@ -105,7 +110,8 @@ class Changes(Generic[V]):
             ValueError: `most` is below 1.
         """
         while not self._closed:
-            if changes := self.ready(most):
+            changes = self.ready(most)
+            if changes:
                 return changes
             if self._log.closed:
                 break
@@ -159,7 +165,8 @@ class Changes(Generic[V]):
             self._log.forget(self._awake.set)
 
     def _fetch(self) -> None:
-        log, yielded = self._log, self._yielded
+        log = self._log
+        yielded = self._yielded
         self._yielded_to = self._fetched
         self._present = False
         changed = (key for key in log.since(self._fetched) if self._ids is None or key in self._ids)
@@ -172,7 +179,8 @@ class Changes(Generic[V]):
         while self._pending and len(changes) < most:
             ids = [self._pending.popleft() for _ in range(min(len(self._pending), most - len(changes)))]
             for id in ids:
-                if (number := self._log.number(id)) > self._fetched:
+                number = self._log.number(id)
+                if number > self._fetched:
                     self._yielded[id] = number
                     self._log.seen_early(id, self._fetched)
             changes += self._current_changes(ids)

@@ -66,7 +66,9 @@ def at_least(low: Any) -> Range:
 
 def between(low: Any, high: Any) -> Range:
     """Return a condition that matches values from `low`, inclusive, to `high`, exclusive."""
-    return (_WithoutHigh if high is None else Range)(low, high, low_included=True)
+    if high is None:
+        return _WithoutHigh(low, high, low_included=True)
+    return Range(low, high, low_included=True)
 
 
 def lacks_bound(range: Range) -> bool:

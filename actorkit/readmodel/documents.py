@@ -148,7 +148,9 @@ class Copy:
         """
         if known >= self.version:
             return None
-        return self._update(known.clock if known.leads_to(self.version) else 0)
+        if known.leads_to(self.version):
+            return self._update(known.clock)
+        return self._update(0)
 
     def _update(self, first: int) -> Update:
         update = self._latest
@@ -177,7 +179,8 @@ class Copy:
             else:
                 values = self._apply_observed(update)
         self._latest = None
-        self.rotation, self.clock = update.rotation, update.last
+        self.rotation = update.rotation
+        self.clock = update.last
         marker = values.pop(_MARKER, None)
         if marker is not None:
             self.position, self.views = _MARKING.unpack_from(marker)
@@ -275,12 +278,15 @@ class Document(Copy):
 
     def completed(self, position: int) -> None:
         """Record that a partial document now has all values up to ``position``."""
-        self.position, self.is_partial = position, False
+        self.position = position
+        self.is_partial = False
         self._unwritten[_MARKER] = None
 
     def _marker(self) -> bytes:
         marker = _MARKING.pack(self.position, _PARTIAL_VIEWS if self.is_partial else self.views)
-        return marker + _PARTITION_MARKING.pack(self.generation, self.is_partial) if self.generation else marker
+        if self.generation:
+            marker += _PARTITION_MARKING.pack(self.generation, self.is_partial)
+        return marker
 
     def missing(self, known: Version) -> Update | None:
         """Write the pending changes, and return the update for a peer at the version ``known``, if it needs one."""
@@ -315,10 +321,15 @@ class Document(Copy):
         values = {key: self._entries.get(key, REMOVED) if key else self._marker() for key in self._unwritten}
         first = self.clock
         with _ConvertingFailures(self.shard):
-            data = self._write_observed(values) if first > _SMALL_CLOCK else self._write_compared(values)
+            if first > _SMALL_CLOCK:
+                data = self._write_observed(values)
+            else:
+                data = self._write_compared(values)
         self.clock += len(values)
         self._unwritten.clear()
-        keys = tuple(values) if len(values) <= _KEYS_MAX and REMOVED not in values.values() else None
+        keys = None
+        if len(values) <= _KEYS_MAX and REMOVED not in values.values():
+            keys = tuple(values)
         self._latest = Update(self.shard, self.epoch, self.rotation, first, self.clock, data, None, keys)
         if first > _SMALL_CLOCK:
             self._recent.append(self._latest)
@@ -350,7 +361,9 @@ class Document(Copy):
 
 def _state(clock: int) -> bytes:
     """Return the Yjs state vector of a document that has all changes before ``clock``."""
-    return b"\1" + write_var_uint(_WRITER) + write_var_uint(clock) if clock else b"\0"
+    if not clock:
+        return b"\0"
+    return b"\1" + write_var_uint(_WRITER) + write_var_uint(clock)
 
 
 class _ConvertingFailures:

@@ -80,7 +80,8 @@ class Following:
             views = sorted({view.rstrip("/") for replica in replicas.values() for view in replica.lacking})
             _log.info("readmodel.following", views=views, shards=len(shards))
         for status in await self._store.status(shards):
-            shard, replica = status.shard, replicas[status.shard]
+            shard = status.shard
+            replica = replicas[shard]
             # A fail-over replaces the replica. The position may then come from before it.
             if self._is_free(shard) and self._catalog.replica(shard) is replica:
                 positions = dict(replica.lacking)

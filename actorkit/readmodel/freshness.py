@@ -84,4 +84,7 @@ class Freshness:
     def _tick(self) -> None:
         self._ask_owners(self._awaited)
         self.check()
-        self._timer = self._loop.call_later(ASK_S, self._tick) if self._awaited else None
+        if self._awaited:
+            self._timer = self._loop.call_later(ASK_S, self._tick)
+        else:
+            self._timer = None

@@ -212,7 +212,8 @@ class _ByValue:
         """A term of only one entry has the bare key, so that an index of distinct values stays small."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
-        old, new = getattr(before, self._name, _ABSENT), getattr(after, self._name, _ABSENT)
+        old = getattr(before, self._name, _ABSENT)
+        new = getattr(after, self._name, _ABSENT)
         if old is new or (type(old) is type(new) and old == new):
             return
         had: set[Any] = set() if old is _ABSENT else self.terms_of(old)
@@ -238,7 +239,9 @@ class _ByValue:
 
     def part(self, term: Any) -> _Keys:
         keys = self._keys.get(term)
-        return keys if isinstance(keys, _Keys) else _Keys(() if keys is None else (keys,))
+        if isinstance(keys, _Keys):
+            return keys
+        return _Keys(() if keys is None else (keys,))
 
     def groups(self) -> Iterator[tuple[Any, Collection[str]]]:
         return ((term, keys.unordered() if isinstance(keys, _Keys) else (keys,)) for term, keys in self._keys.items())
@@ -318,34 +321,46 @@ class ByRange:
         """The keys whose field is NaN or not of the declared type."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
-        old, new = getattr(before, self._name, _ABSENT), getattr(after, self._name, _ABSENT)
+        old = getattr(before, self._name, _ABSENT)
+        new = getattr(after, self._name, _ABSENT)
         if old is new or (type(old) is type(new) and old == new):
             return
         value = _comparable(self.field, new)
         known = self.values.pop(key, None)
         if known is not None:
             self.pairs.remove(known, key)
+        elif old is None:
+            self.unset.discard(key)
         elif old is not _ABSENT:
-            (self.unset if old is None else self.invalid).discard(key)
+            self.invalid.discard(key)
         if value is not None:
             self.values[key] = value
             self.pairs.add(value, key)
+        elif new is None:
+            self.unset.add(key)
         elif new is not _ABSENT:
-            (self.unset if new is None else self.invalid).add(key)
+            self.invalid.add(key)
 
     def wanted_terms(self, wanted: Any) -> list[Range]:
         """Convert a condition to a range of comparable values. Raises ``TypeError`` if it does not suit the field."""
-        range = wanted if isinstance(wanted, Range) else Range(wanted, wanted, low_included=True, high_included=True)
+        if isinstance(wanted, Range):
+            range = wanted
+        else:
+            range = Range(wanted, wanted, low_included=True, high_included=True)
         return [Range(self._bound(range.low), self._bound(range.high), range.low_included, range.high_included)]
 
     def select(self, wanted: Any) -> list[_Selection]:
         return [self.part(*self.wanted_terms(wanted))]
 
     def part(self, term: Range | None) -> _Keys | _KeysInRange:
-        return self.unset if term is None else _KeysInRange(self._name, self.pairs, self.values, term)
+        if term is None:
+            return self.unset
+        return _KeysInRange(self._name, self.pairs, self.values, term)
 
     def terms_of(self, value: Any) -> set[Any]:
-        return {None} if value is None else {_term(self.field, value)} - {None}
+        if value is None:
+            return {None}
+        return {_term(self.field, value)} - {None}
 
     def meets(self, value: Any, terms: frozenset[Any]) -> bool:
         comparable = _comparable(self.field, value)
@@ -359,9 +374,9 @@ class ByRange:
 
     def unsorted(self) -> Matches:
         """Return the keys that have no value to sort by."""
-        return (
-            Union([self.unset, self.invalid], lambda key: key not in self.values) if self.invalid.size else self.unset
-        )
+        if not self.invalid.size:
+            return self.unset
+        return Union([self.unset, self.invalid], lambda key: key not in self.values)
 
     def _bound(self, value: Any) -> Any:
         if value is None:
@@ -393,8 +408,11 @@ class _ByWindow:
 
     def refresh(self, key: str) -> None:
         """Index the interval of a changed entry. Call it after the indexes of its start and end fields are updated."""
-        start, end = self._starts.get(key), self._ends.get(key)
-        new = None if start is None or end is None else (max(0, end - start), start)
+        start = self._starts.get(key)
+        end = self._ends.get(key)
+        new = None
+        if start is not None and end is not None:
+            new = (max(0, end - start), start)
         old = self._windows.get(key)
         if old == new:
             return
@@ -443,7 +461,9 @@ def _switching(keys: Iterable[str], count: int, others: Callable[[], Iterable[st
 def _equality_index(field: IndexedField) -> _ByValue:
     if field.keys is not None:
         return _ByPair(field, field.keys)
-    return _ByItem(field) if field.each else _ByValue(field)
+    if field.each:
+        return _ByItem(field)
+    return _ByValue(field)
 
 
 def _term(field: IndexedField, value: Any) -> Any:
@@ -646,8 +666,11 @@ class Indexes(Generic[V]):
     def matches(self, conditions: Iterable[Condition]) -> list[Matches]:
         """Return the sets that a key must all be in."""
         matches = [self._matches(*condition) for condition in conditions]
-        candidates = self._overlapping(matches) if self._windows else None
-        return matches if candidates is None else [*matches, Union([candidates], self._entries.__contains__)]
+        if self._windows:
+            candidates = self._overlapping(matches)
+            if candidates is not None:
+                return [*matches, Union([candidates], self._entries.__contains__)]
+        return matches
 
     def _matches(self, field: str, terms: frozenset[Any]) -> Matches:
         index = self.index(field)

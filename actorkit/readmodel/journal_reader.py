@@ -122,10 +122,14 @@ class JournalReader:
             while head - after > _RECORDS_AT_ONCE:
                 records = await self._store.read_log(shard, after=after, limit=_RECORDS_AT_ONCE)
                 self._note_newest(records, newest)
-                after = records[-1].position if len(records) == _RECORDS_AT_ONCE else head
+                if len(records) == _RECORDS_AT_ONCE:
+                    after = records[-1].position
+                else:
+                    after = head
             if head - after > room:
                 self._note_newest(await self._store.read_logs(group), newest)
-                group, room = {}, _RECORDS_AT_ONCE
+                group = {}
+                room = _RECORDS_AT_ONCE
             if after < head:
                 group[shard] = after, head
                 room -= head - after
@@ -187,13 +191,16 @@ class JournalReader:
         A ``sequence`` of 0 asks for the newest version. Raises ``NeedsArchive`` if the entity needs the archive, and
         ``from_archive`` is false.
         """
-        pid, views = PersistenceId.parse(stream), self._views
+        pid = PersistenceId.parse(stream)
+        views = self._views
         # A large entity that is being activated should not be replayed twice.
         for _ in range(int(_ACTIVATION_WAIT_MAX_S / _POLL_S)):
             if views.is_active(pid) is not None:
                 break
             await asyncio.sleep(_POLL_S)
-        enough = sequence or int(bool(views.is_active(pid)))
+        enough = sequence
+        if not enough and views.is_active(pid):
+            enough = 1  # An active entity publishes by itself, so any version in the views will do.
         if not enough or not views.shows(pid, enough):
             await self.replay(pid, sequence, from_archive=from_archive)
 

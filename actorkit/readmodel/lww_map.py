@@ -76,11 +76,13 @@ class LwwMap(Generic[V]):
 
         A value of ``None`` deletes the entry.
         """
-        if value_version <= (known := self._value_versions.get(key, -1)):
+        known = self._value_versions.get(key, -1)
+        if value_version <= known:
             return False
         self._value_versions[key] = value_version
         version = sequence_of(value_version)
         entry = None if value is None else Entry(value, version)
+        # An entry without a version is left from ``doubt``. A reload that finds the same entry is no change.
         is_reloaded = self._is_reloading or (known < 0 and key in self._entries)
         if not is_reloaded or entry != self._entries.get(key):
             self._set(key, entry)

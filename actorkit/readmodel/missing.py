@@ -64,14 +64,17 @@ class Missing:
 
     def awaiting_replay(self, prefix: str, shards: Iterable[int], catalog: Catalog) -> Iterator[PersistenceId]:
         """Yield the entities whose values a view does not have yet, although these shards are up to date."""
-        for shard in shards if self._undecodable else ():
+        if not self._undecodable:
+            return
+        for shard in shards:
             if prefix not in catalog.replica(shard).lacking:
                 yield from (_entity_of(key) for key in self._undecodable.get(shard, ()) if key.startswith(prefix))
 
     def not_decoded(self, key: str, data: bytes, catalog: Catalog) -> None:
         """Record that another node's value cannot be decoded."""
         type, view, _ = key.split("/", 2)
-        table, stream = self._tables.get(type, view), str(_entity_of(key))
+        table = self._tables.get(type, view)
+        stream = str(_entity_of(key))
         assert table is not None
         if view_version_of(value_version_in(data)) != table.values.view_version:
             shard = shard_of(stream, self._shards)
@@ -106,8 +109,9 @@ class Missing:
 
     def removed(self, keys: Iterable[str]) -> None:
         """Forget keys that have left the views."""
-        for key in keys if self._skipped else ():
-            self._skipped.pop(key, None)
+        if self._skipped:
+            for key in keys:
+                self._skipped.pop(key, None)
 
     def forget(self, shard: int | None = None) -> None:
         """Forget the keys of one shard or of all, because they are read again."""

@@ -121,8 +121,10 @@ class Pairs:
             last = min(last, self._root.rank(after, after_equal=False, key=None))
         elif after is not None:
             first = max(first, self._root.rank(after, after_equal=True, key=None))
-        skipped = self._root.size - last if descending else first
-        runs = self._root.runs(skipped, reversed if descending else iter)
+        if descending:
+            runs = self._root.runs(self._root.size - last, reversed)
+        else:
+            runs = self._root.runs(first, iter)
         return map(_second, islice(chain.from_iterable(runs), max(0, last - first)))
 
 
@@ -218,7 +220,8 @@ class _Leaf:
 
     def rank(self, value: Any, *, after_equal: bool, key: Any = _first) -> int:
         """Count the pairs whose ``key`` is below ``value``, and with ``after_equal`` also those where it is equal."""
-        return (bisect_right if after_equal else bisect_left)(self._pairs, value, key=key)
+        bisect = bisect_right if after_equal else bisect_left
+        return bisect(self._pairs, value, key=key)
 
     def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[_Pair]]:
         """Return the pairs leaf by leaf, without the first ones in that direction."""
@@ -297,7 +300,8 @@ class _Branch:
         return bound, _Branch(children, bounds)
 
     def rank(self, value: Any, *, after_equal: bool, key: Any = _first) -> int:
-        at = (bisect_right if after_equal else bisect_left)(self._bounds, value, key=key)
+        bisect = bisect_right if after_equal else bisect_left
+        at = bisect(self._bounds, value, key=key)
         return sum(self._sizes[:at]) + self.children[at].rank(value, after_equal=after_equal, key=key)
 
     def runs(self, skipped: int, direction: _Direction) -> Iterable[Iterator[_Pair]]:

@@ -55,7 +55,8 @@ class Positions:
 
     async def keep_recording(self, shards: range) -> None:
         """Run forever for the shards of one partition. Raises ``JournalFailed``."""
-        catalog, partition = self._catalog, shards.start
+        catalog = self._catalog
+        partition = shards.start
         settled: object = None
         """The epochs and the partition's activity at the last read, if all positions were at the heads then."""
         read_s = 0.0
@@ -79,7 +80,10 @@ class Positions:
                 _log.warning("readmodel.positions_unknown", why=str(error))
                 continue
             read_s = asked_s
-            settled = mark if all(catalog.position(each.shard) == each.head for each in statuses) else None
+            if all(catalog.position(each.shard) == each.head for each in statuses):
+                settled = mark
+            else:
+                settled = None
             await self._record(statuses, epochs, asked_s)
 
     async def _record(self, statuses: Sequence[ShardStatus], epochs: dict[int, int], asked_s: float) -> None:
@@ -89,7 +93,9 @@ class Positions:
                 continue
             if self._catalog.position(status.shard) == status.head:
                 self._expire(status.shard, asked_s)
-            elif (has_passed := self._barrier(status.shard)) is not None:
+                continue
+            has_passed = self._barrier(status.shard)
+            if has_passed is not None:
                 waiting.append((status, has_passed))
                 # The barrier visits every entity that was called meanwhile, so let other tasks run between two shards.
                 await asyncio.sleep(0)
@@ -122,6 +128,7 @@ class Positions:
         if self._keeps_deletions():
             return
         now_s = self._clock.lease_s()
-        if expired := self._catalog.replica(shard).expire(now_s, min(published_s, now_s - _DELETIONS_KEPT_S)):
+        expired = self._catalog.replica(shard).expire(now_s, min(published_s, now_s - _DELETIONS_KEPT_S))
+        if expired:
             self._removed(expired)
             self._changed(shard)

@@ -189,7 +189,9 @@ def _layout_of(type: Any) -> bytes:
         parts += [(name, default) for name, default in record.omitted.items() if default]
         for name, shapes in record.fields.items():
             parts += [(name, numbers) for numbers in _enum_numbers(shapes)]
-    return blake2b(msgspec.msgpack.encode(parts), digest_size=_LAYOUT_BYTES).digest() if parts else _NO_LAYOUT
+    if not parts:
+        return _NO_LAYOUT
+    return blake2b(msgspec.msgpack.encode(parts), digest_size=_LAYOUT_BYTES).digest()
 
 
 def _enum_numbers(shapes: Sequence[Shape]) -> Iterator[object]:

@@ -171,7 +171,10 @@ class PresenceState:
         count_max = self._settings.presence_max_entries
         bytes_max = self._settings.presence_max_bytes
         what = "this node's memory for presence entries"
-        added_bytes = len(key) + len(data) if replaced is None else len(data) - len(replaced.data)
+        if replaced is None:
+            added_bytes = len(key) + len(data)
+        else:
+            added_bytes = len(data) - len(replaced.data)
         if replaced is None and self._count >= count_max:
             raise Overloaded(what, limit=count_max, setting="ReadModelSettings.presence_max_entries")
         if self._size_bytes + added_bytes > bytes_max:
@@ -303,7 +306,9 @@ class PresenceState:
             del link.unsent[slot]
             write = self.own.get(slot)
             writes.append((slot, write))
-            size_bytes += len(slot[0]) + len(slot[1]) + (0 if write is None else len(write.data))
+            size_bytes += len(slot[0]) + len(slot[1])
+            if write is not None:
+                size_bytes += len(write.data)
             if size_bytes >= min(self._settings.batch_bytes, _BATCH_MAX_BYTES):
                 break
         outdated = [(slot, link.outdated.pop(slot)) for slot in list(islice(link.outdated, SLICE // 2))]

@@ -96,7 +96,9 @@ class Query(Generic[V]):
         """
         self._check_readable()
         search = Search(self._values.entries, self._values.indexes, self._conditions)
-        return search.size if by is None and search.is_size_exact else self._total(None, by)
+        if by is None and search.is_size_exact:
+            return search.size
+        return self._total(None, by)
 
     @overload
     def sum(self, field: str, by: None = None) -> Any: ...
@@ -152,7 +154,11 @@ class Query(Generic[V]):
         order = self._order(order_by, limit)
         entries = self._values.entries
         search = Search(entries, self._values.indexes, self._conditions)
-        keys = search.first(min(limit, len(entries)) + 1, order, None if cursor is None else order.place(cursor))
+        after = None if cursor is None else order.place(cursor)
+        # One more key tells whether another page follows.
+        keys = search.first(min(limit, len(entries)) + 1, order, after)
         shown = ReadOnlyEntries({key: entries[key] for key in keys[:limit]})
-        page = Page(shown, order.cursor(keys[limit - 1]) if len(keys) > limit else None)
-        return page, _PAGE_S + _STEP_S * (search.steps + 2 * len(keys))
+        next_cursor = None
+        if len(keys) > limit:
+            next_cursor = order.cursor(keys[limit - 1])
+        return Page(shown, next_cursor), _PAGE_S + _STEP_S * (search.steps + 2 * len(keys))

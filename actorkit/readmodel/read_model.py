@@ -196,7 +196,8 @@ class ReadModel:
 
     async def _wait_for_writes(self, type: str, table: ViewTable, token: str | None, deadline_s: float) -> None:
         """Implement ``View.caught_up``."""
-        scope, freshness = Scope(token, [type], self._store.shards), self.replicator.freshness
+        scope = Scope(token, [type], self._store.shards)
+        freshness = self.replicator.freshness
         if not scope.shards:
             return
         since_s = self._clock.lease_s()
@@ -228,7 +229,9 @@ class ReadModel:
             ranges = self._unconfirmed(heads)
             # The owners record their positions only every few seconds. A short rest of the log is quicker to read.
             is_short = sum(head - after for after, head in ranges.values()) <= _RECORDS_MAX
-            newest = await reader.newest_in_logs(ranges) if is_short else {}
+            newest: dict[str, int] = {}
+            if is_short:
+                newest = await reader.newest_in_logs(ranges)
         awaited = [(stream, sequence) for stream, sequence in newest.items() if scope.covers(stream)]
         while self._unconfirmed(heads) and not (is_short and all(reader.is_shown(*each) for each in awaited)):
             await asyncio.sleep(_POLL_S)
@@ -252,7 +255,8 @@ class ReadModel:
 
     def _require(self, type: str, ids: Iterable[str] | None) -> None:
         """Raise if an outage has kept these entities, or any, out of the views. Other threads may call it."""
-        shards, count = self._never_loaded, self._catching_up.count
+        shards = self._never_loaded
+        count = self._catching_up.count
         if shards and ids is not None:
             shards = shards & {shard_of(f"{type}/{id}", self._store.shards) for id in ids}
         for shard in shards:
@@ -284,7 +288,8 @@ class ReadModel:
         return self._progress(f"its read model is incomplete for {missing} of {catalog.shards} shards")
 
     def _progress(self, reason: str) -> str:
-        if read := sum(each.entities_read for each in self._catching_up.all):
+        read = sum(each.entities_read for each in self._catching_up.all)
+        if read:
             reason += f", and has read {read} entities from the journal so far"
         return ". ".join([reason, *(each.failure for each in self._catching_up.all if each.failure)])
 
@@ -323,7 +328,8 @@ class ReadModel:
     async def _look_up(self, type: str, id: str) -> None:
         """Replay an entity that the views do not know, to learn the version at which it was deleted."""
         pid = PersistenceId(type, id)
-        shard, catalog = shard_of(str(pid), self._store.shards), self.replicator.catalog
+        shard = shard_of(str(pid), self._store.shards)
+        catalog = self.replicator.catalog
         replica = catalog.replica(shard)
         if self.has_loaded(shard) and self.is_active(pid) is not None:
             # The caller waits on, and its time-out reports that the version is not shown.
@@ -339,12 +345,12 @@ class ReadModel:
         if table is None:
             return
         value_version = value_version_of(sequence, table.values.view_version)
-        if table.values.put(id, value_version, None if shown is None else shown.value):
+        value = None if shown is None else shown.value
+        if table.values.put(id, value_version, value):
             if shard in self._awaiting_copy:
                 self._begin(shard)
-            self.replicator.published(
-                shard, table.prefix + id, versioned(value_version, b"" if shown is None else shown.data)
-            )
+            payload = b"" if shown is None else shown.data
+            self.replicator.published(shard, table.prefix + id, versioned(value_version, payload))
 
     def _take(self, values: Mapping[str, bytes]) -> None:
         for key in self.tables.take(values):
@@ -361,10 +367,12 @@ class ReadModel:
         self._lacked_partition = lacks_partition
         catalog = self.replicator.catalog
         for shard, streams in self._missing.to_replay(catalog):
-            for stream in () if self._is_reading(shard) else streams:
-                self._catching_up.of_shard(shard).read_entity(stream, in_group=True)
-        for following in self._following if catalog.followed else ():
-            following.wake()
+            if not self._is_reading(shard):
+                for stream in streams:
+                    self._catching_up.of_shard(shard).read_entity(stream, in_group=True)
+        if catalog.followed:
+            for following in self._following:
+                following.wake()
         for table in self.tables:
             table.values.sweep()
         if self._loop.time() >= self._expire_totals_s:
@@ -447,13 +455,15 @@ class ReadModel:
     def replayed(self, shard: int, pid: PersistenceId, view: str, sequence: int, shown: Shown | None) -> None:
         # The entity may have been deleted and forgotten during the read. That happens only to a key that is unknown
         # here, and not while this node reads the shard as its owner or for this view.
-        replica, prefix = self.replicator.catalog.replica(shard), f"{pid.type}/{view}/"
+        replica = self.replicator.catalog.replica(shard)
+        prefix = f"{pid.type}/{view}/"
         is_source = self._is_reading(shard) and (shard in self._owned or prefix in replica.lacking)
         if shown is None or is_source or prefix + pid.id in replica.entries:
             self.publish(shard, pid.type, view, pid.id, sequence, shown)
 
     def skip(self, pid: PersistenceId, view: str, sequence: int) -> None:
-        key, shard = f"{pid.type}/{view}/{pid.id}", shard_of(str(pid), self._store.shards)
+        key = f"{pid.type}/{view}/{pid.id}"
+        shard = shard_of(str(pid), self._store.shards)
         self._missing.skip(key)
         if shard in self._owned:
             self.replicator.published(shard, key, placeholder(sequence))
@@ -476,7 +486,9 @@ class ReadModel:
             return
         if self._types:
             _log.info("readmodel.reloading", why="the journal may have lost its newest events")
-        self._was_ready, self._is_reloading = self.not_ready is None, True
+        # The order matters, because ``not_ready`` reads ``_is_reloading``.
+        self._was_ready = self.not_ready is None
+        self._is_reloading = True
         for each in self._catching_up.all:
             each.forget()
         self._missing.forget()

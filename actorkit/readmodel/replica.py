@@ -65,11 +65,15 @@ class Replica:
     def begin(self, shard: int, epoch: int, *, views: int) -> Document:
         """Start a partial document that this node writes, as a continuation of the present one."""
         is_of_unknown_age = self._withheld or (self.entries and not self.position)
+        if is_of_unknown_age:
+            position = _BEHIND_ALL
+        else:
+            position = self.position or 0
         document = Document(
             shard,
             epoch,
             self.entries,
-            position=_BEHIND_ALL if is_of_unknown_age else self.position or 0,
+            position=position,
             views=views,
             before=self.document,
             differing=[key for key in self._differing if key not in self._withheld],

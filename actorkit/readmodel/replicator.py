@@ -193,7 +193,8 @@ class Replicator:
 
         That node would have to replay the shard, and would be too busy to serve it well.
         """
-        copied, now_s = self._core.copied(address), self._clock.lease_s()
+        copied = self._core.copied(address)
+        now_s = self._clock.lease_s()
         if copied is None or not (self.catalog.is_complete(shard) and self.catalog.replica(shard).entries):
             return True
         if address not in self._copying or self._copying[address][0] < copied:

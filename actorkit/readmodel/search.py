@@ -60,11 +60,16 @@ class Search:
     def first(self, wanted: int, order: Order, after: Place | None) -> list[str]:
         """Return the keys of the first matches beyond the place ``after``."""
         index = order.index
-        after_key = after.key if after is not None and after.value is None else None
+        after_key = None
+        if after is not None and after.value is None:
+            after_key = after.key
         if index is None:
             return self._by_key(wanted, after_key, self._matches)
         limits = [terms for field, terms in self._conditions if field == index.field.name]
-        found = self._by_value(wanted, index, limits, after, order.descending) if after_key is None else []
+        found: list[str] = []
+        # The entries without a value come last. So a cursor among them has passed all others.
+        if after_key is None:
+            found = self._by_value(wanted, index, limits, after, order.descending)
         if len(found) < wanted and all(None in terms for terms in limits):
             found += self._by_key(wanted - len(found), after_key, sorted([index.unsorted(), *self._matches], key=_size))
         return found
@@ -84,32 +89,41 @@ class Search:
         self.steps += _SORTING_STEPS * sorted_now
         if presorted is None:
             keys = index.pairs.walk(*_positions(index, limits), after, descending=descending)
+        elif descending:
+            keys = map(itemgetter(1), presorted.before(after))
         else:
-            keys = map(itemgetter(1), presorted.before(after) if descending else presorted.after(after))
+            keys = map(itemgetter(1), presorted.after(after))
         is_exact = presorted is not None and len(self._matches) == 1
         found = self._walk(wanted, keys, [] if is_exact else self._matches)
         if found is not None:
             return found
         values = index.values
         pairs = ((values[key], key) for key in self._matching(self._matches) if key in values)
-        if after is not None:
-            pairs = (pair for pair in pairs if (pair < after if descending else pair > after))
-        return [key for _, key in (heapq.nlargest if descending else heapq.nsmallest)(wanted, pairs)]
+        if after is not None and descending:
+            pairs = (pair for pair in pairs if pair < after)
+        elif after is not None:
+            pairs = (pair for pair in pairs if pair > after)
+        take_first = heapq.nlargest if descending else heapq.nsmallest
+        return [key for _, key in take_first(wanted, pairs)]
 
     def _walk(self, wanted: int, keys: Iterator[str], matches: list[Matches]) -> list[str] | None:
         """Return the first ``keys`` that match, or ``None`` if sorting the matches has become the cheaper plan."""
         if not matches:
             return list(islice(keys, wanted))
         most = _SORTING_STEPS * matches[0].size // _checking_steps(matches[:1])
-        walked = count(1)
+        walked = count(1)  # Its numbers are all true, so ``compress`` passes each key and only counts it.
         found = list(islice(_filtered(compress(islice(keys, most), walked), matches), wanted))
         self.steps += next(walked) * _checking_steps(matches)
-        return found if len(found) == wanted or next(keys, None) is None else None
+        if len(found) == wanted or next(keys, None) is None:
+            return found
+        return None
 
     def _matching(self, matches: list[Matches]) -> Collection[str]:
         smallest, *others = matches
         self.steps += (_SORTING_STEPS + _checking_steps(others)) * smallest.size
-        return list(_filtered(smallest.unordered(), others)) if others else smallest.unordered()
+        if not others:
+            return smallest.unordered()
+        return list(_filtered(smallest.unordered(), others))
 
 
 def _positions(index: ByRange, limits: list[frozenset[Any]]) -> tuple[int, int]:

@@ -123,7 +123,8 @@ class Tables:
         """Yield the map and the entity's id for each replicated key whose view this program has."""
         for key in keys:
             type, view, id = key.split("/", 2)
-            if (table := self.get(type, view)) is not None:
+            table = self.get(type, view)
+            if table is not None:
                 yield table.values, id
 
     def _show(self, table: ViewTable, id: str, value_version: int, payload: bytes) -> bool:

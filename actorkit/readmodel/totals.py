@@ -61,7 +61,10 @@ class Totals:
     def _keep(self, changes: int) -> None:
         """Keep only this many of the newest changes, and the totals that need no others."""
         self.kept = {query: kept for query, kept in self.kept.items() if self._position - kept.position <= changes}
-        del self._log[: len(self._log) - changes if self.kept else None]
+        if self.kept:
+            del self._log[: len(self._log) - changes]
+        else:
+            del self._log[:]
 
     def get(
         self, indexes: Indexes[Any], conditions: Collection[Condition], field: str | None, by: str | None
@@ -114,11 +117,13 @@ class _Total:
                     self._sums.setdefault(term, _Sum(field)).add(values, sign)
         has_new_groups = not touched <= self.results.keys()
         for term in touched:
-            if self._counts[term]:
-                self.results[term] = self._counts[term] if field is None else self._sums[term].result()
-            else:
+            if not self._counts[term]:
                 for table in (self._counts, self._sums, self.results):
                     table.pop(term, None)
+            elif field is None:
+                self.results[term] = self._counts[term]
+            else:
+                self.results[term] = self._sums[term].result()
         if has_new_groups:
             self.results = {term: self.results[term] for term in sorted(self.results, key=_group_order)}
 
@@ -145,8 +150,11 @@ class _Sum:
             else:
                 decimals = _decimals(members) if kind is float else members
                 total = _EXACT.fma(sign, reduce(_EXACT.add, decimals, Decimal()), total)
-            if count := count + sign * len(members):
-                self._parts[kind, exponent] = count, _EXACT.normalize(total) if kind is float else total
+            count += sign * len(members)
+            if count:
+                if kind is float:
+                    total = _EXACT.normalize(total)
+                self._parts[kind, exponent] = count, total
 
     def result(self) -> Any:
         kinds = {kind for kind, _ in self._parts}
@@ -173,12 +181,18 @@ class _Sum:
         return parts
 
     def _part(self, value: Any) -> tuple[type[Any], Any]:
-        if isinstance(value, int | timedelta):
-            return int if isinstance(value, int) else timedelta, 0
+        if isinstance(value, int):
+            return int, 0
         if isinstance(value, float):
-            return float, 0 if math.isfinite(value) else str(value)
+            if math.isfinite(value):
+                return float, 0
+            return float, str(value)
         if isinstance(value, Decimal):
-            return Decimal, value.as_tuple().exponent if value.is_finite() else str(value)
+            if value.is_finite():
+                return Decimal, value.as_tuple().exponent
+            return Decimal, str(value)
+        if isinstance(value, timedelta):
+            return timedelta, 0
         kind = type(value).__name__
         raise TypeError(f"{self._field} cannot be summed, because it holds {kind}. Sum numbers or durations.")
 
@@ -198,4 +212,6 @@ def _group_order(term: Any) -> tuple[int, Any]:
         return 0, term
     if isinstance(term, timedelta):
         return 1, term
-    return (3, "") if term is None else (2, str(term))
+    if term is None:
+        return 3, ""
+    return 2, str(term)

@@ -150,7 +150,11 @@ class View(Generic[V]):
             ValueError: `limit` is negative.
         """
         self._check(self._name)
-        self._require(ids if ids is not None and isinstance(ids, Collection) else None)
+        if ids is not None and isinstance(ids, Collection):
+            self._require(ids)
+        else:
+            # An iterator of ids can be read only once, and the search needs it.
+            self._require(None)
         return self._values.find(conditions, where=where, ids=ids, limit=limit)
 
     def select(self, /, **conditions: Any) -> Query[V]:
@@ -165,7 +169,9 @@ class View(Generic[V]):
             TypeError: A condition does not suit its field, is `{}`, or is a range with `None` as a bound.
         """
         query = Query(self._values, self._name, self._check, self._require)
-        return query.select(**conditions) if conditions else query
+        if conditions:
+            return query.select(**conditions)
+        return query
 
     def changes(
         self,
@@ -266,7 +272,10 @@ class View(Generic[V]):
         except TimeoutError:
             reached = self._values.version(id)
             if reached < version:
-                shown = f"shows version {reached} of {id!r}" if reached else f"knows of no event of {id!r}"
+                if reached:
+                    shown = f"shows version {reached} of {id!r}"
+                else:
+                    shown = f"knows of no event of {id!r}"
                 raise TimeoutError(
                     f"{self._name} {shown}, and did not show version {version} within {deadline_s:g} s. Raise "
                     f"deadline_s, or query the entity itself. {self._incomplete() or ''}".rstrip()
