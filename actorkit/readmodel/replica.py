@@ -12,6 +12,43 @@ partial document still has the old value, so nodes that know a later log positio
 those from the journal, and the document neither adds nor removes their keys. The writer lets such keys expire, as it
 does deletions.
 
+**States.** ``document`` and its ``is_partial`` give the state of a replica.
+
+=================  ================================================  ==================================================
+state              meaning                                           what leads out of it
+=================  ================================================  ==================================================
+no document        The replica is new, or ``Catalog`` has dropped    ``merge`` of a whole document: partial copy or
+                   its document. The entries and positions stay.     complete copy.
+partial copy       The writer is still catching up. Its values are   ``merge``, once the writer has caught up: complete
+                   merged, but ``position`` and ``lacking`` stay.    copy. The keys that differ are then settled.
+complete copy      ``position`` is the document's, and ``lacking``   ``merge`` of a later tenure's partial document:
+                   has the views that the writer lacks.              partial copy.
+writing, partial   This node has acquired the shard, and is          ``complete``: writing, complete. ``merge`` of a
+                   catching up. ``put`` also changes the document.   later tenure's document: one of the copies.
+writing, complete  This node has caught up, and no view is lacking.  ``merge`` of a later tenure's document: one of the
+                   The state outlasts the ownership of the shard.    copies.
+=================  ================================================  ==================================================
+
+From every state, ``begin`` leads to "writing, partial", and an invalid update leads to "no document". When the journal
+may have lost commits, ``Catalog`` replaces the whole replica.
+
+Each key has a state too, which says how the entries differ from the document. A ``merge`` that brings the key, or a
+whole document, decides that state anew. ``merge`` *settles* the keys after a complete document that is whole, follows a
+partial one, or has a view that was lacking. Settling skips the keys of the views that are still in ``lacking``.
+
+=================  ================================================  ==================================================
+state of a key     meaning                                           what else leads out of it
+=================  ================================================  ==================================================
+equal              The key is not in ``_differing``.                 ``put``, unless writing: only here, or different.
+only here          ``_differing`` has False: the entries have the    Settling removes it, unless ``position`` is 0.
+                   key, and the document does not.                   ``expire`` may too. ``begin`` writes it: equal.
+different          ``_differing`` has True: the document has a       ``begin`` writes the entry, or its removal, to the
+                   value that the entries have replaced or expired.  new document: equal.
+withheld           ``_differing`` has True, and ``_withheld`` has    Settling accepts the value. While this node
+                   the document's value, which is not shown.         writes, ``put`` replaces it, and ``complete``
+                                                                     removes it from the document.
+=================  ================================================  ==================================================
+
 This module does no I/O.
 """
 
