@@ -42,7 +42,7 @@ from actorkit.journal.records import Append, Appended
 from actorkit.journal.urls import journal_from_url
 from actorkit.operations.guard import Access, Handler
 from actorkit.operations.readiness import Readiness
-from actorkit.outbox.inbox import Inbox
+from actorkit.outbox.inbox import InboxReader
 from actorkit.outbox.relays import AnyRelay, relay_for
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.features import JournalFeatures
@@ -458,6 +458,6 @@ def _start_retention(
 def _start_inbox(region: Region, store: Store, relay: AnyRelay, clock: Clock, settings: SystemSettings) -> None:
     """Start to read the commands that other programs post with SQL, if the store has an inbox."""
     if (posted := parts_of(store).inbox) is not None:
-        inbox = Inbox(region, posted, relay, clock=clock, settings=settings.sharding)
+        inbox = InboxReader(region, posted, relay, clock=clock, settings=settings.sharding)
         region.subscribe(served=lambda _: inbox.look())
         inbox.start()

@@ -23,7 +23,7 @@ from actorkit._util.clock import Clock
 from actorkit.errors import JournalError, Rejected
 from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import partition_count
-from actorkit.journal.parts import Inbox as InboxPart
+from actorkit.journal.parts import Inbox
 from actorkit.journal.protocols import Posted, Taken
 from actorkit.outbox.relays import AnyRelay
 from actorkit.persistence.declaration import EntityType
@@ -39,11 +39,11 @@ _PAGE: Final = 500
 _SOON_S: Final = 0.02
 
 
-class Inbox:
+class InboxReader:
     """The task that converts inbox rows to outbox messages, for the shards that this node serves."""
 
     def __init__(
-        self, region: Region, store: InboxPart, relay: AnyRelay, *, clock: Clock, settings: ShardingSettings
+        self, region: Region, store: Inbox, relay: AnyRelay, *, clock: Clock, settings: ShardingSettings
     ) -> None:
         self._region = region
         self._store = store

@@ -41,7 +41,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 LONG_S = 2.0
 OWNED_BY_AIOHTTP = "AiohttpTransport._handle"
-MAY_RETURN = {"Declarations.apply", "Inbox._keep_reading", "PoolMonitor._keep_ticking", "PoolService._keep_syncing"}
+MAY_RETURN = {
+    "Declarations.apply",
+    "InboxReader._keep_reading",
+    "PoolMonitor._keep_ticking",
+    "PoolService._keep_syncing",
+}
 """These tasks return when their node leaves or their pool moves."""
 ON_DEMAND = {"Dependencies._hold", "WebSocketLink.run"}
 """These tasks may end in any way, because the next use starts them again."""
