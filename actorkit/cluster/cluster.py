@@ -177,7 +177,9 @@ class Cluster:
     def node_at(self, address: str) -> NodeId | None:
         """Return the member that listens at `address`: the newest, if a restarted node is still listed twice."""
         found = [member for member in self._members if member.address == address]
-        return max(found, key=lambda member: member.number).node if found else None
+        if not found:
+            return None
+        return max(found, key=lambda member: member.number).node
 
     def valid(self) -> bool:
         """Return whether this node's lease is valid, so that no other node can own its shards."""
@@ -301,7 +303,8 @@ class Cluster:
         while True:
             await self._wait()
             await self._depart()
-            membership, sent_s = self._membership, self._clock.lease_s()
+            membership = self._membership
+            sent_s = self._clock.lease_s()
             heartbeat = membership.heartbeat(sent_s)
             try:
                 async with asyncio.timeout(self._settings.announce_s):
@@ -350,7 +353,8 @@ class Cluster:
 
     def _log_joining(self) -> None:
         """Log the reason why this node is still joining, at most once a minute."""
-        if (why := self.joining_state) and self._clock.lease_s() >= self._log_joining_s:
+        why = self.joining_state
+        if why and self._clock.lease_s() >= self._log_joining_s:
             self._log_joining_s += _LOG_INTERVAL_S
             _log.warning("cluster.still_joining", why=why)
 
@@ -365,7 +369,8 @@ class Cluster:
     def _rejoin(self, why: str) -> None:
         """End this incarnation, discard its shards, and join again as a new incarnation."""
         self._valid_until_s = float("-inf")
-        node, facts = self.myself.node, self._membership.facts
+        node = self.myself.node
+        facts = self._membership.facts
         self._departed[str(node)] = None
         self._membership = self._new_incarnation(NodeId(node.name, self._randomness.token(_INCARNATION_BYTES).hex()))
         self._membership.facts = facts
@@ -415,7 +420,8 @@ class Cluster:
                 self._remoting.send(address, MembersChanged(), urgent=True)
 
     def _notify_subscribers(self) -> None:
-        before, self._members = self._members, self._membership.members
+        before = self._members
+        self._members = self._membership.members
         self._changed.set()
         self._wake.set()
         for change, member in changes(before, self._members):

@@ -73,7 +73,9 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
     def __str__(self) -> str:
         state = "client" if self.client else self.status.name.lower()
-        return f"{self.node} at {self.address or 'no address'} ({state if self.reachable else f'{state}, unreachable'})"
+        if not self.reachable:
+            state += ", unreachable"
+        return f"{self.node} at {self.address or 'no address'} ({state})"
 
     if not TYPE_CHECKING:
         accusers = gone_s = store = version = RemovedAttribute(
@@ -129,7 +131,8 @@ def changes(before: Sequence[Member], after: Sequence[Member]) -> Iterator[tuple
         if status < Status.LEAVING <= member.status:
             yield MemberChange.LEAVING, member
         if old is not None and old.reachable != member.reachable:
-            yield MemberChange.REACHABLE if member.reachable else MemberChange.UNREACHABLE, member
+            change = MemberChange.REACHABLE if member.reachable else MemberChange.UNREACHABLE
+            yield change, member
     for old in known.values():
         yield MemberChange.GONE, old
 

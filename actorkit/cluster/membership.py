@@ -272,8 +272,8 @@ class Membership:
         gone = [
             (name, other.beats) for name, other in self._others.items() if other.stalled_since_s <= stalled_before_s
         ]
-        status, self._published_status = self._published_status, self.myself.status
-        is_news = bool(gone) or status is not self._published_status
+        is_news = bool(gone) or self.myself.status is not self._published_status
+        self._published_status = self.myself.status
         labels = self.myself.labels | {_FACT + name: text for name, text in self.facts.items()}
         record = _encode((msgspec.structs.replace(self.myself, labels=labels), self._shards))
         return Heartbeat(str(self.myself.node), record, not self._is_listed, gone, is_news)
@@ -285,7 +285,8 @@ class Membership:
             self.exclusion_reason = "the other nodes saw no heartbeat from it for a whole lease"
             return
         self._is_listed = True
-        outage_s, self._answered_s = self._outage_s, now_s
+        outage_s = self._outage_s  # It is computed from the previous ``_answered_s``.
+        self._answered_s = now_s
         others: dict[str, _OtherMember] = {}
         for each in present:
             if each.member == me:
@@ -294,7 +295,9 @@ class Membership:
                 continue
             other = others[each.member] = self._others.get(each.member) or _OtherMember(each.member, now_s)
             if other.beats != each.beats:
-                other.beats, other.stalled_since_s, other.heartbeat_s = each.beats, now_s, now_s
+                other.beats = each.beats
+                other.stalled_since_s = now_s
+                other.heartbeat_s = now_s
             else:
                 other.stalled_since_s += outage_s
             if other.record != each.record:
@@ -313,7 +316,8 @@ class Membership:
         self._resolve_partition(now_s)
         is_joining = self.myself.status is Status.JOINING and not self.myself.client
         waits = is_joining or self.myself.unreached or self._broken
-        self._wake_s = self._sent_s + (_RETRY_S if waits else self._settings.announce_s)
+        interval_s = _RETRY_S if waits else self._settings.announce_s
+        self._wake_s = self._sent_s + interval_s
         for other in others.values():
             self._wake_s = min(self._wake_s, other.stalled_since_s + self._lease_s)
         if self.myself != before or self._is_outdated:
@@ -372,7 +376,8 @@ class Membership:
             if other in candidates[one].unreached or one in candidates[other].unreached
         )
         if broken != self._broken:
-            self._broken, self._broken_since_s = broken, now_s
+            self._broken = broken
+            self._broken_since_s = now_s
         elif broken and now_s - self._broken_since_s >= self._settings.patience_s:
             losers = _partition_losers({name: member.number for name, member in candidates.items()}, broken)
             if str(self.myself.node) in losers:

@@ -10,7 +10,7 @@ started have ended.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from inspect import iscoroutinefunction, unwrap
@@ -68,7 +68,11 @@ def task_reports(facts: Mapping[str, str]) -> dict[str, TaskReport]:
 
 def tasks_by_name(given: TaskFunctions) -> dict[str, TaskFunction]:
     """Check the argument ``tasks`` of ``ActorSystem``. Raises ``ConfigurationError``."""
-    named = given.items() if isinstance(given, Mapping) else [(getattr(each, "__name__", ""), each) for each in given]
+    named: Iterable[tuple[str, TaskFunction]]
+    if isinstance(given, Mapping):
+        named = given.items()
+    else:
+        named = [(getattr(each, "__name__", ""), each) for each in given]
     tasks: dict[str, TaskFunction] = {}
     for name, function in named:
         if not _is_task(function):
@@ -181,8 +185,10 @@ class ClusterTask:
 
     async def _next_change(self, timeout_s: float | None = None) -> None:
         self._changed.clear()
+        if timeout_s is not None:
+            timeout_s = max(timeout_s, _WAIT_MIN_S)
         with suppress(TimeoutError):
-            async with asyncio.timeout(None if timeout_s is None else max(timeout_s, _WAIT_MIN_S)):
+            async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
 
     async def _supervise(self) -> None:
@@ -226,7 +232,9 @@ class ClusterTask:
             offspring.close()
         if not must_restart:
             return
-        self._failures = 1 if now_s() - started_s >= _RESTART_MAX_S else self._failures + 1
+        if now_s() - started_s >= _RESTART_MAX_S:
+            self._failures = 0
+        self._failures += 1
         self._report.place = 1 + max([self._report.place, *(report.place for _, report in self._others())])
         self._report.last_error = _outcome(running)
         self._report.restarts += 1
@@ -294,7 +302,8 @@ def _outcome(ended: asyncio.Task[None]) -> str:
     """Describe how a task has ended. An error's message is left out, because it may hold a secret."""
     if ended.cancelled():
         return "It was cancelled."
-    if (error := ended.exception()) is None:
+    error = ended.exception()
+    if error is None:
         return "It returned."
     # The frames of `Abandonable` and `_call` come before that of the task's function.
     frame = extract_tb(error.__traceback__, limit=3)[-1]

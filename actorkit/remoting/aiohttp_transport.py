@@ -195,13 +195,16 @@ class AiohttpTransport:
         loop = asyncio.get_running_loop()
         self._listener = await loop.create_server(self._strangers, host, port, backlog=256, ssl=context)
         bound_host, bound_port = self._listener.sockets[0].getsockname()[:2]
-        return f"[{bound_host}]:{bound_port}" if ":" in bound_host else f"{bound_host}:{bound_port}"
+        if ":" in bound_host:
+            return f"[{bound_host}]:{bound_port}"
+        return f"{bound_host}:{bound_port}"
 
     def _admit(self, source: str) -> bool:
         return self._acceptor is not None and self._acceptor.admit(source)
 
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        stranger, acceptor = self._strangers.sender_of(request), self._acceptor
+        stranger = self._strangers.sender_of(request)
+        acceptor = self._acceptor
         upgrade = request.headers.get("Upgrade", "").lower() == "websocket"
         is_peer = request.path == PATH and upgrade and "Origin" not in request.headers
         if stranger is None or acceptor is None or not is_peer:

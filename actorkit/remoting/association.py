@@ -124,7 +124,11 @@ class Association:
         if self.state is AssociationState.ENDED:
             return ()
         try:
-            kind, body = open_handshake(frame) if self._opener is None else self._opener.open(frame)
+            body: Body
+            if self._opener is None:
+                kind, body = open_handshake(frame)
+            else:
+                kind, body = self._opener.open(frame)
             if kind is _BATCH and self.state is _OPEN:
                 # A shortcut past the table, because almost all frames are batches.
                 self._received_s = now_s
@@ -257,7 +261,8 @@ class Association:
     # ----------------------------------------------------------------------------------------------------- life cycle
 
     def _open(self, *, ours: str, theirs: str) -> None:
-        secrets, peer = self._secrets, self.peer
+        secrets = self._secrets
+        peer = self.peer
         assert secrets is not None
         assert peer is not None
         self._sealer = Sealer(peer.version, secrets.key_of(ours))

@@ -120,7 +120,8 @@ class Connection:
         self._timer = self._loop.call_at(association.next_tick_s, self._tick)
 
     def received(self, frame: bytes) -> None:
-        counters, association = self._counters, self.association
+        counters = self._counters
+        association = self.association
         counters.frames_received += 1
         counters.bytes_received += len(frame)
         messages = association.receive(self._loop.time(), frame)
@@ -136,9 +137,11 @@ class Connection:
 
         Call the ``ConnectionOwner``, send the queued frames, and close the link if the connection has ended.
         """
-        association, owner = self.association, self._owner
+        association = self.association
+        owner = self._owner
         if association.decode_errors:
-            errors, association.decode_errors = association.decode_errors, []
+            errors = association.decode_errors
+            association.decode_errors = []
             owner.dropped(self, errors)
         if association.state is AssociationState.MEETING and not self._met:
             self._met = True

@@ -151,6 +151,7 @@ class Peering:
         if route is None or not accepted:
             self.counters.messages_not_accepted += 1
             return False
+        # Only the first message in a queue schedules a flush.
         if route.send_queue.size_bytes == len(payload):
             if not self._dirty:
                 self._loop.call_soon(self._gather, _GATHER_TURNS, self._loop.time() + _GATHER_MAX_S)
@@ -202,7 +203,8 @@ class Peering:
             self._flush()
 
     def _flush(self) -> None:
-        dirty, self._dirty = self._dirty, []
+        dirty = self._dirty
+        self._dirty = []
         for route in dirty:
             connection = self.open.get(route.address)
             if connection is not None:
@@ -326,7 +328,9 @@ class Peering:
         old = route.address
         self._abandon(old, f"it is known as {address}")
         del self.routes[old]
-        other = self._route(address) if address != self._local.address else None
+        other = None
+        if address != self._local.address:
+            other = self._route(address)
         if other is None or other.state is RouteState.BACKOFF:
             self._discard(route)
             self._upper.tell(Unreachable(old, f"it advertises the address {address}, which is not reachable"))
@@ -371,11 +375,14 @@ class Peering:
     def judge(self, connection: Connection) -> None:
         """Accept or reject an authenticated incoming connection. An accepted one replaces any other to that peer."""
         association = connection.association
-        peer, incoming = association.peer, association.incoming
+        peer = association.peer
+        incoming = association.incoming
         assert peer is not None
         assert incoming is not None
         self._aliases.pop(peer.address, None)
-        route = self._route(peer.address) if self._running and peer.address != self._local.address else None
+        route = None
+        if self._running and peer.address != self._local.address:
+            route = self._route(peer.address)
         if route is None:
             association.refuse(
                 RefusalReason.BUSY, f"there is no room for a peer at {peer.address} (RemotingSettings.peers_max)"
@@ -416,7 +423,8 @@ class Peering:
         """Pass each received message to the function registered for its type. Stop if the connection ends."""
         peer = connection.association.peer
         assert peer is not None
-        association, receivers = connection.association, self._receivers
+        association = connection.association
+        receivers = self._receivers
         for message in messages:
             try:
                 receivers[type(message)](peer, message)
@@ -434,7 +442,8 @@ class Peering:
     def ended(self, connection: Connection) -> None:
         """Handle the end of an open connection, an incoming handshake or an outgoing attempt."""
         association = connection.association
-        peer, why = association.peer, association.why
+        peer = association.peer
+        why = association.why
         if connection in self._strangers:
             del self._strangers[connection]
             self.counters.handshakes_failed += 1
@@ -445,7 +454,8 @@ class Peering:
             return
         address = next((address for address, dial in self._dials.items() if dial.connection is connection), None)
         if address is not None:
-            route, dial = self.routes[address], self._dials[address]
+            route = self.routes[address]
+            dial = self._dials[address]
             if association.reason == RefusalReason.VERSION:
                 hint = "Run the same version of actorkit on both nodes, or upgrade one release at a time."
                 _log.error("remoting.incompatible", address=address, why=why, hint=hint)

@@ -131,11 +131,14 @@ class Remoting:
 
     def full(self, address: str, fill: float = 1.0) -> Overloaded:
         """Returns the `Overloaded` error to raise after `send` has returned `False` for this `address` and `fill`."""
-        settings, route = self.settings, self._peering.routes.get(address)
+        settings = self.settings
+        route = self._peering.routes.get(address)
         if route is not None and len(route.send_queue) >= settings.outbox_max_messages * fill:
-            limit, setting = settings.outbox_max_messages, "RemotingSettings.outbox_max_messages"
+            limit = settings.outbox_max_messages
+            setting = "RemotingSettings.outbox_max_messages"
         else:
-            limit, setting = settings.outbox_max_bytes, "RemotingSettings.outbox_max_bytes"
+            limit = settings.outbox_max_bytes
+            setting = "RemotingSettings.outbox_max_bytes"
         return Overloaded(f"the send buffer for {address}", limit=int(limit * fill), setting=setting)
 
     def connected(self, address: str) -> Peer | None:

@@ -27,7 +27,8 @@ def checked_secret(secret: str | bytes | None) -> bytes:
 def host_and_port(address: str) -> tuple[str, int]:
     """Split ``host:port`` or ``[host]:port`` into its parts. Raises ``ConfigurationError`` for any other text."""
     host, colon, port = address.rpartition(":")
-    host = host[1:-1] if host.startswith("[") and host.endswith("]") else host
+    if host.startswith("[") and host.endswith("]"):
+        host = host[1:-1]
     if not colon or not host or not port.isascii() or not port.isdigit() or int(port) > 0xFFFF:
         raise ConfigurationError(f"{address!r} is not a valid address. Use the form host:port.")
     return host, int(port)
@@ -65,7 +66,9 @@ class Admission:
         tokens, then_s = self._buckets.pop(host, (self._burst, now_s))
         tokens = min(self._burst, tokens + (now_s - then_s) * self._rate_per_s)
         admitted = tokens >= 1.0
-        self._buckets[host] = (tokens - 1.0 if admitted else tokens, now_s)
+        if admitted:
+            tokens -= 1.0
+        self._buckets[host] = (tokens, now_s)
         if len(self._buckets) > _HOSTS_MAX:
             self._buckets.popitem(last=False)
         return admitted

@@ -117,7 +117,8 @@ class WebSocketLink:
         if self._closer is None:
             self._socket.abort()
         self.done(self)
-        handler, self._handler = self._handler, None
+        handler = self._handler
+        self._handler = None
         if handler is not None:
             handler.closed(why)
 
