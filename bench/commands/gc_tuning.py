@@ -42,7 +42,8 @@ async def _measure(directory: Path) -> list[dict[str, Any]]:
         pools = [system.get(Counter, f"pool-{number}") for number in range(ENTITIES)]
         await _sample(pools, tuned=False)
         for number in range(ROUNDS):
-            for tuned in (True, False) if number % 2 else (False, True):
+            order = (True, False) if number % 2 else (False, True)
+            for tuned in order:
                 samples[tuned].append(await _sample(pools, tuned=tuned))
     cpu, rates = ([[each[part] for each in samples[tuned]] for tuned in (True, False)] for part in (0, 1))
     against = "with tune_gc, against the default thresholds"

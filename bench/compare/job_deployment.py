@@ -87,8 +87,9 @@ class Deployment:
 
     def suspend(self) -> None:
         """Freezes a peer's workers, whose polling would take CPU from another system's round."""
-        for worker in self.workers if self.system.is_peer else ():
-            psutil.Process(worker.pid).suspend()
+        if self.system.is_peer:
+            for worker in self.workers:
+                psutil.Process(worker.pid).suspend()
 
     @contextmanager
     def resumed(self) -> Iterator[None]:

@@ -97,7 +97,9 @@ class Measurement:
     def tune(self, system: JobSystem) -> dict[str, Any]:
         """Tries one change after another, and keeps those that raise the rate."""
         best, trials = system.settings, []
-        for change in ({}, *system.changes) if self.plan.trial_s else ():
+        if not self.plan.trial_s:
+            return {"settings": best, "trials": trials}
+        for change in ({}, *system.changes):
             with self._deployed(system, best | change) as side:
                 self._round(side, self.plan.warm_up_s)
                 trials.append({"settings": side.settings, **self._round(side, self.plan.trial_s)})

@@ -72,8 +72,12 @@ async def test_a_node_is_not_ready_until_it_has_read_the_archive(tmp_path, cold,
 
     if fault == "unreachable":
         monkeypatch.setattr(_Directory, "read", time_out)
-    for file in contents if fault != "unreachable" else ():
-        file.unlink() if fault == "unmounted" else file.write_bytes(b"rot")
+    elif fault == "unmounted":
+        for file in contents:
+            file.unlink()
+    else:
+        for file in contents:
+            file.write_bytes(b"rot")
     async with node(url) as system:
         await until(lambda: system.read_model.skipped == 20)
         assert "incomplete" in system.ready

@@ -175,9 +175,10 @@ def commands(path, command):
     required = [each.opts[0] for each in options if each.required]
     yield f"cli {path}", {"kind": "command", "required": required, "arguments": arguments}
     for each in options:
+        variables = [each.envvar] if isinstance(each.envvar, str) else each.envvar or ()
         for flag in (*each.opts, *each.secondary_opts):
             yield f"cli {path} {flag}", {"kind": "flag" if each.is_flag else "option"}
-            for variable in [each.envvar] if isinstance(each.envvar, str) else each.envvar or ():
+            for variable in variables:
                 yield f"cli {path} {flag} ${variable}", {"kind": "variable"}
     for name, below in getattr(command, "commands", {}).items():
         yield from commands(f"{path} {name}", below)
@@ -313,10 +314,13 @@ def http(project, flags, paths):
         for port, url in urls.items():
             for path in sorted(paths):
                 status, headers, _ = _request("OPTIONS", url + path.replace("{}", "x"), token)
-                for method in re.findall(r"\w+", headers["Allow"]) if status == 405 else ():
-                    yield f"route {port} {method} {path}", {"kind": "route"}
+                if status == 405:
+                    for method in re.findall(r"\w+", headers["Allow"]):
+                        yield f"route {port} {method} {path}", {"kind": "route"}
             for family in text_string_to_metric_families(_request("GET", f"{url}/metrics", token)[2]):
-                for sample in family.samples if family.name.startswith(("actorkit", "http")) else ():
+                if not family.name.startswith(("actorkit", "http")):
+                    continue
+                for sample in family.samples:
                     if sample.name.endswith("_created"):
                         continue
                     yield f"metric {port} {sample.name}", {"kind": family.type}

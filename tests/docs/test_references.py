@@ -32,7 +32,8 @@ CURRENT = {page: page.read_text() for page in PAGES if not page.name.startswith(
 
 
 def defaults(of):
-    for field in dataclasses.fields(of) if dataclasses.is_dataclass(of) else msgspec.structs.fields(of):
+    fields_of = dataclasses.fields if dataclasses.is_dataclass(of) else msgspec.structs.fields
+    for field in fields_of(of):
         value = getattr(of, field.name)
         if field.name not in retired_defaults(type(of)):
             yield type(of).__name__, field.name, value

@@ -21,7 +21,8 @@ def test_protocol_logic_calls_nothing_impure() -> None:
     found = []
     for module in contracts["importlinter:contract:pure"]["source_modules"].split():
         path = PROJECT / module.replace(".", "/")
-        for file in sorted(path.rglob("*.py")) if path.is_dir() else [path.with_suffix(".py")]:
+        files = sorted(path.rglob("*.py")) if path.is_dir() else [path.with_suffix(".py")]
+        for file in files:
             found += [
                 f"{file.relative_to(PROJECT)}:{node.lineno} calls {ast.unparse(node.func)}"
                 for node in ast.walk(ast.parse(file.read_text()))

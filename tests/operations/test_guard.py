@@ -116,7 +116,10 @@ async def test_the_separate_console_follows_the_same_rule(tmp_path, access):
     arguments = "console", "--journal", journal, "--listen", "127.0.0.1:0", "--operations-access", access
     async with process(tmp_path / "log", "-m", "_actorkit_main", *arguments) as console:
         address, page = re.sub("^http://", "", console.origin), "/console/entity?id=port-note/a"
-        for stranger in (STRANGERS["Via"], STRANGERS["Host without a port"]) if access == "local" else [{}]:
+        strangers = [{}]
+        if access == "local":
+            strangers = [STRANGERS["Via"], STRANGERS["Host without a port"]]
+        for stranger in strangers:
             paths = await admitted(address, [*PAGES, ("GET", "/"), ("GET", "/metrics")], **stranger)
             assert paths == {"/console/sign-in"}
         assert (PRIVATE in (await ask(address, page)).text) == (access == "local")

@@ -99,8 +99,9 @@ class AsOneStore(ForwardingStore):
         result = await super()._forward(method, *args, **options)
         if method == "acquire":
             epochs = {each.shard: each.epoch for each in result if isinstance(each, Acquired) and each.epoch > 1}
-            for partition in router_of(self).partitions.all if epochs else ():
-                await crossings_of(partition.parts).fence(epochs)
+            if epochs:
+                for partition in router_of(self).partitions.all:
+                    await crossings_of(partition.parts).fence(epochs)
         return result
 
 

@@ -50,7 +50,10 @@ def _ways_in() -> tuple[tuple[str, ...] | None, str]:
     if missing:
         return None, f"there is no command {' and no '.join(missing)}"
     said: list[str] = []
-    for command in (_AS_ROOT, _AS_USER) if os.geteuid() == 0 else (_AS_USER,):
+    commands = [_AS_USER]
+    if os.geteuid() == 0:
+        commands = [_AS_ROOT, _AS_USER]
+    for command in commands:
         tried = subprocess.run([*command, "sh", "-c", _TRY], capture_output=True, text=True, timeout=30)
         if tried.returncode == 0:
             return command, ""

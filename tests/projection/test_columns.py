@@ -111,8 +111,11 @@ def test_plain_sql_finds_and_reads_what_was_stored(url, fields):
 async def test_rows_are_found_and_deleted_by_any_id(url):
     ids = ["", "1", "01", "1.0", "NULL", "null", '"', "'", "\\", "\\u0000", "{a,b}", "[1]", " a\n\x01", "é😀", "%s ?"]
     engine, declared = engine_of(url), table(größe=(list[int] | None, None))
-    # On SQLite, release 0.1.1 stored a key of a NewType as JSON.
-    for as_json in [(), ("id",)] if engine.dialect.name == "sqlite" else [()]:
+    layouts = [()]
+    if engine.dialect.name == "sqlite":
+        # On SQLite, release 0.1.1 stored a key of a NewType as JSON.
+        layouts.append(("id",))
+    for as_json in layouts:
         columns = Columns(declared, engine.dialect.name, as_json)
         rows = {id: columns.to_sql(declared(id=id, größe=[n] if n else None)) for n, id in enumerate(ids)}
         async with engine.begin() as db:

@@ -633,7 +633,9 @@ class Node:
     def _acquired(self, owner: str, answers: list[Acquired | Held]) -> None:
         self._acquiring = False
         # What was given was given to a life that has ended, where the owner is another one by now.
-        for answer in answers if owner == self.owner else ():
+        if owner != self.owner:
+            answers = []
+        for answer in answers:
             shard = self.shards[answer.shard]
             if isinstance(answer, Held):
                 if shard.epoch:

@@ -509,7 +509,10 @@ async def trace_shows_a_deposit_or_says_why_not(model: Model, real: Deployment) 
         _, event = deposits[model.requests % len(deposits)]
         run, accepted = event.through_run, [f"note='{event.note}'"]
         accepted += ["archiv"] * model.journal.has_archive + ["retention"] * (run is not None and run.is_removed)
-        for id in [event.request] if run is None or run.is_removed else [event.request, run.name]:
+        ids = [event.request]
+        if run is not None and not run.is_removed:
+            ids.append(run.name)
+        for id in ids:
             text = (await cli("trace", id, "--journal", real.journal.url, may_fail=True)).text
             assert any(each in text.lower() for each in accepted), f"The trace of {id} lacks {event.note}: {text}"
 

@@ -658,9 +658,10 @@ class Model:
             if child.due_h <= self.now_h:
                 self._act(child, f"ship {child.id}")
                 self._end(child, "done", self.address(child.subject) is not None)
-        for job in self.runs(ENGRAVING, "engraver") if self.engraver_is_on else ():
-            self._act(job, f"engrave {job.id}")
-            self._end(job, "done", job.id.upper())
+        if self.engraver_is_on:
+            for job in self.runs(ENGRAVING, "engraver"):
+                self._act(job, f"engrave {job.id}")
+                self._end(job, "done", job.id.upper())
         for run in self.runs(REPAIR):
             if not (run.is_paused or self.journal.repairs_are_paused):
                 self._advance_repair(run)

@@ -28,8 +28,8 @@ class Model:
 
     def run(self, steps, key):
         asked = [(name, method, arguments(method, cents)) for name, method, cents in steps]
-        for name, _, _ in steps if key else ():
-            if (name, key) in self.keys:
+        for name, _, _ in steps:
+            if key and (name, key) in self.keys:
                 first, result = self.keys[name, key]
                 return result if first == asked else IdempotencyKeyReused
         result = self.execute(steps)

@@ -89,8 +89,9 @@ async def test_records_that_may_not_have_been_compared_are_compared(shop, copy, 
     if why == "new generation":
         execute(shop.file, "UPDATE meta SET value = 2 WHERE name = 'generation'")
     else:
-        for statement in ("DELETE FROM record", "UPDATE shard SET head = 0") if why != "interrupted" else ():
-            execute(shop.directory / "copy.db", statement)
+        if why != "interrupted":
+            execute(shop.directory / "copy.db", "DELETE FROM record")
+            execute(shop.directory / "copy.db", "UPDATE shard SET head = 0")
         with pytest.raises(InterruptedError):
             await copy(in_use=True, progress=interrupt_at("copied"))
     execute(shop.directory / "copy.db", "UPDATE record SET payload = x'c0' WHERE log = 1")

@@ -154,7 +154,9 @@ async def _act(run, kind, number, ids, style):
         await getattr(run, kind)()
     elif style == "refund" or (await run.status()).phase != "done" or not ledger.charges:
         # To fork a run from a successful charge without a compensation is to ask for a second one.
-        new = [f"order-{number}{letter}" for letter in ("ab" if kind == "fork twice" else "a")]
+        new = [f"order-{number}a"]
+        if kind == "fork twice":
+            new.append(f"order-{number}b")
         forks = await asyncio.gather(*(run.fork(id, step="office-charge") for id in new), return_exceptions=True)
         for id, fork in zip(new, forks, strict=True):
             if not isinstance(fork, Exception):

@@ -256,8 +256,9 @@ class _Run:
             self.ending = "terminated", None
             for number, answer in self.requests.items():
                 self.model.observed.answers.setdefault(number, answer)
-        for child in self.children if descendants else ():
-            child.terminate(descendants)
+        if descendants:
+            for child in self.children:
+                child.terminate(descendants)
 
     def fork(self, id, force):
         if is_accepted := force or not self.is_open:
