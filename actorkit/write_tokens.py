@@ -175,8 +175,9 @@ current_block: Final[ContextVar[Block | None]] = ContextVar("actorkit_writes", d
 def cover_all_entities() -> None:
     """Record in the open blocks that any entity may have been written, as by a workflow run."""
     block = current_block.get()
-    for record in () if block is None else block.records():
-        record.add(_ANY_ENTITY)
+    if block is not None:
+        for record in block.records():
+            record.add(_ANY_ENTITY)
 
 
 class Writes:

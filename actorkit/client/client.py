@@ -325,7 +325,8 @@ class _Target(Follower):
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         try:
             region = self.system.region
-            for each in call.args if call.handler.kind.is_transaction else (call,):
+            calls = call.args if call.handler.kind.is_transaction else (call,)
+            for each in calls:
                 if each.pid.type in self.classes:
                     region.register(self.classes[each.pid.type])
         except BaseException:

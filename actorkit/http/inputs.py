@@ -173,7 +173,8 @@ class _Check:
         if self._values_left < 0:
             raise Problem(413, "request-too-large", "The body has too many values. Send it in several requests.")
         first = ""
-        for name, part in value.items() if kind is dict else enumerate(value):
+        parts = value.items() if kind is dict else enumerate(value)
+        for name, part in parts:
             inner = _schema_of_part(schema, name)
             if inner is False:
                 first = first or f".{name!s:.80}: there is no such field."

@@ -73,12 +73,13 @@ class Schemas:
                     f"{where} cannot be in an Api, because it has a sealed value, which a client can neither make nor "
                     "open. List a method without one, or write a route that uses the Vault."
                 )
-        for part in () if is_input else parts_of_type(type_info(declared), within_models=False):
-            if isinstance(part, inspect.DataclassType) and _declares_serializer(get_origin(part.cls) or part.cls):
-                raise DeclarationError(
-                    f"{where} cannot be in an Api, because the serializers of the dataclass {part.cls.__name__} would "
-                    "be ignored. Make it a BaseModel."
-                )
+        if not is_input:
+            for part in parts_of_type(type_info(declared), within_models=False):
+                if isinstance(part, inspect.DataclassType) and _declares_serializer(get_origin(part.cls) or part.cls):
+                    raise DeclarationError(
+                        f"{where} cannot be in an Api, because the serializers of the dataclass {part.cls.__name__} "
+                        "would be ignored. Make it a BaseModel."
+                    )
         adopt = partial(self._adopt, where, is_input, parts)
         try:
             hook = partial(_of_model, adopt, is_input)

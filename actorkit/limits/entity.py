@@ -269,7 +269,9 @@ class LimitEntity(
     def _expiries(self, rules: Rules) -> Iterator[tuple[int, Ticket]]:
         """The holders that have not expired, oldest first, each with the time at which it will."""
         state = self.state
-        for ticket in state.holders.values() if rules.hold_us else ():
+        if not rules.hold_us:
+            return
+        for ticket in state.holders.values():
             if ticket.id not in state.expiring:
                 yield state.expiry_us(ticket), ticket
 

@@ -27,12 +27,13 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
                 f"Table {table} also holds the rows of projection {other}, so {name} was not rebuilt. Drop one of the "
                 "two with `actorkit projection drop --force`, and give its table another name."
             )
-        for key, referrer in db.execute(_CASCADES, {"table": quoted(table)}) if db.dialect.name == "postgresql" else ():
-            if referrer.strip('"') not in tables:
-                raise ConfigurationError(
-                    f"Emptying {table} would delete or change rows of {referrer}, so {name} was not rebuilt. Drop the "
-                    f"foreign key {key} first."
-                )
+        if db.dialect.name == "postgresql":
+            for key, referrer in db.execute(_CASCADES, {"table": quoted(table)}):
+                if referrer.strip('"') not in tables:
+                    raise ConfigurationError(
+                        f"Emptying {table} would delete or change rows of {referrer}, so {name} was not rebuilt. Drop "
+                        f"the foreign key {key} first."
+                    )
         db.exec_driver_sql(f"DELETE FROM {quoted(table)}")  # noqa: S608 - quoted
     db.execute(sa.delete(CURSOR).where(*rows_of(CURSOR, state)))
     db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))

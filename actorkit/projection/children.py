@@ -72,7 +72,8 @@ def fold_children(
         if call.function is None:
             rows.clear()
             continue
-        for child in list(rows) if call.child is None else [call.child]:
+        children = list(rows) if call.child is None else [call.child]
+        for child in children:
             keys = dict(zip(columns.key_names, (id, child), strict=True))
             # Each call gets its own copy, so rows never share a list that they took from one event.
             row = columns.of_sql(rows[child]) if child in rows else columns.row(**keys)

@@ -114,7 +114,9 @@ async def check_removed(store: Store, cursors: Mapping[int, Cursor], gaps: Mappi
         if found.get(shard) != cursors[shard].anchor:
             raise _diverged(shard, cursors[shard], position)
     before = {shard: gap.first - 1 for shard, gap in gaps.items() if cursors[shard].stamp}
-    for record in await last_records(store, before) if before else ():
+    if not before:
+        return
+    for record in await last_records(store, before):
         if stamp_of(record.metadata) > cursors[record.shard].stamp:
             raise _diverged(record.shard, cursors[record.shard], record.position)
 

@@ -288,7 +288,8 @@ class Health:
             return None
         if problem is None:
             turns = -(-self._store.shards // _CHECKED_AT_ONCE)
-            turn = {s for s in (self._shards() if count > 1 else cursors) if s % turns == self._begun % turns}
+            shards = self._shards() if count > 1 else cursors
+            turn = {s for s in shards if s % turns == self._begun % turns}
             due = {s: at for s, at in cursors.items() if is_thorough or s in turn}
             if digests := await check_cursors(self._store, due):
                 await self._progress.set_digests(digests)

@@ -96,7 +96,9 @@ async def check_cursors(store: Store, cursors: Mapping[int, Cursor]) -> dict[int
     digested = {shard: each._replace(position=each.digested) for shard, each in cursors.items() if each.digest}
     await read_pages(store, digested, {shard: each.position for shard, each in digested.items()})
     old = {shard: (at.position - 1, at.position) for shard, at in cursors.items() if at.position and not at.is_whole}
-    found = {record.shard: Cursor.at(record) for record in (await store.read_logs(old) if old else ())}
+    found: dict[int, Cursor] = {}
+    if old:
+        found = {record.shard: Cursor.at(record) for record in await store.read_logs(old)}
     gaps = await gaps_in(store, {shard: each for shard, each in old.items() if shard not in found})
     return {gap.shard: Cursor.in_gap(gap, old[gap.shard][1]) for gap in gaps.all} | found
 

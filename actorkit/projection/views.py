@@ -101,7 +101,9 @@ def _point(db: sa.Connection, view: str, table: str, json_columns: Mapping[str, 
 def _readable_views(db: sa.Connection) -> set[str]:
     """Returns the views that work now, on SQLite. Unlike PostgreSQL, it lets a schema change break them silently."""
     readable = set[str]()
-    for view in sa.inspect(db).get_view_names() if db.dialect.name == "sqlite" else ():
+    if db.dialect.name != "sqlite":
+        return readable
+    for view in sa.inspect(db).get_view_names():
         try:
             db.exec_driver_sql(f"SELECT * FROM {quoted(view)} LIMIT 0")  # noqa: S608 - quoted
         except DBAPIError as error:

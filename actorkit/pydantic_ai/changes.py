@@ -59,8 +59,9 @@ def stored_changes(memory: Memory, snapshot: Snapshot, *, is_alone: bool = True)
                 f"The step has changed `{place}`, and the change cannot be stored for a replay: {error}. Put only data "
                 "there, and get clients from a dependency."
             ) from error
-    for change in () if is_alone else changes:
-        change.was = []
+    if not is_alone:
+        for change in changes:
+            change.was = []
     return msgspec.msgpack.encode(changes) if changes else b""
 
 

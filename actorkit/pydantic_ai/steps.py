@@ -99,8 +99,9 @@ async def _changed(execution: FunctionExecution, variables: Mapping[str, object]
     """Makes a step's changes to ``variables``, if any are given. Returns its result, or raises its rejection."""
     end = msgspec.msgpack.decode(stored.removeprefix(_WITH_CHANGES), type=_WithChanges)
     try:
-        for changes in end.changes if variables else ():
-            apply_changes(execution.memory, variables, changes)
+        if variables:
+            for changes in end.changes:
+                apply_changes(execution.memory, variables, changes)
     except HoldRun as error:
         # The agent must not see this error, because a hook could turn it into an answer.
         execution.ending = Failed(error)

@@ -189,7 +189,9 @@ def _added_fields(cls: Any, stored: dict[str, Any]) -> dict[str, Any]:
             if cls.model_fields[name].is_required():
                 raise LookupError(f"the new field {record}.{name} has no default")
             added[name] = cls.model_fields[name].get_default(call_default_factory=True, validated_data=stored)
-    for field in dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else ():
+    if not dataclasses.is_dataclass(cls):
+        return added
+    for field in dataclasses.fields(cls):
         if field.name in stored or not field.init:
             continue
         if field.default_factory is not dataclasses.MISSING:

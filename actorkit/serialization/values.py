@@ -97,10 +97,11 @@ def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str 
             copies = [other for one, other in zip(original, decoded, strict=True) if type(one) is cls]
             if cls in _ATOMS and _altered(originals, copies, name) is None:
                 continue
-        for one, other in zip(originals, copies, strict=True) if len(classes) > 1 or others != classes else ():
-            is_alike = one == other if type(other) in _SUBCLASS_IS_ENOUGH else is_same_model(cls, type(other))
-            if type(other) is not cls and not is_alike:
-                return _describe_difference(name, one, other)
+        if len(classes) > 1 or others != classes:
+            for one, other in zip(originals, copies, strict=True):
+                is_alike = one == other if type(other) in _SUBCLASS_IS_ENOUGH else is_same_model(cls, type(other))
+                if type(other) is not cls and not is_alike:
+                    return _describe_difference(name, one, other)
         if (why := _altered_of(cls, originals, copies, name)) is not None:
             return why
     return None

@@ -106,7 +106,10 @@ class PoolEntity(
     def leave(self, ids: tuple[int, ...]) -> None:
         """Remove tickets whose attempts have ended, or whose run has."""
         backlog = self._prepare()
-        for id in self._stop(ids) if MAY_RUN in ids else ids:
+        leaving: Iterable[int] = ids
+        if MAY_RUN in ids:
+            leaving = self._stop(ids)
+        for id in leaving:
             if not self._is_stopping(id):
                 self._release(backlog, id)
         self._conclude(backlog)

@@ -153,8 +153,9 @@ class Placements:
         if message.call is None or (message.is_paused and attempt in self._ready):
             self._stop(attempt)
         self._start_ready()
-        for channel in message.rejected if attempt in self.running else ():
-            self.running[attempt].reject(channel)
+        if attempt in self.running:
+            for channel in message.rejected:
+                self.running[attempt].reject(channel)
 
     def _has_ended(self, message: Attach) -> bool:
         """Return True if a message is late: the pool has answered its run, and since then has not listed the token."""

@@ -225,12 +225,14 @@ def _of_schedules(schedules: Sequence[ScheduleStatus]) -> Iterator[Finding]:
 
 def _of_limits(limits: Sequence[LimitStatus]) -> Iterator[Finding]:
     for each in limits:
-        for rule in each.overridden if each.waiting else ():
+        if not each.waiting:
+            continue
+        for rule in each.overridden:
             first = rule.overrides[0]
             if rule.scope in (TOTAL, EACH_KEY) and first.until is None and first.rule.at_once == 0:
                 title, detail = f"An override stops the limit {each.name}", f"{counted(each.waiting, 'run')} waiting."
                 yield Finding("warning", title, detail, url("/limit", name=each.name))
-        if each.waiting and any(holder.phase == Phase.HELD for holder in each.holders):
+        if any(holder.phase == Phase.HELD for holder in each.holders):
             title, detail = (
                 f"A held run has a permit of the limit {each.name}",
                 f"{counted(each.waiting, 'run')} waiting.",

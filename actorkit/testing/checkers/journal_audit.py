@@ -172,7 +172,9 @@ def check_acknowledged(
     streams = contents.by_stream()
     transactions = Commits(contents).transactions
     violations: list[Violation] = []
-    for entity in sorted(shares) if entities is None else entities:
+    if entities is None:
+        entities = sorted(shares)
+    for entity in entities:
         checked = _Acknowledged(
             entity, streams.get(entity, []), shares.get(entity, []), refusals_decided_anew, transactions
         )

@@ -235,7 +235,8 @@ class _Check:
     def _place_reads(self, action: _Action, entities: dict[str, _Versions]) -> None:
         """Order the action among the writes of each entity that it has used without writing an event."""
         places = {} if action.commit is None else action.commit.places
-        for entity in places if action.operation is None or places else action.operation.entities:
+        used = places if action.operation is None or places else action.operation.entities
+        for entity in used:
             if entity in places and places[entity].events:
                 continue
             if entity not in entities:

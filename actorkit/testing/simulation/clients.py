@@ -213,9 +213,10 @@ class Client:
         call.progress = "running"
         self._numbers += 1
         number, pid, is_transaction = self._numbers, call.pid, call.handler.kind.is_transaction
+        parts = call.args if is_transaction else (call,)
         calls = [
             _ClientCall(each.pid.type, each.pid.id, each.handler.name, each.handler.signature.encode(each.args))
-            for each in (call.args if is_transaction else [call])
+            for each in parts
         ]
         within_s = self._deadline_s if call.deadline_s is None else call.deadline_s
         request = _ClientRequest(number, str(pid), calls, is_transaction, call.command_id, call.key, within_s)

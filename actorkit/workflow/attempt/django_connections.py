@@ -42,7 +42,8 @@ def _close_old_connections() -> None:
     try:
         close()
         caches: Any = getattr(sys.modules.get("django.core.cache"), "caches", None)
-        for cache in () if caches is None else caches.all(initialized_only=True):
-            cache.close()
+        if caches is not None:
+            for cache in caches.all(initialized_only=True):
+                cache.close()
     except Exception as error:  # noqa: BLE001 - a step that has had its effect must not be repeated for this
         _log.warning("workflow.django_not_closed", exc_info=error)

@@ -117,8 +117,9 @@ async def await_with_hooks(attempt: Attempt, begin: Callable[[], Awaitable[T]], 
     async with AsyncExitStack() as stack:
         for manager in _managers(attempt, are_async=True):
             await stack.enter_async_context(manager)
-        for manager in () if has_thread else _managers(attempt, are_async=False):
-            stack.enter_context(manager)
+        if not has_thread:
+            for manager in _managers(attempt, are_async=False):
+                stack.enter_context(manager)
         try:
             return await begin()
         except BaseException as error:

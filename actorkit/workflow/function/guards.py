@@ -73,7 +73,9 @@ class Guards:
 
     def check(self, *keys: object) -> None:
         """Raise ``HoldRun`` if a variable of these closures has changed."""
-        for snapshot in () if self.agent_steps else filter(None, map(self.snapshots.get, keys)):
+        if self.agent_steps:
+            return
+        for snapshot in filter(None, map(self.snapshots.get, keys)):
             for place, _, _ in snapshot.changes():
                 raise HoldRun(
                     f"A closure has changed the workflow function's variable `{place}`. A replay does not call the "

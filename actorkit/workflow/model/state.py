@@ -239,11 +239,12 @@ class RunState(State):
             self.watchers.append(event.watcher)
         if event.observer:
             self.observers[event.observer] = event.seed
-        for signal in self.signals if self.requests else ():
-            if signal.number == event.number:
-                if (id := request_id(signal)) in self.requests:
-                    self.requests[id] = True
-                break
+        if self.requests:
+            for signal in self.signals:
+                if signal.number == event.number:
+                    if (id := request_id(signal)) in self.requests:
+                        self.requests[id] = True
+                    break
         self.signals = [signal for signal in self.signals if signal.number != event.number]
         self.next_signals = [signal for signal in self.next_signals if signal.number != event.number]
 

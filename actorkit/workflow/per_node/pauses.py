@@ -98,8 +98,9 @@ class Pauses:
         self._changes = -1
         """The version of the copy, or -1 before the first read."""
         self._is_reading = self._is_outdated = self._has_served = self._has_lost_all = False
-        for partition in () if router is None else router.partitions.all:
-            partition.on_stall.append(lambda _: self.update_stopped())
+        if router is not None:
+            for partition in router.partitions.all:
+                partition.on_stall.append(lambda _: self.update_stopped())
         if cluster.myself.owns:
             cluster.on_heartbeat.append(self._compare)
 
@@ -111,8 +112,9 @@ class Pauses:
     async def wait_for_change(self, stopped: StoppedRuns) -> None:
         """Wait until ``stopped`` is outdated. Meanwhile, probe quiet partitions too: a grant cannot be taken back."""
         while stopped is self.stopped:
-            for partition in stopped.partitions.all if stopped.partitions else ():
-                partition.check(_PROBE_S)
+            if stopped.partitions:
+                for partition in stopped.partitions.all:
+                    partition.check(_PROBE_S)
             self._has_changed.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_PROBE_S if stopped.partitions else None):

@@ -155,7 +155,9 @@ def _inputs(step: Step[Any], children: Container[PersistenceId]) -> object:
         return None if isinstance(work, Wait) or work.pid in children else work.pid.id
     if work.pid in children or any(isinstance(each, Beginning) for each in work.args):
         return work.args
-    return [(call.pid.id, call.args) for call in (work.args if work.handler.kind.is_transaction else (work,))]
+    if work.handler.kind.is_transaction:
+        return [(call.pid.id, call.args) for call in work.args]
+    return [(work.pid.id, work.args)]
 
 
 def new_run(execution: FunctionExecution, pid: PersistenceId, began: Began) -> Run:

@@ -295,9 +295,10 @@ class RunHost:
         if coordinator is not None and (PauseRequested.event_name in events or Resumed.event_name in events):
             coordinator.set_pause(PauseRequested.event_name in events)
             coordinator = self._coordinators.get(stream)
-        for each in append.events if Answered.event_name in events else ():
-            if each.type == Answered.event_name:
-                self.ends.answers.stored(_decoded(each))
+        if Answered.event_name in events:
+            for each in append.events:
+                if each.type == Answered.event_name:
+                    self.ends.answers.stored(_decoded(each))
         if Began.event_name in events or Rewound.event_name in events:
             # The run may be replayed from the journal, although none of its open steps can have begun.
             self.services.note_alive(stream, self.region.shards[append.shard].tenure, is_new=True)

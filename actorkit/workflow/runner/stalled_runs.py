@@ -44,18 +44,20 @@ class StalledRuns:
         outages.check()
         self._silent |= outages.silent()
         inside, callers = 0, dict[str, RunCoordinator]()
-        for stream, coordinator in list(self._coordinators.items()) if self._silent else ():
-            if stream in self._idle:
-                continue
-            if outages.of_shard(coordinator.shard.number):
-                inside += 1
-                coordinator.lend_slots()
-            elif is_full and coordinator.only_awaits_outages:
-                callers[stream] = coordinator
+        if self._silent:
+            for stream, coordinator in list(self._coordinators.items()):
+                if stream in self._idle:
+                    continue
+                if outages.of_shard(coordinator.shard.number):
+                    inside += 1
+                    coordinator.lend_slots()
+                elif is_full and coordinator.only_awaits_outages:
+                    callers[stream] = coordinator
         count = inside + len(callers)
-        for stream, coordinator in callers.items() if count > most else ():
-            if len(self.unloaded) < _UNLOADED_MAX and coordinator.unload():
-                self.unloaded.add(stream)
-                count -= 1
+        if count > most:
+            for stream, coordinator in callers.items():
+                if len(self.unloaded) < _UNLOADED_MAX and coordinator.unload():
+                    self.unloaded.add(stream)
+                    count -= 1
         if is_full:
             self.uncounted = min(count, most)
