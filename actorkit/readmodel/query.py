@@ -98,7 +98,8 @@ class Query(Generic[V]):
         search = Search(self._values.entries, self._values.indexes, self._conditions)
         if by is None and search.is_size_exact:
             return search.size
-        return self._total(None, by)
+        total: int | dict[Any, int] = self._total(None, by)
+        return total
 
     @overload
     def sum(self, field: str, by: None = None) -> Any: ...
