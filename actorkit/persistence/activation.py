@@ -108,7 +108,8 @@ class Activator:
     async def _preload_and_start(self, group: dict[Entity, Recovery]) -> None:
         """Call ``PersistentActor.__preload__`` once for these recovered entities, then let them handle calls."""
         try:
-            if actors := [entity.actor for entity in group if not entity.ended]:
+            actors = [entity.actor for entity in group if not entity.ended]
+            if actors:
                 await actors[0].__preload__(actors)
         except JournalError:
             for entity in group:
@@ -126,14 +127,16 @@ class Activator:
         self._services.begin_task(self._activate(entity), "actorkit.opening")
 
     async def _activate(self, entity: Entity) -> None:
-        old, reconciled = entity.predecessor, None
+        old = entity.predecessor
+        reconciled = None
         try:
             if old is not None:
                 await make_final(entity, old.gate)
             if entity.ended:
                 # The shard was lost, and its calls have been routed again.
                 return
-            if why := self._services.blocked.get(entity.stream):
+            why = self._services.blocked.get(entity.stream)
+            if why:
                 raise type(why)(*why.args)
             recovery = await self._recover_in_turn(entity)
             if old is not None:
@@ -171,7 +174,8 @@ class Activator:
 
         An earlier activation may have ended after a commit, but before it published the new values.
         """
-        services, pid = self._services, entity.pid
+        services = self._services
+        pid = entity.pid
         for name, view in entity.entity_type.published.items():
             try:
                 value = None if is_deleted else view.shown(entity.actor)
@@ -183,7 +187,8 @@ class Activator:
 
     def _give_up(self, entity: Entity, error: JournalError | EventError) -> None:
         """Give up the activation after a failed recovery, and fail the entity's calls."""
-        services, pid = self._services, str(entity.pid)
+        services = self._services
+        pid = str(entity.pid)
         broken: CallError
         if isinstance(error, EventError | JournalCorrupt):
             broken = RecoveryFailed(pid, f"its state cannot be rebuilt. {error}")
@@ -214,7 +219,9 @@ class Activator:
     async def _recover(self, entity: Entity, *, from_archive: bool) -> Recovery:
         """Recover the entity's state. If the store is unreachable, retry up to ``_ATTEMPTS`` times."""
         services = self._services
-        started_s, page_events, attempt = services.loop.time(), services.settings.recovery_page_events, 1
+        started_s = services.loop.time()
+        page_events = services.settings.recovery_page_events
+        attempt = 1
         events = None if from_archive else without_archive(services.store)
         while True:
             recovery = None
@@ -289,7 +296,8 @@ class Activator:
             return
         if not last or last[0].sequence != recovery.sequence or recovery.is_deleted:
             return
-        snapshots, digest = self._services.snapshots, event_digest(last[0])
+        snapshots = self._services.snapshots
+        digest = event_digest(last[0])
         snapshot = snapshots.make(
             entity.entity_type, entity.stream, recovery.sequence, recovery.time_us, digest, recovery.state
         )

@@ -101,10 +101,12 @@ class PersistentActor(Generic[S, E]):
                     f"{cls.__qualname__} has keep_deleted={keep_deleted!r}. Give a timedelta of at least one second, "
                     "such as keep_deleted=timedelta(days=30), or leave it out to keep deleted entities' events."
                 )
-            cls.__keep__, cls.__keeps_deletion__ = keep_deleted, True
+            cls.__keep__ = keep_deleted
+            cls.__keeps_deletion__ = True
         elif cls.__keeps_deletion__:
             # Removal cannot be undone, so each entity type must ask for it.
-            cls.__keep__, cls.__keeps_deletion__ = None, False
+            cls.__keep__ = None
+            cls.__keeps_deletion__ = False
         for member in list(vars(cls)):
             if member in _OWN_NAMES and not may_hide(cls, member):
                 raise DeclarationError(
@@ -287,7 +289,8 @@ class PersistentActor(Generic[S, E]):
         Raises:
             RuntimeError: It was called outside a command.
         """
-        decision, entity = decision_of(self._entity, "deletes the entity"), self._entity
+        entity = self._entity
+        decision = decision_of(entity, "deletes the entity")
         decision.count(len(DELETED.payload))
         decision.events.append(DELETED)
         decision.reminders.clear()
@@ -302,7 +305,8 @@ class PersistentActor(Generic[S, E]):
 
         Return False, and do nothing, if the state is too large for an event or the journal does not allow retention.
         """
-        decision, entity = decision_of(self._entity, "writes checkpoints"), self._entity
+        entity = self._entity
+        decision = decision_of(entity, "writes checkpoints")
         entity_type = entity.entity_type
         if not entity.may_use("retention"):
             return False

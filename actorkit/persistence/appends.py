@@ -14,8 +14,12 @@ from actorkit.persistence.services import EntityServices
 
 def append_of(decision: Decision, shard: ShardOwnership, services: EntityServices) -> Append:
     """Return the append that stores a handler's results. Call this before the entity handles another call."""
-    entity, call, events, time_us = decision.entity, decision.call, decision.events, decision.time_us
-    schemas, stamp = services.schemas, services.stamps.next(time_us)
+    entity = decision.entity
+    call = decision.call
+    events = decision.events
+    time_us = decision.time_us
+    schemas = services.schemas
+    stamp = services.stamps.next(time_us)
     if decision.settles is not None or (call.key is None and not events):
         # Nobody looks this outcome up: a message has no reply, and a command without a key or events is run again.
         outcome = None
@@ -27,9 +31,11 @@ def append_of(decision: Decision, shard: ShardOwnership, services: EntityService
     if schemas.downcast:
         schemas.check_downcast(entity.pid.type, events)
     channels: tuple[Lane, ...] = ()
-    if decision.sends and (wall_us := services.clock.wall_us()) < time_us:
-        # The clock has been set back. Messages are due now, and must not wait until it reaches the entity's time.
-        channels = tuple({sending.target: Lane(sending.target, wall_us, 0) for sending in decision.sends}.values())
+    if decision.sends:
+        wall_us = services.clock.wall_us()
+        if wall_us < time_us:
+            # The clock has been set back. Messages are due now, and must not wait until it reaches the entity's time.
+            channels = tuple({sending.target: Lane(sending.target, wall_us, 0) for sending in decision.sends}.values())
     append = Append(
         shard.number,
         shard.epoch,

@@ -184,9 +184,14 @@ class Call(CoroutineLike[R]):
         if self.trace is NO_TRACE and ambient.get() is not NO_TRACE:
             self.trace = capture.trace()
         block = current_block.get()
-        future = self.target.begin(self) if block is None else self.begin_in(block)
+        if block is None:
+            future = self.target.begin(self)
+        else:
+            future = self.begin_in(block)
         # Even an immediate answer waits for the next turn of the loop, so that such calls do not starve other tasks.
-        return _after_others(future) if future.done() else future.__await__()
+        if future.done():
+            return _after_others(future)
+        return future.__await__()
 
     def begin_in(self, block: Block) -> asyncio.Future[Any]:
         """Begin the call, and record it in a ``writes`` block."""
@@ -199,7 +204,11 @@ class Call(CoroutineLike[R]):
         if self.handler.is_of_run:
             cover_all_entities()
         elif self.handler.kind.writes:
-            pids = [each.pid for each in self.args] if self.handler.kind.is_transaction else [self.pid]
+            if self.handler.kind.is_transaction:
+                # A transaction's arguments are its calls.
+                pids = [each.pid for each in self.args]
+            else:
+                pids = [self.pid]
             for record in block.records():
                 record.begun(self, pids)
                 future.add_done_callback(partial(self._record_end, record))
@@ -217,7 +226,9 @@ class Call(CoroutineLike[R]):
     def throw(self, kind: Any, value: Any = None, trace: Any = None, /) -> Any:
         steps = self._begun()
         del self
-        return steps.throw(kind) if value is None else steps.throw(kind, value, trace)
+        if value is None:
+            return steps.throw(kind)
+        return steps.throw(kind, value, trace)
 
     def close(self) -> None:
         """Discard the call if it has not begun. A call that has begun continues."""
@@ -297,7 +308,8 @@ class Call(CoroutineLike[R]):
         """End this node's copy of a remote call without an answer, because its sender will send it again."""
         self.progress = "ended"
         self.bucket.pop(self, None)
-        if self.future.cancel() and self.remote is not None:
+        is_cancelled = self.future.cancel()
+        if is_cancelled and self.remote is not None:
             self.remote.ended(self)
 
     def queue_again(self, *, executed_perhaps: bool = False) -> bool:

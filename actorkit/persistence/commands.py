@@ -119,7 +119,9 @@ class Method(Generic[P, R]):
         call = self(*args, **kwargs)
         assert isinstance(call, Call)
         block = current_block.get()
-        return self._target.begin(call) if block is None else call.begin_in(block)
+        if block is None:
+            return self._target.begin(call)
+        return call.begin_in(block)
 
     def __repr__(self) -> str:
         return f"<{self._handler.kind.name} {self._handler.name} of {self._pid}>"

@@ -42,7 +42,9 @@ class EntityContext(msgspec.Struct, DeprecatedContext, eq=False):
         """``now_us`` as an aware datetime in UTC."""
         decision = self._decision
         now = from_unix_us(self.now_us)
-        return now.replace(tzinfo=AHEAD_UTC) if decision.entity.ahead_us(decision.time_us) else now
+        if decision.entity.ahead_us(decision.time_us):
+            return now.replace(tzinfo=AHEAD_UTC)
+        return now
 
     def new_id(self) -> str:
         """Return a new unique id of 32 lowercase hexadecimal digits."""

@@ -129,7 +129,10 @@ class Decision:
             self.events.append(NewEvent(name, version, payload))
             try:
                 undo = self.undo
-                returned = apply(entity.state, stored) if undo is None else undo.apply(apply, entity.state, stored)
+                if undo is None:
+                    returned = apply(entity.state, stored)
+                else:
+                    returned = undo.apply(apply, entity.state, stored)
                 if returned is not None:
                     raise DeclarationError(
                         f"{apply.__qualname__} returned a value. An @applies method must change the state in place and "
@@ -154,7 +157,8 @@ class Decision:
                 f"The events, messages and reminders of one command exceed the limit of {_COMMAND_MAX_BYTES} bytes. "
                 "Split the work into several commands."
             )
-            self.error, self.is_too_large = self.failure(error), True
+            self.error = self.failure(error)
+            self.is_too_large = True
             raise error
 
     def attach(self, attachment: Attachment) -> None:
@@ -178,7 +182,8 @@ class Decision:
 
     def caused(self) -> Trace:
         """Return the tracing ids and context that a message, reminder or run inherits from this command."""
-        trace, cause = self.span_trace or self.call.trace, self.call.command_id
+        trace = self.span_trace or self.call.trace
+        cause = self.call.command_id
         parent = f"{self.entity.stream}/{self.entity.sequence - len(self.events) + 1}"
         state = "" if trace.origin is None else trace.origin.trace_state
         origin = Origin(self.context_values(), parent, state, event_link(parent, self.time_us))
@@ -200,7 +205,9 @@ class Decision:
                 "effect once. Remove the options."
             )
         call.close()
-        target, signature, trace = str(call.pid), call.handler.signature, self.caused()
+        target = str(call.pid)
+        signature = call.handler.signature
+        trace = self.caused()
         digest = signature.digest(call.args) if signature.has_optional_parts else b""
         causes = trace.correlation, trace.causation, trace.trace_parent
         stored = StoredCall(target, call.handler.name, call.encoded_args, *causes, 0, digest, trace.origin)
@@ -233,7 +240,8 @@ class Decision:
         except BaseException as error:  # noqa: BLE001 - any exception of a handler fails its call
             self.error = self.error or self.failure(error)
         finally:
-            self.has_returned, self.context = True, None
+            self.has_returned = True
+            self.context = None
 
     def _as_sent(self, rejection: Rejected | Overloaded) -> CallError | None:
         """Return the rejection encoded and decoded again, so that local and remote callers get the same error."""
@@ -267,10 +275,8 @@ def decision_of(entity: Decider, does: str = "") -> Decision:
             "context; a task or thread that it started cannot."
         )
     if does and (decision.has_returned or not decision.call.handler.kind.writes):
-        where, what = (
-            decision.call.handler.signature.where,
-            "has already returned" if decision.has_returned else "is not a command",
-        )
+        where = decision.call.handler.signature.where
+        what = "has already returned" if decision.has_returned else "is not a command"
         raise RuntimeError(f"{where} {what}. Only a running command {does}.")
     return decision
 

@@ -60,7 +60,8 @@ class EntityType:
         self.state_encoding: Encoding
         self.codec: EntityCodec
         if parent is not None and (parent.state, parent.events) == (state, self.events):
-            self.state_encoding, self.codec = parent.state_encoding, parent.codec
+            self.state_encoding = parent.state_encoding
+            self.codec = parent.codec
         else:
             self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored")
             self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
@@ -101,7 +102,8 @@ class EntityType:
                 )
                 self.handlers[method] = handler
                 self.functions[handler.name] = member.function
-                if (other := self.by_stored_name.setdefault(handler.name, handler)) is not handler:
+                other = self.by_stored_name.setdefault(handler.name, handler)
+                if other is not handler:
                     raise DeclarationError(
                         f"{other.signature.where} and {signature.where} are both stored as {handler.name!r}. Give one "
                         f"of them another name, as in @{member.kind.name}(name='{handler.name}_v2')."
@@ -113,9 +115,10 @@ class EntityType:
             (event.event_name, event.event_version): (self.codec.encodings[event].decode, apply)
             for event, apply in self.appliers.items()
         }
-        self._known["", 0] = _nothing, _nothing
         """The decoder and the ``@applies`` method of each current event, by stored name and version, for fast replay.
         """
+        # A replay skips ``NO_EVENT``.
+        self._known["", 0] = _nothing, _nothing
 
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
         for event in events:
@@ -180,13 +183,17 @@ class EntityType:
 
         Raises ``EventError`` for an event that cannot be decoded or applied, and ``JournalCorrupt`` for a gap.
         """
-        sequences, kinds, payloads = page.sequences, page.kinds, page.payloads
+        sequences = page.sequences
+        kinds = page.kinds
+        payloads = page.payloads
         if not sequences:
             return 0
         is_uniform = kinds.count(kinds[0]) == len(kinds)
         if not is_uniform and _DELETED_KIND in kinds:
             start = len(kinds) - 1 - kinds[::-1].index(_DELETED_KIND)
-            sequences, kinds, payloads = sequences[start:], kinds[start:], payloads[start:]
+            sequences = sequences[start:]
+            kinds = kinds[start:]
+            payloads = payloads[start:]
         if sequences[0] > after + 1 and kinds[0][0] in STREAM_START_NAMES:
             after = sequences[0] - 1
         if list(sequences) != list(range(after + 1, after + 1 + len(sequences))):
@@ -215,8 +222,11 @@ class EntityType:
             failure = error
         else:
             return len(payloads)
+        # The failed event is the last one that was taken from ``left``.
         number = len(payloads) - length_hint(left) - 1
-        sequence, (name, version), payload = sequences[number], kinds[number], payloads[number]
+        sequence = sequences[number]
+        name, version = kinds[number]
+        payload = payloads[number]
         # If the event cannot be decoded, this raises the more precise error.
         self.codec.decode(name, version, payload, stream=stream, sequence=sequence)
         why = f"applying it to {self.state.__qualname__} failed: {failure!r}"

@@ -57,8 +57,10 @@ class Deduplicator:
         recalled: Recalled | None
         if call.key is not None:
             recalled = self.keys.recall(call, call.key)
+        elif self._resent is not None:
+            recalled = self._resent.recall(call)
         else:
-            recalled = None if self._resent is None else self._resent.recall(call)
+            recalled = None
         if recalled == "new":
             return "new"
         if recalled is None:
@@ -84,8 +86,10 @@ class Deduplicator:
             self._resent.close()
 
     def _start_look_up(self, call: Call[Any]) -> None:
-        entity, gate = self._entity, self._gate
-        entity.waiting = deque() if entity.waiting is None else entity.waiting
+        entity = self._entity
+        gate = self._gate
+        if entity.waiting is None:
+            entity.waiting = deque()
         entity.waiting.appendleft(call)
         if call.key is not None:
             gate.services.key_reads.ask(self.keys, gate.shard.number)
@@ -98,7 +102,8 @@ class Deduplicator:
         entity = self._entity
         # The activation may have ended before this task started.
         if not entity.ended and entity.waiting is not None:
-            self._resent = self._resent or ResentCalls(self._gate.services, entity.stream)
+            if self._resent is None:
+                self._resent = ResentCalls(self._gate.services, entity.stream)
             await self._resent.look_up(entity.waiting, entity.sequence)
             entity.handle_waiting()
 

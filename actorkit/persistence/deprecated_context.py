@@ -39,10 +39,13 @@ class _Internal:
         self._name = self._target = target
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
-        self._name, self._target = name, self._target or name
+        self._name = name
+        self._target = self._target or name
 
     def __get__(self, context: DeprecatedContext | None, owner: type[Any]) -> Any:
-        return self if context is None else getattr(context.__decision_for__(self._name), self._target)
+        if context is None:
+            return self
+        return getattr(context.__decision_for__(self._name), self._target)
 
     def __set__(self, context: DeprecatedContext, value: Any) -> None:
         setattr(context.__decision_for__(self._name), self._target, value)
@@ -69,7 +72,8 @@ class DeprecatedContext:
         if not delay_s >= 0:
             raise ValueError(f"A timer's delay cannot be negative, but it is {delay_s}.")
         decision = self._decision
-        call, at_us = _own_call(decision, handler, args, kwargs), decision.time_us + _microseconds(delay_s)
+        call = _own_call(decision, handler, args, kwargs)
+        at_us = decision.time_us + _microseconds(delay_s)
         if call.handler.kind.is_sendable:
             _remind(decision, name, at_us, Call(NOWHERE, call.pid, call.handler, call.args))
         else:
@@ -82,7 +86,8 @@ class DeprecatedContext:
         if not interval_s > 0:
             raise ValueError(f"A timer's interval must be positive, but it is {interval_s}.")
         decision = self._decision
-        call, interval_us = _own_call(decision, handler, args, kwargs), _microseconds(interval_s)
+        call = _own_call(decision, handler, args, kwargs)
+        interval_us = _microseconds(interval_s)
         _repeat(decision, name, decision.time_us + interval_us, interval_us, call.handler.name, call.encoded_args)
 
     @deprecated("context.cancel()", since="0.2.0", advice="use self.forget(name)")
@@ -170,7 +175,9 @@ def _check_command(decision: Decision) -> None:
 
 def _own_call(decision: Decision, declared: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call[Any]:
     entity = decision.entity
-    handler = entity.entity_type.handlers.get(declared.__name__) if isinstance(declared, HandlerDeclaration) else None
+    handler = None
+    if isinstance(declared, HandlerDeclaration):
+        handler = entity.entity_type.handlers.get(declared.__name__)
     if handler is None:
         owner = entity.entity_type.cls.__name__
         raise TypeError(f"A timer of {owner} must call one of its handlers, as in {owner}.expire, not {declared!r}.")

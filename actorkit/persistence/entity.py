@@ -11,6 +11,7 @@ the state if it can (``kept_state.py``), and otherwise recovers it from the jour
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -167,8 +168,12 @@ class Entity:
                     self.deduplicator.forget_look_ups()
                 return
             call = waiting.popleft()
-            # With eager tasks, a call may be handled again while its context is still entered, so use a copy.
-            if not (self.handle(call) if call.context is None else call.context.copy().run(self.handle, call)):
+            if call.context is None:
+                may_continue = self.handle(call)
+            else:
+                # With eager tasks, a call may be handled again while its context is still entered, so use a copy.
+                may_continue = call.context.copy().run(self.handle, call)
+            if not may_continue:
                 return
         self.services.loop.call_soon(self.handle_waiting)
 
@@ -177,7 +182,9 @@ class Entity:
         if call.progress != "queued":
             # The call expired or was withdrawn while it waited.
             return True
-        services, answers, kind = self.services, self.gate.answers, call.handler.kind
+        services = self.services
+        answers = self.gate.answers
+        kind = call.handler.kind
         if answers is not None and len(answers) >= services.settings.calls_max:
             what = f"the queue of calls to {self.pid} that wait for a commit"
             call.fail(Overloaded(what, limit=len(answers), setting="PersistenceSettings.calls_max"))
@@ -190,12 +197,16 @@ class Entity:
                 verdict = (self.deduplicator or self.new_deduplicator()).check(call)
                 if verdict != "new":
                     return verdict == "answered"
-            if not (writer := services.writers[self.shard.number]).has_room:
+            writer = services.writers[self.shard.number]
+            if not writer.has_room:
                 call.fail(writer.full())
                 return True
         if kind.has_method:
             return self.decide(call)
-        return self._decide_messages(call) if kind.carries_messages else bool(call.handler.invoke(self, call))
+        if kind.carries_messages:
+            return self._decide_messages(call)
+        # The call is a hop of a transaction, whose handler takes the place of ``decide``.
+        return bool(call.handler.invoke(self, call))
 
     def hold(self, call: Call[Any]) -> None:
         """Make later calls wait for a transaction. To end that, clear ``held`` and call ``handle_waiting``."""
@@ -228,17 +239,23 @@ class Entity:
         ``caller`` is the call to handle. If that call delivers a batch of messages, ``message`` is the one to handle.
         """
         caller.progress = "running"
-        time_us, is_last = self.services.clock.wall_us(), True
+        time_us = self.services.clock.wall_us()
         if time_us < self.time_us:  # max() takes five times as long
             time_us = self.time_us
-        decision = here.decision = Decision(self, caller, time_us, None)
+        decision = Decision(self, caller, time_us, None)
+        here.decision = decision
+        is_last = True
         if message is not None:
-            decision.call, decision.settles, is_last = message.call, message.settles, message.is_last
+            decision.call = message.call
+            decision.settles = message.settles
+            is_last = message.is_last
             if message.settles.name is not None:
                 # Another node's clock may have found the reminder due. Its command must not see an earlier time.
                 decision.time_us = max(decision.time_us, message.time_us)
         gate = self.gate
-        span, in_flight, version = None, gate.in_flight, self.sequence
+        in_flight = gate.in_flight
+        version = self.sequence
+        span = None
         try:
             if self.size_bytes >= _ALWAYS_LOGGED_BYTES or self.services.undo.failing:
                 self._begin_undo_log(decision)
@@ -250,10 +267,14 @@ class Entity:
             if decision.error is None:
                 self._accept(decision, caller, is_last)
             elif isinstance(decision.error, Rejected):
-                is_intact = not decision.events or self._undo_command(decision, version)
+                is_intact = True
+                if decision.events:
+                    is_intact = self._undo_command(decision, version)
                 self._reject(decision, caller, is_last, decision.error, is_intact)
             else:
-                is_undone = not decision.is_too_large and self._undo_command(decision, version)
+                is_undone = False
+                if not decision.is_too_large:
+                    is_undone = self._undo_command(decision, version)
                 self._discard(decision, caller, decision.error, is_undone)
         except Exception as error:  # noqa: BLE001 - a defect in actorkit must end only this call
             _log.critical("entity.crashed", handler=decision.call.handler.name, exc_info=error)
@@ -264,7 +285,7 @@ class Entity:
             # The handler wants the process to exit. In case the process survives, the decision is discarded.
             self._discard(decision, caller, decision.failure(error))
             # The code that began the call in this turn of the loop gets the exception, and never reads the future.
-            caller.future.add_done_callback(lambda future: future.cancelled() or future.exception())
+            caller.future.add_done_callback(_retrieve_exception)
             raise
         finally:
             here.decision = None
@@ -277,7 +298,9 @@ class Entity:
 
     def _accept(self, decision: Decision, caller: Call[Any], is_last: bool) -> None:
         """Give a successful handler's reply to the output gate, with an append if there is anything to store."""
-        call, events, services = decision.call, decision.events, self.services
+        call = decision.call
+        events = decision.events
+        services = self.services
         if call.handler.is_housekeeping:
             pass
         elif call.handler.kind.writes:
@@ -331,7 +354,8 @@ class Entity:
         for attachment in attachments:
             if attachment.feature is not None and not self.services.features.is_on(attachment.feature):
                 # Turning a feature on takes a write. The successor does that, and then handles the call again.
-                answer.lost, answer.blocked_by = True, attachment
+                answer.lost = True
+                answer.blocked_by = attachment
                 self.gate.hold(answer)
                 self.fail()
                 return False
@@ -359,7 +383,9 @@ class Entity:
 
         The rejection is stored only if the command came as a message or has an idempotency key.
         """
-        services, settles, append = self.services, decision.settles, None
+        services = self.services
+        settles = decision.settles
+        append = None
         services.counters.rejected += 1
         if settles is not None:
             services.counters.messages_refused += 1
@@ -411,7 +437,8 @@ class Entity:
     # --------------------------------------------------------------------------------------------------------- undoing
 
     def _begin_undo_log(self, decision: Decision) -> None:
-        handler, policy = decision.call.handler, self.services.undo
+        handler = decision.call.handler
+        policy = self.services.undo
         has_failed = (self.pid.type, handler.name) in policy.failing
         if handler.in_transactions and (has_failed or self.size_bytes >= _ALWAYS_LOGGED_BYTES):
             decision.undo = policy.begin(self.entity_type, self.state, (handler.name,), may_copy=has_failed)
@@ -420,12 +447,16 @@ class Entity:
         """Undo a failed command, and have its later calls keep a log. Return False if this call has no usable one."""
         if decision.events and decision.call.handler.in_transactions:
             self.services.undo.failing.add((self.pid.type, decision.call.handler.name))
-        return decision.undo is not None and self.undo(decision.undo, version)
+        if decision.undo is None:
+            return False
+        return self.undo(decision.undo, version)
 
     def undo(self, log: UndoLog, version: int) -> bool:
         """Reverse the logged changes since ``version``. Return False if the state must be restored in another way."""
         self.displaced |= log.displaced
-        return self.services.undo.undo(self.entity_type, log) and self.go_back(self.state, version)
+        if not self.services.undo.undo(self.entity_type, log):
+            return False
+        return self.go_back(self.state, version)
 
     def go_back(self, state: Any, version: int) -> bool:
         """Continue with the state of an earlier version. Return False if the user's constructor raises an exception."""
@@ -438,7 +469,9 @@ class Entity:
         if state is not self.state:
             # The undo logs of earlier calls refer to the objects of the old state.
             self.unlogged_at = version
-        self.actor, self.state, self.sequence = actor, state, version
+        self.actor = actor
+        self.state = state
+        self.sequence = version
         return True
 
     # ------------------------------------------------------------------------------------------------------- snapshots
@@ -462,7 +495,9 @@ class Entity:
             self.services.snapshots.save(Rebuild(self.stream, sequence, make, not_before_s))
 
     async def _rebuilt_snapshot(self, sequence: int) -> StoredSnapshot | None:
-        services, copy_bytes = self.services, self.size_bytes
+        services = self.services
+        # The rebuild recovers a private copy of the state, which counts as used memory meanwhile.
+        copy_bytes = self.size_bytes
         services.memory.states_bytes += copy_bytes
         try:
             page_events = services.settings.recovery_page_events
@@ -493,7 +528,9 @@ class Entity:
 
         ``kept`` is the origin of ``recovery``, if that is the previous activation's state.
         """
-        self.state, self.sequence, self.time_us = recovery.state, recovery.sequence, recovery.time_us
+        self.state = recovery.state
+        self.sequence = recovery.sequence
+        self.time_us = recovery.time_us
         self.recovered_sequence = recovery.sequence
         self._resize(recovery.size_bytes)
         if kept is not None:
@@ -560,11 +597,9 @@ class Entity:
         """End a hold without a verdict. The next activation finds out by the hop's key whether it was committed."""
         self.held = None
         is_at_gate = any(answer.call is held for answer in self.gate.answers or ())
-        if (
-            not is_at_gate
-            and self.waiting is not None
-            and held.queue_again(executed_perhaps=held.progress == "running")
-        ):
+        if is_at_gate or self.waiting is None:
+            return
+        if held.queue_again(executed_perhaps=held.progress == "running"):
             self.waiting.appendleft(held)
 
     def take_back(self) -> list[Call[Any]]:
@@ -574,12 +609,21 @@ class Entity:
         next owner first looks for its outcome in the journal.
         """
         self.end()
-        calls = [] if self.predecessor is None else self.predecessor.take_back()
+        calls: list[Call[Any]] = []
+        if self.predecessor is not None:
+            calls = self.predecessor.take_back()
+        # A delivery has an answer for each of its messages, but must be routed only once.
         handled = dict.fromkeys(answer.call for answer in self.gate.answers or ())
         calls += [call for call in handled if call.queue_again(executed_perhaps=call.progress == "running")]
         calls += [call for call in self.waiting or () if call.queue_again()]
         self.gate.answers = self.waiting = self.predecessor = None
         return calls
+
+
+def _retrieve_exception(future: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging that the future's exception was never retrieved."""
+    if not future.cancelled():
+        future.exception()
 
 
 def entity_of(actor: PersistentActor[Any, Any]) -> Entity:

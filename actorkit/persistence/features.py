@@ -34,7 +34,9 @@ class JournalFeatures:
     async def load(self) -> None:
         """Read the features that the journal already uses."""
         parts = parts_of(self._store)
-        for feature in () if parts.removals is None and parts.promises is None else await self._store.features():
+        if parts.removals is None and parts.promises is None:
+            return
+        for feature in await self._store.features():
             self._add(feature)
 
     def _add(self, feature: Feature) -> None:

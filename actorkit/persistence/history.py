@@ -122,11 +122,14 @@ async def read_history(
     Raises ``EventError`` for an event that the class cannot apply, and ``JournalError`` if a read fails.
     """
     state = None
-    if entity_type is not None and (start := await _start_after_removal(store, stream)) > after:
-        after, state = start - 1, entity_type.new_state()
-    elif entity_type is not None:
-        recovery = await recover(store, entity_type, stream, page_events=_PAGE_EVENTS, max_sequence=after)
-        state = recovery.state
+    if entity_type is not None:
+        start = await _start_after_removal(store, stream)
+        if start > after:
+            after = start - 1
+            state = entity_type.new_state()
+        else:
+            recovery = await recover(store, entity_type, stream, page_events=_PAGE_EVENTS, max_sequence=after)
+            state = recovery.state
     left = sys.maxsize if limit is None else limit
     while left and (page := await store.read_stream(stream, after=after, limit=min(left, _PAGE_EVENTS))):
         for record in page:
@@ -140,7 +143,9 @@ async def _start_after_removal(store: Store, stream: str) -> int:
     first = await store.read_stream(stream, after=0, limit=1)
     if not first or first[0].sequence == 1:
         return 0
-    return first[0].sequence if first[0].type in STREAM_START_NAMES else await newest_origin(store, stream, None, None)
+    if first[0].type in STREAM_START_NAMES:
+        return first[0].sequence
+    return await newest_origin(store, stream, None, None)
 
 
 def _entry(record: Recorded, entity_type: EntityType | None, state: Any, shown: Callable[[Any], Any]) -> HistoryEntry:
@@ -180,7 +185,9 @@ def _with_text_keys(value: Any) -> Any:
     """Convert all dictionary keys to text, because JSON has no keys such as ``None`` or a tuple."""
     if isinstance(value, dict):
         return {str(key): _with_text_keys(each) for key, each in cast("dict[object, Any]", value).items()}
-    return [_with_text_keys(each) for each in cast("list[Any]", value)] if isinstance(value, list | tuple) else value
+    if isinstance(value, list | tuple):
+        return [_with_text_keys(each) for each in cast("list[Any]", value)]
+    return value
 
 
 def _shown(value: Any) -> Any:

@@ -150,18 +150,16 @@ def declared_indexes(where: str, type: Any, indexes: Sequence[Index]) -> Declare
     for index in indexes:
         for name in index.fields:
             if name not in known:
-                of = (
-                    f"Its fields are {', '.join(known)}."
-                    if known
-                    else "Publish a record with fields, such as a dataclass."
-                )
+                if known:
+                    of = f"Its fields are {', '.join(known)}."
+                else:
+                    of = "Publish a record with fields, such as a dataclass."
                 raise DeclarationError(f"{where} has an index on {name!r}, but its value has no such field. {of}")
             if name in fields or name in _RESERVED:
-                why = (
-                    "the field already has one. Remove one of the two"
-                    if name in fields
-                    else ("View.find has a parameter of that name. Rename the field")
-                )
+                if name in fields:
+                    why = "the field already has one. Remove one of the two"
+                else:
+                    why = "View.find has a parameter of that name. Rename the field"
                 raise DeclarationError(f"{where} cannot have an index on {name!r}, because {why}.")
             describe = _indexed_by_each if index.each else _indexed
             fields[name] = describe(where, name, _members([known[name]]), index)
@@ -208,7 +206,9 @@ def _indexed_by_each(where: str, name: str, members: list[Any], index: Index) ->
     if isinstance(of, _Info.DictType):
         keys = _indexed(where, name, _members([of.key_type]), index)
         return _indexed(where, name, _members([of.value_type]), index)._replace(keys=keys)
-    return _indexed(where, name, _members(of.item_types if isinstance(of, _Info.TupleType) else [of.item_type]), index)
+    if isinstance(of, _Info.TupleType):
+        return _indexed(where, name, _members(of.item_types), index)
+    return _indexed(where, name, _members([of.item_type]), index)
 
 
 def _indexed(where: str, name: str, members: list[Any], index: Index) -> IndexedField:
@@ -216,14 +216,21 @@ def _indexed(where: str, name: str, members: list[Any], index: Index) -> Indexed
     zoned = True
     for of in members:
         kind: Any = of.__class__
-        found = _KINDS.get(kind, () if index.ordered else _KINDS_WITHOUT_ORDER.get(kind, ()))
+        found = _KINDS.get(kind, ())
+        if not found and not index.ordered:
+            found = _KINDS_WITHOUT_ORDER.get(kind, ())
         if not found and index.each:
             raise DeclarationError(
                 f"{where} cannot have by_each({name!r}), because the type of the field's items does not support it. "
                 "Declare them as text, numbers or another type that by() supports, as in list[str] or dict[str, int]."
             )
         if not found or (index.window and not isinstance(of, _OF_WINDOWS)):
-            what = "window" if index.window else "range" if index.ordered else "value"
+            if index.window:
+                what = "window"
+            elif index.ordered:
+                what = "range"
+            else:
+                what = "value"
             remedy = f"Use by_each({name!r})" if isinstance(of, _WITH_SEVERAL_VALUES) else "Change the type"
             raise DeclarationError(
                 f"{where} cannot have an index by {what} on {name!r}, because the field's type does not support it. "

@@ -73,7 +73,9 @@ class KeptState:
             return None
         events = [NewEvent(*kind, payload) for kind, payload in zip(page.kinds, page.payloads, strict=True)]
         lost = self._changes_beyond(events[1:] if acknowledged else events)
-        if lost is None or not self._may_undo(lost) or not self._undo(lost, policy):
+        if lost is None or not self._may_undo(lost):
+            return None
+        if not self._undo(lost, policy):
             return None
         is_deleted = bool(events) and events[-1].type == DELETED.type
         return Recovery(self.state, version, page.time_us, size_bytes=self.size_bytes, is_deleted=is_deleted)

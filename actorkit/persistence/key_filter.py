@@ -68,7 +68,10 @@ class KeyFilter:
             return False
         mark = crc32(key.encode("utf-8", "surrogatepass"))
         number = mark & self._mask
-        return buckets[number if number < len(buckets) else number & (self._mask >> 1)].find(_pack(mark)) < 0
+        if number >= len(buckets):
+            # That bucket has not been split off yet.
+            number &= self._mask >> 1
+        return buckets[number].find(_pack(mark)) < 0
 
     def begin(self, now_us: int) -> None:
         """Begin to record keys."""
@@ -87,7 +90,9 @@ class KeyFilter:
             return
         mark = crc32(key.encode("utf-8", "surrogatepass"))
         number = mark & self._mask
-        buckets[number if number < len(buckets) else number & (self._mask >> 1)] += _pack(mark)
+        if number >= len(buckets):
+            number &= self._mask >> 1
+        buckets[number] += _pack(mark)
         memory = self._memory
         self._count += 1
         self.size_bytes += FINGERPRINT_BYTES
@@ -105,10 +110,13 @@ class KeyFilter:
         self.size_bytes += len(fingerprints)
         self._memory.keys_bytes += len(fingerprints)
         if self._grow(buckets):
-            mask, size = self._mask, len(buckets)
+            mask = self._mask
+            size = len(buckets)
             for mark in unpack(f">{count}I", fingerprints):
                 number = mark & mask
-                buckets[number if number < size else number & (mask >> 1)] += _pack(mark)
+                if number >= size:
+                    number &= mask >> 1
+                buckets[number] += _pack(mark)
 
     def _grow(self, buckets: list[bytearray]) -> bool:
         """Add the buckets that the counted fingerprints need. If they exceed a limit, give up and return False."""

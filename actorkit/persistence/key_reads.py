@@ -101,15 +101,20 @@ class _Reader:
         call_soon = asyncio.get_running_loop().call_soon
         store = self._store
         try:
-            found = await store.find_keys(asked) if store is not None and asked else [UNDECIDED] * len(asked)
+            if store is not None and asked:
+                found = await store.find_keys(asked)
+            else:
+                # Without bulk reads, each entity looks its keys up one by one.
+                found = [UNDECIDED] * len(asked)
         except JournalError as error:
             for asker, wanted in askers:
                 call_soon(asker.keys_found, wanted, error)
             return
-        end = 0
+        start = 0
         for asker, wanted in askers:
-            start, end = end, end + len(wanted)
+            end = start + len(wanted)
             call_soon(asker.keys_found, wanted, found[start:end])
+            start = end
 
 
 class KeyLoader:
@@ -159,7 +164,8 @@ class KeyLoader:
 
     async def _add(self, key_filter: KeyFilter, cursor: KeyCursor, page: KeyPage) -> None:
         """Add a page to a filter, unless the filter is closed or dropped meanwhile."""
-        marks, slice_bytes = page.fingerprints, _PAGE_KEYS * FINGERPRINT_BYTES
+        marks = page.fingerprints
+        slice_bytes = _PAGE_KEYS * FINGERPRINT_BYTES
         for start in range(0, len(marks), slice_bytes):
             if key_filter not in self.queue or key_filter.cursor is not cursor:
                 break

@@ -101,10 +101,15 @@ class Keys:
 
     def recall(self, call: Call[Any], key: str) -> Recalled | None:
         """Check an idempotency key without I/O. Return ``None`` if the key must be looked up in the journal."""
-        if call.attempt == 1 and (call.fence is not None if call.handler.kind.has_method else key == call.command_id):
+        if call.attempt == 1:
             # A fenced caller sets ``attempt`` itself when its call may already have run. That is not enough for a
             # transaction, whose attempts may take different ways. One without a key uses its id, which is new.
-            return "new"
+            if call.handler.kind.has_method:
+                is_certainly_new = call.fence is not None
+            else:
+                is_certainly_new = key == call.command_id
+            if is_certainly_new:
+                return "new"
         found = self.pending.get(key) or self.known.get(key)
         if found is None:
             if not self._is_ruled_out(call, key):
@@ -121,7 +126,8 @@ class Keys:
 
     def _is_ruled_out(self, call: Call[Any], key: str) -> bool:
         """Return True if the filter lacks a key, and reaches as far back as a look-up of that key would."""
-        entity, since_us = self._entity, self.filter.since_us
+        entity = self._entity
+        since_us = self.filter.since_us
         if entity is None or not self.filter.lacks(key):
             return False
         if not since_us:
@@ -148,7 +154,10 @@ class Keys:
         if entity is None or entity.waiting is None:
             return []
         self.forget_look_up()
-        stream, since_us, known, pending = entity.stream, self._window_start_us(entity), self.known, self.pending
+        stream = entity.stream
+        since_us = self._window_start_us(entity)
+        known = self.known
+        pending = self.pending
         wanted: list[AskedKey] = []
         # If the count fails, the calls whose keys were asked for fail with it.
         may_skip = self.filter.since_us <= since_us and not self._needs_count
@@ -159,13 +168,21 @@ class Keys:
             if key in pending:
                 # The key may be stored, and so leave ``pending``, just after the read has missed it.
                 known[key] = pending[key]
-            elif call.attempt > 1 or (call.fence is None if call.handler.kind.has_method else key != call.command_id):
-                if may_skip and self._is_ruled_out(call, key):
-                    continue
-                known[key] = "new"
-                is_plain = call.fence is None and call.handler.kind.has_method
-                wanted.append((stream, key, since_us if is_plain else self._look_back_us(call, since_us)))
-        if (loaders := self._services.key_reads.loaders) is not None:
+                continue
+            # As in ``recall``, the first attempt of some calls needs no look-up.
+            if call.handler.kind.has_method:
+                needs_look_up = call.attempt > 1 or call.fence is None
+            else:
+                needs_look_up = call.attempt > 1 or key != call.command_id
+            if not needs_look_up or (may_skip and self._is_ruled_out(call, key)):
+                continue
+            known[key] = "new"
+            if call.fence is None and call.handler.kind.has_method:
+                wanted.append((stream, key, since_us))
+            else:
+                wanted.append((stream, key, self._look_back_us(call, since_us)))
+        loaders = self._services.key_reads.loaders
+        if loaders is not None:
             self.filter.count_look_ups(len(wanted), stream, since_us, pending)
             if self.filter.cursor is not None:
                 loaders.of_stream(stream).load(self.filter, self.filter.cursor)
@@ -210,7 +227,8 @@ class Keys:
         These are the keys that the batched read did not resolve. Reading stops early once the outcomes total
         ``keys_in_memory_max_bytes``.
         """
-        store, room_bytes = self._services.store, self._services.settings.keys_in_memory_max_bytes
+        store = self._services.store
+        room_bytes = self._services.settings.keys_in_memory_max_bytes
         some: list[AskedKey] = []
         try:
             for start in range(0, len(undecided), _SINGLE_READS_MAX):

@@ -199,7 +199,8 @@ async def check_schemas(
         raise EventMismatch(problems)
     entry = f"{digest}:{commands_digest(types)}" if owns else digest
     is_new = entry not in found.releases and (owns or release is None)
-    if why := " ".join((unlisted | missing).values()):
+    why = " ".join((unlisted | missing).values())
+    if why:
         if complete:
             raise JournalUnavailable(why)
         if is_new and not read_only and (owns or types):
@@ -210,8 +211,12 @@ async def check_schemas(
     if is_new:
         if owns and found.releases:
             await check_pending(store, declared)
-        number = len(found.releases) + 1 if read_only else await parts_of(store).schemas.register_release(entry)
-        release = number if release is None else release
+        if read_only:
+            number = len(found.releases) + 1
+        else:
+            number = await parts_of(store).schemas.register_release(entry)
+        if release is None:
+            release = number
     assert release is not None
     return KnownSchemas(found.forms, release), newer
 
@@ -268,13 +273,16 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
     if version == _METHOD_VERSION:
         entity_type = declared.get(type)
         own = None if entity_type is None else entity_type.schemas.get(name)
-        for field, why, lacking, misread in () if own is None else incompatibilities(own, schema):
+        if own is None:
+            return
+        for field, why, lacking, misread in incompatibilities(own, schema):
             # A sender never omits an argument, so a field that the stored schema lacks is harmless.
             if misread and not lacking:
                 yield f"{type}{name}, {field!r}: {why}", _MISREAD.format(type=type, name=name), True
         return
     if type not in declared:
-        if (step := type.removeprefix("job.")) != type:
+        step = type.removeprefix("job.")
+        if step != type:
             yield f"{type}: no step has the name {step!r}", _NO_STEP.format(type=type, name=step), False
         else:
             yield f"{type}: no class has this name", _NO_CLASS.format(type=type), False
@@ -287,7 +295,8 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
     if event is None:
         yield f"{what}: no event class has this name", _NO_EVENT_CLASS.format(type=type, name=name), False
         return
-    what, current = f"{what}, version {version}", event.event_version
+    what = f"{what}, version {version}"
+    current = event.event_version
     if version > current:
         yield f"{what}: this program knows versions up to {current}", "", False
     elif version < current:

@@ -67,7 +67,8 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
                 known = entity_type.by_stored_name.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
                 if known is None or not known.kind.is_sendable:
                     raise TypeError("the entity has no such command")
-                handler, args = known, known.signature.decode_sent(stored.arguments, stored.digest)
+                handler = known
+                args = known.signature.decode_sent(stored.arguments, stored.digest)
         except Exception as error:
             what = "a message" if stored is None else f"{stored.handler!r}"
             why = f"{what} from {sender} cannot be handled by this version of the program: {error}"
@@ -75,9 +76,14 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
             raise Unavailable(str(delivery.pid), why) from error
         call: Call[Any] = Call(NOWHERE, delivery.pid, handler, args)
         call.progress = "running"
-        call.command_id = f"{sender}:{number:x}" if reminder is None else f"{sender}:{reminder}:{number:x}"
         call.trace = Trace(stored.correlation, stored.causation, stored.trace_parent, stored.origin)
-        time_us = 0 if reminder is None else max(number, stored.time_us)
+        if reminder is None:
+            call.command_id = f"{sender}:{number:x}"
+            time_us = 0
+        else:
+            call.command_id = f"{sender}:{reminder}:{number:x}"
+            # A reminder's number is its due time.
+            time_us = max(number, stored.time_us)
         yield Delivered(call, Settlement(sender, number, reminder), number == calls[-1][0], time_us)
 
 
@@ -91,7 +97,9 @@ def posted_call(entity_type: EntityType, command: str, arguments: str) -> tuple[
         raise TypeError(f"{entity_type.name} has no handler {command!r}. Its commands are: {', '.join(commands)}.")
     if not handler.kind.is_sendable:
         raise TypeError(f"{command!r} is a {handler.kind.name}, and its reply would be discarded. Post commands only")
-    return handler, handler.signature.from_json(arguments) if args is None else args
+    if args is None:
+        args = handler.signature.from_json(arguments)
+    return handler, args
 
 
 def settlements_of(delivery: Call[Any], receiver: str = "") -> list[Settlement]:

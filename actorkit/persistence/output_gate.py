@@ -107,8 +107,12 @@ class Answer:
         The copy has no snapshot, which would name its event by the old epoch and time.
         """
         answer = Answer(self.call, self.reply, self.error, self.sequence, append, False, self.is_last)
-        answer.attachments, answer.effects, answer.views = self.attachments, self.effects, self.views
-        answer.span, answer.blocked_by, answer.if_outdated = self.span, self.blocked_by, self.if_outdated
+        answer.attachments = self.attachments
+        answer.effects = self.effects
+        answer.views = self.views
+        answer.span = self.span
+        answer.blocked_by = self.blocked_by
+        answer.if_outdated = self.if_outdated
         return answer
 
 
@@ -190,7 +194,8 @@ class OutputGate:
     def _exceeds_share(self, size_bytes: int) -> bool:
         """Return whether a reply exceeds its partition's share of ``answers_max_bytes``, which no other can take."""
         services = self.services
-        count, used = partition_count(services.store), services.memory.answers_bytes_by_shard
+        count = partition_count(services.store)
+        used = services.memory.answers_bytes_by_shard
         if count == 1:
             return True
         shards = range(self.shard.number % count, services.store.shards, count)
@@ -227,7 +232,8 @@ class OutputGate:
             self.send(answer)
         self.answers = None
         if self.on_empty is not None:
-            on_empty, self.on_empty = self.on_empty, None
+            on_empty = self.on_empty
+            self.on_empty = None
             on_empty()
 
     def _may_leave(self, answer: Answer) -> bool:
@@ -314,11 +320,14 @@ def land(results: Iterable[tuple[tuple[OutputGate, Answer], AppendResult | Journ
     last: OutputGate | None = None
     try:
         for (gate, answer), result in results:
-            append, services, last = answer.append, gate.services, gate
+            last = gate
+            services = gate.services
+            append = answer.append
             assert append is not None
             gate.in_flight -= 1
             if answer.span is not None:
-                span, answer.span = answer.span, None
+                span = answer.span
+                answer.span = None
                 span.committed(result)
             if type(result) is Appended:
                 answer.durable = True

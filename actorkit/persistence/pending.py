@@ -53,7 +53,8 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
         # An incompatible command from the inbox is dead-lettered, so it must not prevent the start.
         if entity_type is None or sender.startswith(POSTED):
             continue
-        if (problem := _problem(entity_type, call)) is not None:
+        problem = _problem(entity_type, call)
+        if problem is not None:
             command = entity_type.name, call.handler
             counts[command] += 1
             first.setdefault(command, (call.target, *problem))
@@ -81,7 +82,8 @@ def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | Non
 async def _pending(store: Store) -> AsyncIterator[tuple[str, bytes]]:
     """Yield the sender and the encoded call of each message and reminder in the outbox."""
     parts = parts_of(store)
-    if (maintenance := parts.maintenance) is None:
+    maintenance = parts.maintenance
+    if maintenance is None:
         # Other stores can only list the first messages of each ordered channel.
         page = await parts.outbox.read_due(range(store.shards), until_us=_END_OF_TIME_US, limit=_DUE_MAX, skip=())
         for due in page.items:

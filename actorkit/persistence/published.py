@@ -133,7 +133,9 @@ class Published(Generic[A, R_co]):
             shown = encoding.decode(data)
             round_trips = not strictly and bool(shown == value)
         except (*UNDECODABLE, TypeError, ValueError, OverflowError):
-            data, shown, round_trips = b"", None, False
+            data = b""
+            shown = None
+            round_trips = False
         if not round_trips:
             # The full check is slower, but it accepts NaN and names the offending field.
             data, shown = encoding.store(value, f"the published value of {self.name}")

@@ -94,7 +94,10 @@ async def reconcile(entity: Entity, old: Entity, sequence: int) -> Reconciled:
         if not answer.durable:
             answer.durable = await _is_stored(entity, answer)
     has_failed = bool(again) or any(not answer.durable and (answer.lost or old.gate.in_doubt) for answer in true)
-    entity.failed_in_a_row = old.failed_in_a_row + 1 if has_failed and sequence == old.recovered_sequence else 0
+    if has_failed and sequence == old.recovered_sequence:
+        entity.failed_in_a_row = old.failed_in_a_row + 1
+    else:
+        entity.failed_in_a_row = 0
     return Reconciled(true, again)
 
 
@@ -181,7 +184,8 @@ def take_over(entity: Entity, reconciled: Reconciled) -> None:
             continue
         # Events with later times may have been stored since, and times never decrease. Nor may the next command see an
         # earlier time: it could set the very reminder that this append removes.
-        time_us = entity.time_us = max(answer.append.time_us, entity.time_us)
+        time_us = max(answer.append.time_us, entity.time_us)
+        entity.time_us = time_us
         # Stamps must grow within a shard, because its next owner reads only the last one.
         stamp = entity.services.stamps.next(time_us)
         append = with_new_position(

@@ -116,7 +116,9 @@ decode_outcome: Callable[[bytes], CommandOutcome] = msgspec.msgpack.Decoder(Comm
 def metadata_of(command_id: str, handler: str, trace: Trace, stamp: int) -> bytes:
     """Encode the ``Metadata`` of a command. The field ``origin`` is omitted if it is ``None``, to save a byte."""
     fields = command_id, handler, trace.correlation, trace.causation, trace.trace_parent, stamp
-    return _encoder.encode(fields if trace.origin is None else (*fields, trace.origin))
+    if trace.origin is None:
+        return _encoder.encode(fields)
+    return _encoder.encode((*fields, trace.origin))
 
 
 def stamp_of(metadata: bytes) -> int:
@@ -146,7 +148,9 @@ def encode_outcome(digest: bytes, reply: bytes) -> bytes:
 def with_transaction(outcome: bytes, transaction: bytes, rejection: bytes) -> bytes:
     """Add a transaction's encoded record to a reply's outcome. A ``rejection``, if there is one, replaces the reply."""
     digest, *fields = _decode_fields(outcome)
-    return _encoder.encode((digest, *(_decode_fields(rejection)[1:] if rejection else fields), transaction))
+    if rejection:
+        fields = _decode_fields(rejection)[1:]
+    return _encoder.encode((digest, *fields, transaction))
 
 
 def encode_rejection(digest: bytes, rejected: Rejected) -> bytes:

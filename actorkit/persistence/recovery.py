@@ -47,7 +47,8 @@ class Recovery(msgspec.Struct):
         if page.sequences:
             applied = entity_type.fold_page(self.state, stream, page, self.sequence)
             self.is_deleted = page.kinds[-1][0] == DELETED.type
-            self.sequence, self.time_us = page.sequences[-1], page.time_us
+            self.sequence = page.sequences[-1]
+            self.time_us = page.time_us
             self.events_read += applied
             self.size_bytes += sum(map(len, page.payloads[-applied:]))
 
@@ -71,14 +72,17 @@ async def recover(
     Raises ``EventError`` for an event that cannot be applied, ``JournalCorrupt`` for a gap, ``ConfigurationError`` for
     a past that retention has removed, and ``JournalError`` if a read fails.
     """
-    events = store if events is None else events
+    if events is None:
+        events = store
     recovery = start or await _start(store, events, entity_type, stream, max_sequence, max_time_us)
 
     async def skip_to_start() -> bool:
         origin = await newest_origin(store, stream, max_sequence, max_time_us)
         if origin <= recovery.sequence + 1:
             return False
-        recovery.state, recovery.sequence, recovery.size_bytes = entity_type.new_state(), origin - 1, 0
+        recovery.state = entity_type.new_state()
+        recovery.sequence = origin - 1
+        recovery.size_bytes = 0
         return True
 
     replay = partial(_replay, store, events, entity_type, stream, recovery, page_events, max_sequence, max_time_us)
@@ -98,7 +102,8 @@ async def recover(
 
 async def _check_not_removed(store: Store, stream: str, version: int | None) -> None:
     """Raise ``ConfigurationError`` if the requested past state is missing because retention removed its events."""
-    if start := await newest_origin(store, stream, None, None):
+    start = await newest_origin(store, stream, None, None)
+    if start:
         first = await store.read_stream(stream, after=0, limit=1)
         if first and first[0].sequence > 1:
             known = first[0].sequence if first[0].type in STREAM_START_NAMES else start
@@ -137,12 +142,17 @@ async def _replay(
     if skip_to_start is not None:
         first = await read(0, parts_of(store).recent)
         has_holes = bool(first.sequences) and first.sequences[-1] != len(first.sequences)
-        has_skipped = (first.more or has_holes) and await skip_to_start()
+        has_skipped = False
+        if first.more or has_holes:
+            has_skipped = await skip_to_start()
         if not has_skipped and not has_holes:
             ahead[0] = asyncio.get_running_loop().create_future()
             ahead[0].set_result(first)
     try:
-        while (page := await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))).sequences:
+        while True:
+            page = await (ahead.pop(recovery.sequence, None) or read(recovery.sequence))
+            if not page.sequences:
+                break
             if (
                 max_sequence is not None
                 and page.sequences[0] > recovery.sequence + 1

@@ -35,7 +35,8 @@ def set_reminder(decision: Decision, name: str, at_us: int, call: bytes, *, is_w
     """
     now_us = decision.time_us
     due_us = entity_us = max(at_us, now_us + 1)
-    if ahead_us := decision.entity.ahead_us(now_us):
+    ahead_us = decision.entity.ahead_us(now_us)
+    if ahead_us:
         # The entity's time does not advance while it is ahead. If it ends in ``MARK_US``, a due time with the same
         # fraction of a second is assumed to be computed from it.
         if is_wall_time and (now_us % 1_000 != MARK_US or (at_us - now_us) % 1_000_000):

@@ -89,9 +89,12 @@ class ResentCalls:
         settlements = [each for call in deliveries for each in settlements_of(call, receiver)]
         is_pending = iter(await parts.outbox.unacknowledged(settlements))
         self._deliveries.clear()
-        for delivery in () if self._closed else deliveries:
+        if self._closed:
+            return
+        for delivery in deliveries:
             sender, reminder, messages = delivery.args
-            if left := tuple(message for message in messages if next(is_pending)):
+            left = tuple(message for message in messages if next(is_pending))
+            if left:
                 delivery.args = (sender, reminder, left)
                 self._deliveries.add(delivery)
             elif delivery.progress == "queued":
@@ -115,21 +118,28 @@ class ResentCalls:
         found: dict[str, bytes | Literal["new"]] = {call.command_id: "new" for call in again}
         services = self._services
         age_s = services.loop.time() - min(call.begun_s for call in again) + services.settings.clocks_differ_max_s
-        missing, covered_us = set(found), 0
+        missing = set(found)
+        covered_us = 0
         newer_us: list[int] = []
         while last > 0 and missing and covered_us <= age_s * 1e6 and not self._closed:
             if all(call.progress != "queued" for call in again):
                 # The other calls need not wait for the rest of a search whose callers have all given up.
                 return {}
             first = max(1, last + 1 - services.settings.recovery_page_events)
-            times_us = await self._skim(first, last, missing) or await self._search(first, last, missing, found)
+            times_us = await self._skim(first, last, missing)
+            if not times_us:
+                times_us = await self._search(first, last, missing, found)
             if len(times_us) <= last - first:
                 # The earlier events are removed or archived.
                 break
             gaps_us = list(map(sub, times_us[1:] + newer_us, times_us))
             is_smooth = min(gaps_us, default=0) >= 0 and max(gaps_us, default=0) <= _GAP_MAX_US
-            covered_us += sum(gaps_us if is_smooth else (min(max(gap, 0), _GAP_MAX_US) for gap in gaps_us))
-            newer_us, last = times_us[:1], first - 1
+            if is_smooth:
+                covered_us += sum(gaps_us)
+            else:
+                covered_us += sum(min(max(gap, 0), _GAP_MAX_US) for gap in gaps_us)
+            newer_us = times_us[:1]
+            last = first - 1
         return found
 
     async def _skim(self, first: int, last: int, wanted: set[str]) -> list[int] | None:
@@ -142,7 +152,9 @@ class ResentCalls:
             return None
         times_us, metadata = await bulk.skim_events(self._stream, first=first, last=last)
         ids = command_ids_of(metadata, last + 1 - first)
-        return sorted(times_us) if ids is not None and wanted.isdisjoint(ids) else None
+        if ids is None or not wanted.isdisjoint(ids):
+            return None
+        return sorted(times_us)
 
     async def _search(
         self, first: int, last: int, wanted: set[str], found: dict[str, bytes | Literal["new"]]
@@ -154,7 +166,10 @@ class ResentCalls:
         recent = parts_of(self._services.store).recent
         page = await recent.read_stream(self._stream, after=first - 1, limit=last + 1 - first)
         for record in page:
-            if record.outcome is not None and (id := decode_metadata(record.metadata).command_id) in wanted:
+            if record.outcome is None:
+                continue
+            id = decode_metadata(record.metadata).command_id
+            if id in wanted:
                 found[id] = record.outcome
                 wanted.remove(id)
         return [record.time_us for record in page if record.sequence <= last]

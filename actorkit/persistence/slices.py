@@ -60,7 +60,8 @@ class _Encoder:
         self._shared = SharedObjects()
 
     async def encode(self, value: Any, declared: Any, name: str) -> list[bytes]:
-        inner, cls = _without_none(declared), value.__class__
+        inner = _without_none(declared)
+        cls = value.__class__
         is_container = cls in (dict, list, set) and get_origin(inner) is cls
         if not (is_container or (cls is inner and _fields(cls))) or not has_more_parts([value], _SLICE_PARTS):
             return [await self._encode_slice(value, declared, name, [value], name)]
@@ -78,7 +79,8 @@ class _Encoder:
         config = getattr(value, "__struct_config__", None)
         is_array = config is not None and config.array_like
         fields = [each for each in _fields(value.__class__) if is_array or getattr(value, each[0]) is not msgspec.UNSET]
-        count, pieces = len(fields), list[bytes]()
+        count = len(fields)
+        pieces: list[bytes] = []
         if config is not None and config.tag is not None:
             count += 1
             pieces += [b"" if is_array else self._encode(config.tag_field), self._encode(config.tag)]
@@ -88,17 +90,24 @@ class _Encoder:
         return [_header(_ARRAY_32 if is_array else _MAP_32, count), *pieces]
 
     async def _encode_container(self, value: Any, declared: Any, name: str) -> list[bytes]:
-        is_dict, types = isinstance(value, dict), get_args(declared)
+        is_dict = isinstance(value, dict)
+        types = get_args(declared)
         pieces = [_header(_MAP_32 if is_dict else _ARRAY_32, len(value))]
         keys = iter(value)
-        for elements in _runs(iter(value.values() if is_dict else value)):
+        values = iter(value.values() if is_dict else value)
+        for elements in _runs(values):
             if len(elements) == 1 and has_more_parts(elements, _SLICE_PARTS):
                 if is_dict:
                     pieces += await self.encode(next(keys), types[0], f"a key of {name}")
                 pieces += await self.encode(elements[0], types[-1], f"{name}[...]")
             else:
-                part: Any = dict(zip(islice(keys, len(elements)), elements, strict=True)) if is_dict else elements
-                part = set(part) if isinstance(value, set) else part
+                part: Any
+                if is_dict:
+                    part = dict(zip(islice(keys, len(elements)), elements, strict=True))
+                elif isinstance(value, set):
+                    part = set(elements)
+                else:
+                    part = elements
                 data = await self._encode_slice(part, declared, name, elements, f"{name}[...]")
                 pieces.append(bytes(_open(memoryview(data))[1]))
         return pieces
@@ -151,12 +160,19 @@ class _Decoder:
             return await self._decode_slice(data, declared)
         if cls not in (dict, list, set):
             return await self._decode_record(data, cls)
-        result, types = cast("Any", cls()), get_args(inner)
+        result = cast("Any", cls())
+        types = get_args(inner)
         add = result.extend if cls is list else result.update
         count, body = _open(memoryview(data))
-        async for length, run in self._runs(count, body, 2 if cls is dict else 1):
+        if cls is dict:
+            kind = _MAP_32
+            width = 2
+        else:
+            kind = _ARRAY_32
+            width = 1
+        async for length, run in self._runs(count, body, width):
             if length > 1 or len(run) <= _SLICE_BYTES or cls is set:
-                add(await self._decode_slice(_header(_MAP_32 if cls is dict else _ARRAY_32, length) + run, inner))
+                add(await self._decode_slice(_header(kind, length) + run, inner))
             elif cls is dict:
                 end = _end_of(1, 2, run)
                 # Only as a key is an array of no declared type decoded as a tuple.
@@ -175,7 +191,8 @@ class _Decoder:
 
     async def _decode_record(self, data: bytes | memoryview, cls: Any) -> Any:
         await self._spend(len(data) // _SKIPPED_TIMES)
-        config, fields = getattr(cls, "__struct_config__", None), _fields(cls)
+        config = getattr(cls, "__struct_config__", None)
+        fields = _fields(cls)
         if config is not None and config.array_like:
             values = _decoder(list[msgspec.Raw])(data)[config.tag is not None :]
             stored = {name: each for (_, name, _), each in zip(fields, values, strict=False)}
@@ -215,7 +232,8 @@ class _Decoder:
 @cache
 def _is_decoded_in_c(declared: Any) -> bool:
     """Return False if decoding this type may run Python code, as for a Pydantic model or a ``__post_init__``."""
-    pending, seen = [declared], set[type]()
+    pending = [declared]
+    seen: set[type] = set()
     while pending:
         each = pending.pop()
         origin = get_origin(each)

@@ -101,7 +101,9 @@ class SnapshotWriter:
             if last and last[0].sequence == recovery.sequence == sequence:
                 snapshot = await encode_large_snapshot(entity_type, last[0], recovery.state)
                 # Meanwhile, the shard's next owner may have deleted the entity.
-                return None if await newest_origin(self._store, stream, None, None) > sequence else snapshot
+                if await newest_origin(self._store, stream, None, None) > sequence:
+                    return None
+                return snapshot
         except JournalError:
             raise
         except Exception as error:  # noqa: BLE001 - a state's own code may raise anything
@@ -127,7 +129,8 @@ class SnapshotWriter:
 
     def save(self, snapshot: StoredSnapshot | Rebuild) -> None:
         """Queue a snapshot for storing. Its last event must already be durable."""
-        queue = (self._rebuilds if isinstance(snapshot, Rebuild) else self._queues).of_stream(snapshot.stream)
+        queues = self._rebuilds if isinstance(snapshot, Rebuild) else self._queues
+        queue = queues.of_stream(snapshot.stream)
         queue.waiting[snapshot.stream] = snapshot
         if len(queue.waiting) > self._waiting_max:
             queue.waiting.popitem(last=False)
@@ -138,7 +141,8 @@ class SnapshotWriter:
         """Drop the snapshots of a deleted entity: the one that is waiting, and the one that is being stored."""
         for queue in (self._queues.of_stream(stream), self._rebuilds.of_stream(stream)):
             queue.waiting.pop(stream, None)
-            queue.is_discarded |= stream == queue.saving
+            if stream == queue.saving:
+                queue.is_discarded = True
 
     async def close(self) -> None:
         """Stop at once, and drop the snapshots that are waiting."""
@@ -147,13 +151,16 @@ class SnapshotWriter:
         await self._tasks.close()
 
     async def _save(self, queue: _Queue, snapshot: StoredSnapshot | Rebuild) -> None:
-        queue.saving, queue.is_discarded = snapshot.stream, False
+        queue.saving = snapshot.stream
+        queue.is_discarded = False
         try:
             if isinstance(snapshot, Rebuild):
                 wait_s = snapshot.not_before_s - asyncio.get_running_loop().time()
                 if wait_s > 0:
                     await asyncio.sleep(wait_s)
-            made = await snapshot.make() if isinstance(snapshot, Rebuild) else snapshot
+                made = await snapshot.make()
+            else:
+                made = snapshot
             if made is None or queue.is_discarded:
                 return
             await self._store.save_snapshot(made, keep=self._keep)

@@ -100,9 +100,10 @@ def encode_snapshot(
     propagate.
     """
     encoded = encode_state(state)
-    why = describe_round_trip_loss(state, encoded) if entity_type.cls.__checks_snapshots__ else None
-    if why is not None:
-        raise ValueError(why)
+    if entity_type.cls.__checks_snapshots__:
+        why = describe_round_trip_loss(state, encoded)
+        if why is not None:
+            raise ValueError(why)
     body = _encoder.encode(SnapshotBody(_FORMAT, event, fingerprint(entity_type.state), encoded))
     checksum = blake2b(body, digest_size=_CHECKSUM_BYTES).digest()
     return StoredSnapshot(stream, sequence, time_us, checksum + body)
@@ -152,7 +153,9 @@ async def restore_in_slices(entity_type: EntityType, stored: StoredSnapshot, eve
     checksum = await _checksum([body[start : start + _HASHED_BYTES] for start in range(0, len(body), _HASHED_BYTES)])
     try:
         opened = _open(entity_type, stored, event, checksum)
-        state: State | str = opened if isinstance(opened, str) else await decode_in_slices(opened, entity_type.state)
+        if isinstance(opened, str):
+            return opened
+        state: State = await decode_in_slices(opened, entity_type.state)
     except UNDECODABLE:
         return UNDECODABLE_SNAPSHOT
     return state
@@ -179,4 +182,6 @@ def next_snapshot(sequence: int, size_bytes: int, every_events: int) -> int:
     proportion to its size. Waiting for at least ``size_bytes / 100`` events bounds that cost per event, however large
     the state grows. If ``every_events`` is 0, no snapshot is ever due.
     """
-    return sequence + max(every_events, size_bytes // _BYTES_PER_EVENT) if every_events else _NEVER
+    if not every_events:
+        return _NEVER
+    return sequence + max(every_events, size_bytes // _BYTES_PER_EVENT)

@@ -13,8 +13,11 @@ class Stamps:
         """The greatest clock value issued or seen so far. Calls and replies carry it to other nodes."""
 
     def next(self, time_us: int) -> int:
-        self.last = stamp = time_us if time_us > self.last else self.last + 1
-        return stamp
+        if time_us > self.last:
+            self.last = time_us
+        else:
+            self.last += 1
+        return self.last
 
     def observe(self, stamp: int) -> None:
         """Advance the clock to a value seen in a call, a reply, or the last record of a newly acquired shard."""

@@ -76,7 +76,9 @@ def _instrumented(code: CodeType, path: str) -> CodeType | None:
         for each in _nested(reporting)
         if (each.co_qualname, each.co_firstlineno) == (code.co_qualname, code.co_firstlineno)
     ]
-    return _bound(found[0]) if len(found) == 1 and found[0].co_freevars == code.co_freevars else None
+    if len(found) != 1 or found[0].co_freevars != code.co_freevars:
+        return None
+    return _bound(found[0])
 
 
 @lru_cache(16)

@@ -98,7 +98,8 @@ class UndoLog:
 
     def apply(self, method: Any, state: Any, event: Any) -> object:
         """Run an ``@applies`` method, and record its changes."""
-        outer, current.log = current.log, self
+        outer = current.log
+        current.log = self
         try:
             return self.call(method)(state, event)
         finally:
@@ -179,7 +180,9 @@ class UndoLog:
             reporting = instrumented(inner)
             if reporting is None:
                 return self.unknown(function, f"runs {inner.__qualname__}, whose source is missing or has changed")
-            return MethodType(reporting, function.__self__) if kind is MethodType else reporting
+            if kind is MethodType:
+                return MethodType(reporting, function.__self__)
+            return reporting
         if isinstance(function, type) and (
             issubclass(function, Struct | Enum | tuple) or is_dataclass(function) or is_model(function)
         ):
@@ -190,7 +193,8 @@ class UndoLog:
 
     def _call_library(self, function: Any, /, *given: Any, **named: Any) -> Any:
         args = list(given)
-        name, target = getattr(function, "__name__", ""), _receiver(function)
+        name = getattr(function, "__name__", "")
+        target = _receiver(function)
         if id(function) in _USING_CALLBACKS and args:
             args[0] = self._callback(args[0])
         elif "key" in named and name in _USING_KEYS:
@@ -214,14 +218,17 @@ class UndoLog:
 
     def _callback(self, function: Any) -> Any:
         """Return the reporting form of a user's function that a library is about to call."""
-        return self.call(function) if self._is_own(getattr(function, "__func__", function)) else function
+        if self._is_own(getattr(function, "__func__", function)):
+            return self.call(function)
+        return function
 
     def _is_own(self, function: Any) -> bool:
         return type(function) is FunctionType and is_own_module(str(function.__globals__.get("__name__")), self._state)
 
     def _only_reads(self, function: Any) -> bool:
         """Return whether a function makes no change without reporting it."""
-        name, target = getattr(function, "__name__", ""), _receiver(function)
+        name = getattr(function, "__name__", "")
+        target = _receiver(function)
         inner = getattr(function, "__func__", function)
         module = getattr(inner, "__module__", None) or ""
         if self._is_own(inner):
@@ -255,8 +262,15 @@ class UndoLog:
             self._add(_restore_span, target, span.start, len(target) - span.stop, target[span])
         elif cls is deque and method == "append" and target.maxlen is None:
             self._add(_truncate, target, len(target))
-        elif named or not (self._before_dict if cls in _DICTS else self._before_set)(target, method, args):
-            self._copy(target, is_cheap=method in ("clear", "sort", "reverse") or len(target) <= _SMALL_MAX)
+        else:
+            if named:
+                has_inverse = False
+            elif cls in _DICTS:
+                has_inverse = self._before_dict(target, method, args)
+            else:
+                has_inverse = self._before_set(target, method, args)
+            if not has_inverse:
+                self._copy(target, is_cheap=method in ("clear", "sort", "reverse") or len(target) <= _SMALL_MAX)
 
     def _before_dict(self, target: dict[Any, Any], method: str, args: list[Any]) -> bool:
         if method in ("__setitem__", "setdefault") and args:
@@ -265,7 +279,12 @@ class UndoLog:
             for key in args[0]:
                 self._keep_key(target, key)
         elif method == "update" and args and type(target) is dict and isinstance(args[0], Iterator | list):
-            args[0] = _noting(map(tuple, args[0]), lambda pair: self._keep_key(target, pair[0]) if pair else None)
+
+            def keep_pair(pair: tuple[Any, ...]) -> None:
+                if pair:
+                    self._keep_key(target, pair[0])
+
+            args[0] = _noting(map(tuple, args[0]), keep_pair)
         elif method == "popitem" or (method in ("__delitem__", "pop") and args):
             if target and (not args or args[0] in target):
                 # A dict adds keys only at its end, so no other key can be put back in its place.
@@ -278,8 +297,13 @@ class UndoLog:
         return True
 
     def _displace(self, target: dict[Any, Any], key: Any) -> bool:
-        field = self.unordered_field(target) if self.unordered_field and len(target) > _SMALL_MAX else ""
-        if not field or (stored := _Probe(key).member_of(target)) is _MISSING:
+        if self.unordered_field is None or len(target) <= _SMALL_MAX:
+            return False
+        field = self.unordered_field(target)
+        if not field:
+            return False
+        stored = _Probe(key).member_of(target)
+        if stored is _MISSING:
             return False
         self.displaced |= {field}
         self._add(target.__setitem__, stored, target[key])
@@ -296,8 +320,14 @@ class UndoLog:
             return False
         elements: Any = args if method in ("add", "discard", "remove") else args[0]
         if method in ("add", "update", "__ior__"):
-            noted = _noting(elements, lambda each: None if each in target else self._add(target.discard, each))
+
+            def note_if_new(each: Any) -> None:
+                if each not in target:
+                    self._add(target.discard, each)
+
+            noted = _noting(elements, note_if_new)
             if isinstance(elements, Collection):
+                # A collection can be read twice, so its elements are noted now.
                 deque(noted, 0)
             else:
                 args[0] = noted
@@ -311,7 +341,8 @@ class UndoLog:
         return False
 
     def _copy(self, target: Any, *, is_cheap: bool) -> None:
-        self.needs_large_copy |= not is_cheap
+        if not is_cheap:
+            self.needs_large_copy = True
         if is_cheap or self._copies_large:
             self._copied.add(id(target))
             self._add(_restore_copy, target, target.copy())
@@ -370,7 +401,9 @@ class _Probe:
 
 def _receiver(function: Any) -> Any:
     is_method = isinstance(function, MethodType | BuiltinMethodType | MethodWrapperType)
-    return function.__self__ if is_method and not isinstance(function.__self__, ModuleType) else None
+    if is_method and not isinstance(function.__self__, ModuleType):
+        return function.__self__
+    return None
 
 
 def _has_only_arguments(function: Any) -> bool:
@@ -398,11 +431,16 @@ def _span(target: list[Any], method: str, args: list[Any]) -> slice | None:
         return slice(size, size)
     index: Any = args[0] if args else -1
     if method == "remove":
+        # The argument is an element. If it is missing, the call fails and changes nothing.
         index = target.index(index) if index in target else size
     elif method not in ("__setitem__", "__delitem__", "pop", "insert"):
         return None
     if isinstance(index, int):
-        index = slice(index, index if method == "insert" else index + 1 or None)
+        if method == "insert":
+            index = slice(index, index)
+        else:
+            # The slice of the index -1 must not end at 0.
+            index = slice(index, index + 1 or None)
     if type(index) is not slice or index.step is not None:
         return None
     start, stop, _ = index.indices(size)
@@ -420,7 +458,10 @@ def _truncate(target: deque[Any], size: int) -> None:
 
 def _restore_copy(target: Any, old: Any) -> None:
     target.clear()
-    (target.update if isinstance(target, dict | set) else target.extend)(old)
+    if isinstance(target, dict | set):
+        target.update(old)
+    else:
+        target.extend(old)
 
 
 _IDLE: Final = UndoLog(Struct(), copies_large=False)

@@ -38,11 +38,14 @@ def may_see_order(entity_type: EntityType, field: str) -> bool:
     parents = {child: node for _, nodes, _ in reached for node in nodes for child in ast.iter_child_nodes(node)}
 
     def is_blind(node: ast.expr, variables: dict[str, Any]) -> bool:
-        match parent := parents[node]:
+        parent = parents[node]
+        match parent:
             case ast.Attribute(attr="state", ctx=ast.Load()) if field != "state":
                 return is_blind(parent, variables)
             case ast.Attribute(attr=name):
-                return _is_by_key(parent, parents[parent]) if name == field else not name.startswith("__")
+                if name == field:
+                    return _is_by_key(parent, parents[parent])
+                return not name.startswith("__")
             case ast.Call(ast.Name("getattr")):
                 return isinstance(parents[parent], ast.Compare)
             case ast.Call(callee, args) if node in args and ast.Starred not in map(type, args):

@@ -72,7 +72,9 @@ class UndoPolicy:
 
 def _unordered_field(entity_type: EntityType, state: Any, target: Any) -> str:
     field: str = next((name for name in state.__struct_fields__ if getattr(state, name) is target), "")
-    return field if field and not may_see_order(entity_type, field) else ""
+    if not field or may_see_order(entity_type, field):
+        return ""
+    return field
 
 
 def _obstacle(entity_type: EntityType, name: str) -> str:

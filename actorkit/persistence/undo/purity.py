@@ -107,7 +107,8 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[An
         methods = [node.func for node in nodes if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
         called = {method.attr for method in methods if _callee(method.value) != "self.get"}
         for name, member in members:
-            if name in (called if hasattr(member, "applies_event") else attributes):
+            mentioned = called if hasattr(member, "applies_event") else attributes
+            if name in mentioned:
                 used.append(member)
         if any(type(member) is singledispatchmethod for member in used):
             raise LookupError(each.__qualname__)
@@ -116,12 +117,12 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[An
 
 def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any], state: Any) -> bool:
     """Return whether a function's nodes change an object that is neither new nor in a ``harmless`` variable."""
-    values = {
-        target: node.value
-        for node in nodes
-        if isinstance(node, ast.Assign | ast.AnnAssign)
-        for target in (node.targets if isinstance(node, ast.Assign) else (node.target,))
-    }
+    values: dict[ast.expr, ast.expr | None] = {}
+    for node in nodes:
+        if isinstance(node, ast.Assign):
+            values |= dict.fromkeys(node.targets, node.value)
+        elif isinstance(node, ast.AnnAssign):
+            values[node.target] = node.value
     arguments = [node for node in nodes if isinstance(node, ast.arg)]
     numbers = _number_fields(state) | {each.arg for each in arguments if _text(each.annotation) in _NUMBERS}
     numbers |= {f"{_text(target)}[]" for target, value in values.items() if _text(value).startswith(_TALLIES)}
@@ -160,9 +161,13 @@ def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any]
 
 def value_of(node: ast.AST, variables: dict[str, Any]) -> Any:
     """Return the value of an outer variable or of a module's attribute, or else ``None``."""
-    if isinstance(node, ast.Attribute) and type(module := value_of(node.value, variables)) is ModuleType:
-        return vars(module).get(node.attr)
-    return variables.get(node.id) if isinstance(node, ast.Name) else None
+    if isinstance(node, ast.Name):
+        return variables.get(node.id)
+    if isinstance(node, ast.Attribute):
+        module = value_of(node.value, variables)
+        if type(module) is ModuleType:
+            return vars(module).get(node.attr)
+    return None
 
 
 def is_new(node: ast.expr | None) -> bool:
@@ -235,7 +240,9 @@ def _functions(member: Any) -> list[FunctionType]:
     if type(member) in (dict, list, tuple):
         table = cast("Iterable[object]", member.values() if type(member) is dict else member)
         return [each for each in table if type(each) is FunctionType]
-    return [member, *_functions(getattr(member, "__wrapped__", None))] if type(member) is FunctionType else []
+    if type(member) is FunctionType:
+        return [member, *_functions(getattr(member, "__wrapped__", None))]
+    return []
 
 
 def _closure(function: FunctionType) -> Iterator[tuple[str, Any]]:
