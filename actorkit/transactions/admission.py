@@ -100,7 +100,10 @@ class Admission:
             applicant.postpone(why)
             return
         turn = applicant.bottleneck()
-        queue = self._queues.get(turn) or self._queues.setdefault(turn, _Queue())
+        queue = self._queues.get(turn)
+        if queue is None:
+            queue = _Queue()
+            self._queues[turn] = queue
         if not queue.waiting and self._has_room(turn, queue):
             queue.new.add(applicant)
             applicant.attempt(turn)
@@ -115,10 +118,12 @@ class Admission:
         now_s = self._loop.time()
         if not turn and now_s - lasted_s >= self._lowered_s:
             self._ended += 1
-            self._slow += lasted_s > _SLOW_S
+            if lasted_s > _SLOW_S:
+                self._slow += 1
             if now_s >= self._adapt_s:
                 self._adapt(now_s)
-        if (queue := self._queues.get(turn)) is not None:
+        queue = self._queues.get(turn)
+        if queue is not None:
             queue.new.discard(applicant)
             queue.old.discard(applicant)
             self._admit(turn, queue)
@@ -135,7 +140,8 @@ class Admission:
         self._ended = self._slow = 0
 
     def _has_room(self, turn: Bottleneck, queue: _Queue) -> bool:
-        return len(queue.new) + len(queue.old) < (_AT_BOTTLENECK_MAX if turn else self._limit)
+        limit = _AT_BOTTLENECK_MAX if turn else self._limit
+        return len(queue.new) + len(queue.old) < limit
 
     def _admit(self, turn: Bottleneck, queue: _Queue) -> None:
         while queue.waiting and self._has_room(turn, queue):
@@ -159,23 +165,26 @@ class Admission:
             self._is_ticking = True
             self._loop.call_later(_TICK_S, self._tick)
         if self.waiting and self._outages.are_possible and not self._is_watching:
-            self._is_watching, self._has_moved = True, False
+            self._is_watching = True
+            self._has_moved = False
             self._loop.call_later(_WATCH_S, self._watch)
 
     def _watch(self) -> None:
         """Stop counting the attempts that wait for a silent partition."""
         if not self._has_moved:
             self._outages.check()
-        for turn, queue in list(self._queues.items()) if self._outages.silent() else ():
-            for running in (queue.new, queue.old):
-                running.difference_update([each for each in running if each.outage()])
-            self._admit(turn, queue)
+        if self._outages.silent():
+            for turn, queue in list(self._queues.items()):
+                for running in (queue.new, queue.old):
+                    running.difference_update([each for each in running if each.outage()])
+                self._admit(turn, queue)
         self._is_watching = False
         self._keep_ticking()
 
     def _tick(self) -> None:
         self._is_ticking = False
         for turn, queue in list(self._queues.items()):
-            queue.old, queue.new = queue.new, set()
+            queue.old = queue.new
+            queue.new = set()
             self._admit(turn, queue)
         self._keep_ticking()

@@ -176,7 +176,8 @@ def _items_of(calls: Sequence[Of[Any]]) -> tuple[Item, ...]:
     for index, call in enumerate(calls):
         if not isinstance(call, Call):
             raise TypeError(f"Argument {index} of the transaction {_describe(call)}")
-        if why := _why_unsuitable(call, calls[0]):
+        why = _why_unsuitable(call, calls[0])
+        if why:
             raise TypeError(f"Argument {index} of the transaction, {call.pid}.{call.handler.name}, {why}")
         call.close()
         encoded = call.encoded_args
@@ -229,7 +230,8 @@ class _CombinedReplies(Encoding):
 
     def __init__(self, handlers: Sequence[Handler]) -> None:
         self._handlers = handlers
-        self.encode, self.decode = self._encode, self._decode
+        self.encode = self._encode
+        self.decode = self._decode
 
     def _encode(self, replies: Sequence[Any]) -> bytes:
         pairs = zip(self._handlers, replies, strict=True)
@@ -244,7 +246,8 @@ class _CombinedSignature(Signature):
     """The signature of one transaction: it compares the calls and encodes the replies. The call is never sent whole."""
 
     def __init__(self, name: str, handlers: Sequence[Handler]) -> None:
-        self.name, self.where = name, f"The transaction {name}"
+        self.name = name
+        self.where = f"The transaction {name}"
         self.reply = _CombinedReplies(handlers)
 
     def digest(self, bound: tuple[Item, ...], defaults: Mapping[int, Any] | None = None) -> bytes:

@@ -33,7 +33,7 @@ from actorkit.transactions.api import Item, digest_of
 from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict, pid_of
 from actorkit.transactions.order import KnownLevels
 from actorkit.transactions.participant import AWAITED_HOLDERS, FIRST, READ, empty_query
-from actorkit.transactions.records import ID_PREFIX, TransactionRecord, joined
+from actorkit.transactions.records import ID_PREFIX, Share, TransactionRecord, joined
 from actorkit.transactions.shares import record_at
 
 _REORDERINGS_MAX: Final = 8
@@ -93,7 +93,8 @@ class Coordinator:
                 f"The journal store {type(services.store).__name__} does not support transactions. Use one of the "
                 "built-in stores, or implement actorkit.journal.parts.Promises."
             )
-        if self.admission.waiting >= (limit := services.settings.calls_max):
+        limit = services.settings.calls_max
+        if self.admission.waiting >= limit:
             what = "the queue of this node's transactions"
             call.fail(Overloaded(what, limit=limit, setting="PersistenceSettings.calls_max"))
         elif is_ready:
@@ -132,26 +133,33 @@ class _Transaction:
         requests: dict[str, list[Request]] = {}
         for index, item in enumerate(self._items):
             signature = item.handler.signature
-            digest = signature.digest(item.args, defaults) if self._digest or signature.has_optional_parts else b""
+            digest = b""
+            if self._digest or signature.has_optional_parts:
+                digest = signature.digest(item.args, defaults)
             requests.setdefault(str(item.pid), []).append(Request(index, item.handler.name, item.encoded_args, digest))
             self._size_bytes += item.size_bytes
         self._requests = requests
         call.command_id = ID_PREFIX + call.command_id
         span = None if tracing.tracer is None else tracing.tracer.transaction(call)
-        self._trace = call.trace if span is None else span.trace
-        if span is not None:
-            call.future.add_done_callback(
-                lambda done: span.end(
-                    None if done.cancelled() else done.exception(), retries=max(self._attempts - 1, 0)
-                )
-            )
+        if span is None:
+            self._trace = call.trace
+        else:
+            self._trace = span.trace
+
+            def end_span(done: asyncio.Future[Any]) -> None:
+                error = None if done.cancelled() else done.exception()
+                span.end(error, retries=max(self._attempts - 1, 0))
+
+            call.future.add_done_callback(end_span)
 
     async def prepare_journal(self) -> None:
         """Mark the journal as one with transactions, which locks out earlier releases. Then begin the transaction."""
         features = self._coordinator.services.features
+        why_not = ""
         try:
             async with self._coordinator.preparing:
-                why_not = "" if self._call.has_ended else await features.require("transactions")
+                if not self._call.has_ended:
+                    why_not = await features.require("transactions")
         except JournalError as error:
             why_not = f"the journal cannot be prepared for transactions: {error}"
         if why_not:
@@ -166,13 +174,16 @@ class _Transaction:
     def bottleneck(self) -> Bottleneck:
         levels = self._coordinator.levels
         busy = list(filter(levels.of, self._requests))
-        return frozenset([stream for _, stream in levels.ranks(busy)[-2:]] if len(busy) > 1 else ())
+        if len(busy) < 2:
+            return frozenset()
+        return frozenset([stream for _, stream in levels.ranks(busy)[-2:]])
 
     def outage(self) -> str:
         return self._coordinator.outages.of_streams(self._requests)
 
     def postpone(self, why: str) -> None:
-        coordinator, services = self._coordinator, self._coordinator.services
+        coordinator = self._coordinator
+        services = coordinator.services
         age_s = services.loop.time() - self._call.begun_s
         pause_s = min(_POSTPONED_MIN_S + age_s / 2, _POSTPONED_MAX_S, self._remaining_s() - _ATTEMPT_MIN_S)
         if pause_s < _POSTPONED_MIN_S or coordinator.postponed >= services.settings.calls_max:
@@ -195,20 +206,24 @@ class _Transaction:
 
     def attempt(self, turn: Bottleneck) -> None:
         """Send the transaction to its first entity."""
-        call, coordinator = self._call, self._coordinator
+        call = self._call
+        coordinator = self._coordinator
         ranks = coordinator.unanswered.get((call.key, self._digest)) or coordinator.levels.ranks(self._requests)
         stops = tuple([Stop(level, stream, tuple(self._requests[stream])) for level, stream in ranks])
         hop = Hop(stops, self._digest, self._attempts < _REORDERINGS_MAX, self._size_bytes, hold_s=self._hold_s)
         self._attempts += 1
         # The hop's deadline takes over, because only the hop knows whether it was executed.
         call.bucket.pop(call, None)
-        pid, within_s = pid_of(stops[0].stream), self._remaining_s()
+        pid = pid_of(stops[0].stream)
+        within_s = self._remaining_s()
         first: Call[Verdict] = Call(NOWHERE, pid, READ, (hop,), None, within_s, self._trace)
         first.command_id = call.command_id
         first.age_s = coordinator.services.loop.time() - call.begun_s
         if call.handler.kind.writes:
-            first.handler, first.key = FIRST, call.key or call.command_id
-            first.fence, first.attempt = call.fence, call.attempt
+            first.handler = FIRST
+            first.key = call.key or call.command_id
+            first.fence = call.fence
+            first.attempt = call.attempt
         coordinator.begin(first).add_done_callback(partial(self._answered, turn, ranks, within_s))
 
     def _remaining_s(self) -> float:
@@ -237,7 +252,8 @@ class _Transaction:
 
     def _note_order(self, ranks: list[Rank], error: BaseException | None) -> None:
         """Keep an attempt's order from an unknown outcome until a retry in that order gets a verdict."""
-        unanswered, name = self._coordinator.unanswered, (self._call.key, self._digest)
+        unanswered = self._coordinator.unanswered
+        name = (self._call.key, self._digest)
         if isinstance(error, OutcomeUnknown):
             unanswered[name] = ranks
             if len(unanswered) > _UNANSWERED_MAX:
@@ -248,10 +264,13 @@ class _Transaction:
     def _aborted(self, verdict: Verdict, had_s: float) -> None:
         """Fail the transaction, or try again. ``had_s`` is the time that was left when the attempt began."""
         assert verdict.error is not None
-        call, coordinator, remaining_s = self._call, self._coordinator, self._remaining_s()
+        call = self._call
+        coordinator = self._coordinator
+        remaining_s = self._remaining_s()
         pause_s = backoff_s(self._attempts, _BACKOFF_FIRST_S, _BACKOFF_MAX_S)
         was_slow = had_s - remaining_s > min(self._hold_s, had_s) / 2 > _SLOW_ATTEMPT_MIN_S
-        if not verdict.try_again or remaining_s <= pause_s + (_SLOW_ATTEMPT_MIN_S if was_slow else _ATTEMPT_MIN_S):
+        needed_s = _SLOW_ATTEMPT_MIN_S if was_slow else _ATTEMPT_MIN_S
+        if not verdict.try_again or remaining_s <= pause_s + needed_s:
             self._fail(verdict.error, verdict.index)
             return
         if had_s - remaining_s > self._hold_s / 2:
@@ -263,21 +282,24 @@ class _Transaction:
         coordinator.services.loop.call_later(pause_s, self._apply)
 
     def _begin_gathering(self, id: str) -> None:
-        # A node that stops cancels its tasks, and ends only the calls that have a deadline.
-        call, coordinator = self._call, self._coordinator
+        call = self._call
+        coordinator = self._coordinator
         call.progress = "running"
+        # A node that stops cancels its tasks, and ends only the calls that have a deadline.
         call.bucket = coordinator.deadlines.within(self._remaining_s())
         call.bucket[call] = None
         coordinator.services.begin_task(self._gather(id), "actorkit.transaction")
 
     async def _gather(self, id: str) -> None:
         """Answer a repeated transaction, from the records in which each of its entities has stored its own replies."""
-        call, store = self._call, self._coordinator.services.store
+        call = self._call
+        store = self._coordinator.services.store
         stored: dict[str, TransactionRecord] = {}
         try:
             async with asyncio.timeout(self._remaining_s()):
                 for stream in self._requests:
-                    if (found := await record_at(store, id, stream, call.key or id)) is not None:
+                    found = await record_at(store, id, stream, call.key or id)
+                    if found is not None:
                         stored[stream] = found
         except TimeoutError:
             why = "its replies were not read before the deadline. Retry"
@@ -286,7 +308,8 @@ class _Transaction:
         except UNDECODABLE as error:
             why = f"a stored reply is damaged ({error}). Run `actorkit journal verify`"
         else:
-            if (record := joined(stored)) is not None:
+            record = joined(stored)
+            if record is not None:
                 call.bucket.pop(call, None)
                 self._await_appends(record, is_new=False)
                 return
@@ -305,7 +328,9 @@ class _Transaction:
         A run's step fails instead, and is repeated, because the run's caller could not learn of the doubt.
         """
         call = self._call
-        shares = record.shares[AWAITED_HOLDERS:-1] if call.handler.kind.writes else ()
+        shares: tuple[Share, ...] = ()
+        if call.handler.kind.writes:
+            shares = record.shares[AWAITED_HOLDERS:-1]
         # An earlier attempt may have left any of its entities without a verdict.
         if not is_new and call.fence is not None:
             shares = record.shares
@@ -317,14 +342,16 @@ class _Transaction:
             self._reply(record)
         for stream, version in versions.items():
             query = empty_query(stream, self._remaining_s())
-            self._coordinator.begin(query).add_done_callback(partial(self._appended, record, version if is_new else 0))
+            least_version = version if is_new else 0
+            self._coordinator.begin(query).add_done_callback(partial(self._appended, record, least_version))
 
     def _appended(self, record: TransactionRecord, version: int, answer: asyncio.Future[Verdict]) -> None:
         seen = None if answer.exception() else answer.result().record
         self._unstored -= 1
         if self._call.progress == "ended":
             return
-        self._call.in_doubt |= seen is None
+        if seen is None:
+            self._call.in_doubt = True
         if seen is None and self._call.fence is not None:
             why = f"the transaction is committed, but an entity has not confirmed its part ({answer.exception()})"
             self._fail(OutcomeUnknown(self._call.pid.id, why))
@@ -337,7 +364,11 @@ class _Transaction:
     def _reply(self, record: TransactionRecord) -> None:
         call = self._call
         try:
-            if record.id != call.command_id and (index := self._first_difference(record)) is not None:
+            index = None
+            if record.id != call.command_id:
+                # The record is that of an earlier transaction with the same idempotency key.
+                index = self._first_difference(record)
+            if index is not None:
                 why = (
                     f"The idempotency key {call.key!r} was already used on {self._items[index].pid} for a transaction "
                     "with other arguments. Use a new key for each new transaction."
@@ -345,8 +376,10 @@ class _Transaction:
                 self._fail(IdempotencyKeyReused(why), index)
                 return
             rejection = record.error()
-            pairs = () if rejection else zip(self._items, record.calls, strict=True)
-            replies = tuple([item.handler.signature.reply.decode(each.reply) for item, each in pairs])
+            replies: tuple[Any, ...] = ()
+            if not rejection:
+                pairs = zip(self._items, record.calls, strict=True)
+                replies = tuple([item.handler.signature.reply.decode(each.reply) for item, each in pairs])
         except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
             why = f"the transaction has ended, but a reply does not match its return type in this program: {error}"
             self._fail(OutcomeUnknown(call.pid.id, why))

@@ -42,8 +42,11 @@ class Participant(msgspec.Struct, frozen=True):
     @property
     def versions(self) -> str:
         """Such as ``3`` or ``3 to 5``; empty without events."""
-        first, last = self.first_version, self.last_version
-        return "" if first is None else str(first) if first == last else f"{first} to {last}"
+        if self.first_version is None:
+            return ""
+        if self.first_version == self.last_version:
+            return str(self.first_version)
+        return f"{self.first_version} to {self.last_version}"
 
 
 class TransactionSummary(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -84,26 +87,33 @@ class TransactionReader:
             return None
         if self._last is None or self._last.id != command_id:
             record = await _event_of(self._store, command_id, self._entity, version)
-            found = None if record is None else await read_transaction(self._store, record)
+            found = None
+            if record is not None:
+                found = await read_transaction(self._store, record)
             self._last = TransactionSummary(command_id, []) if found is None else found.summary
         return self._last
 
 
 def callers_key(key: str | None, command_id: str) -> str | None:
     """Return a record's idempotency key, unless it is the one that a transaction without a key gives itself."""
-    return None if key == command_id and is_transaction_id(command_id) else key
+    if key == command_id and is_transaction_id(command_id):
+        return None
+    return key
 
 
 def entry_as_json(entry: HistoryEntry, transaction: TransactionSummary | None) -> dict[str, Any]:
     """Return an event of a history as JSON types, without its state."""
     key = callers_key(entry.key, entry.command)
     shown: dict[str, Any] = msgspec.to_builtins(msgspec.structs.replace(entry, key=key, state=None))
-    return shown if transaction is None else {**shown, "transaction": msgspec.to_builtins(transaction)}
+    if transaction is not None:
+        shown["transaction"] = msgspec.to_builtins(transaction)
+    return shown
 
 
 async def read_transaction(store: Store, record: Recorded) -> StoredTransaction | None:
     """Read the transaction that stored ``record``. Return ``None`` if none did, or if its description is damaged."""
-    if not (id := transaction_id(record)):
+    id = transaction_id(record)
+    if not id:
         return None
     try:
         described = record_in((await _last_of_append(store, record, id)).outcome)
@@ -115,8 +125,10 @@ async def read_transaction(store: Store, record: Recorded) -> StoredTransaction 
     participants: list[Participant] = []
     events: dict[str, list[Recorded]] = {}
     for index in dict.fromkeys([*(call.share for call in described.calls), *range(len(described.shares))]):
-        share, calls = described.shares[index], [call.handler for call in described.calls if call.share == index]
-        status, events[share.stream] = await _find(store, id, share, record)
+        share = described.shares[index]
+        calls = [call.handler for call in described.calls if call.share == index]
+        status, found = await _find(store, id, share, record)
+        events[share.stream] = found
         versions = (share.after + 1, share.after + share.events) if share.events else (None, None)
         participants.append(Participant(share.stream, calls, status, *versions))
     summary = TransactionSummary(id, participants, may_have_more=described.layout is Layout.EXCERPT)
@@ -125,7 +137,9 @@ async def read_transaction(store: Store, record: Recorded) -> StoredTransaction 
 
 async def _listing_of(store: Store, described: TransactionRecord, known: Recorded) -> TransactionRecord:
     """Return a record that lists all entities of the transaction, or ``described`` if none can be read."""
-    for share in described.shares if described.layout is Layout.EXCERPT else ():
+    if described.layout is not Layout.EXCERPT:
+        return described
+    for share in described.shares:
         if share.stream != known.stream:
             version = share.after + share.events if share.events else 0
             with suppress(JournalUnavailable, *UNDECODABLE):
@@ -145,7 +159,8 @@ async def promised_records(store: Store, entity: str) -> list[Recorded]:
 
 
 async def _read_promise(store: Store, entity: str) -> list[Recorded]:
-    if (promise := await promise_of(store, entity)) is None:
+    promise = await promise_of(store, entity)
+    if promise is None:
         return []
     append, _ = promised(promise.body)
     rest = append.time_us, append.epoch, append.metadata, append.key, append.outcome
@@ -162,7 +177,8 @@ async def _find(store: Store, id: str, share: Share, known: Recorded) -> tuple[S
     if (known.stream, known.sequence) == (share.stream, share.after + 1):
         return "stored", [known]
     try:
-        if (first := await _event_of(store, id, share.stream, share.after + 1)) is None:
+        first = await _event_of(store, id, share.stream, share.after + 1)
+        if first is None:
             records = await _read_promise(store, share.stream)
             if records and transaction_id(records[0]) == id:
                 return "promised", records
@@ -170,7 +186,9 @@ async def _find(store: Store, id: str, share: Share, known: Recorded) -> tuple[S
             first = await _event_of(store, id, share.stream, share.after + 1)
     except (JournalUnavailable, *UNDECODABLE):
         return "unreadable", []
-    return ("removed", []) if first is None else ("stored", [first])
+    if first is None:
+        return "removed", []
+    return "stored", [first]
 
 
 async def _event_of(store: Store, id: str, stream: str, version: int) -> Recorded | None:
@@ -179,12 +197,15 @@ async def _event_of(store: Store, id: str, stream: str, version: int) -> Recorde
     After an entity was removed and created again, another command's event has the same version.
     """
     found = await store.read_stream(stream, after=version - 1, limit=1)
-    return found[0] if found and transaction_id(found[0]) == id else None
+    if found and transaction_id(found[0]) == id:
+        return found[0]
+    return None
 
 
 async def _last_of_append(store: Store, record: Recorded, id: str) -> Recorded:
     """Only the last record of an append has the outcome. This is a binary search for it."""
-    step, grows = 1, True
+    step = 1
+    grows = True
     while step and record.outcome is None and record.sequence:
         later = await _event_of(store, id, record.stream, record.sequence + step)
         if later is None:

@@ -126,7 +126,8 @@ class Holds:
         """Return why the partition of one of the hop's entities cannot commit, or "" if all can."""
         if self.router is not None and any(each.is_stalled for each in self.router.partitions.all):
             for stop in hop.stops:
-                if (partition := self.router.partitions.of_stream(stop.stream)).is_stalled:
+                partition = self.router.partitions.of_stream(stop.stream)
+                if partition.is_stalled:
                     return partition.why_stalled
         return ""
 
@@ -152,7 +153,8 @@ class Holds:
 
     def visit(self, entity: Entity, hop: Hop) -> int:
         """Count a transaction's visit to an entity, and return the entity's load level."""
-        waiting, now_s = len(entity.waiting or ()), self._loop.time()
+        waiting = len(entity.waiting or ())
+        now_s = self._loop.time()
         known = hop.stops[0].level
         return self._loads.visit(
             entity.stream, version=entity.sequence, waiting=waiting, now_s=now_s, known=known, holds=len(hop.stops) > 1
@@ -175,7 +177,10 @@ class Holds:
                     self._send_back_if_out_of_order(call, entity, rank)
         self._old |= self._new
         self._new = {}
-        self._timer = self._loop.call_later(_TICK_S, self._tick) if self._old else None
+        if self._old:
+            self._timer = self._loop.call_later(_TICK_S, self._tick)
+        else:
+            self._timer = None
 
     def _send_back_if_out_of_order(self, call: Call[Any], entity: Entity, held_as: Rank) -> None:
         hop: Hop = call.args[0]

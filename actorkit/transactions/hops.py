@@ -151,7 +151,8 @@ def _decode_verdict(encoded: bytes) -> Verdict:
 
 class _VerdictEncoding(Encoding):
     def __init__(self) -> None:
-        self.encode, self.decode = _encode_verdict, _decode_verdict
+        self.encode = _encode_verdict
+        self.decode = _decode_verdict
 
 
 class _HopSignature(Signature):

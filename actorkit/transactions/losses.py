@@ -58,8 +58,11 @@ async def losses(
 
 
 async def _lost_promises(old: Store, new: Store) -> AsyncIterator[Recorded]:
-    part, after = parts_of(old).promises, (-1, "")
-    while part is not None and (page := await part.read_promises(range(old.shards), after=after, limit=_PAGE_PROMISES)):
+    part = parts_of(old).promises
+    if part is None:
+        return
+    after = (-1, "")
+    while page := await part.read_promises(range(old.shards), after=after, limit=_PAGE_PROMISES):
         after = page[-1].shard, page[-1].stream
         for promise in page:
             try:

@@ -65,12 +65,18 @@ class Loads:
         hold the entity.
         """
         if now_s >= self._until_s:
-            self._previous = self._present if now_s < self._until_s + _WINDOW_S else {}
-            self._present, self._until_s = {}, now_s + _WINDOW_S
+            if now_s < self._until_s + _WINDOW_S:
+                self._previous = self._present
+            else:
+                # A whole window has passed without a visit.
+                self._previous = {}
+            self._present = {}
+            self._until_s = now_s + _WINDOW_S
         load = self._present.get(stream)
         if load is None:
             load = self._present[stream] = _Load(version)
-            if (before := self._previous.get(stream)) is not None:
+            before = self._previous.get(stream)
+            if before is not None:
                 # A load near the border of two levels must not change the order every second.
                 load.level = min(before.level, before.measured + 1)
                 load.crowded_until_s = before.crowded_until_s
@@ -83,7 +89,9 @@ class Loads:
             load.level = max(load.level, load.measured)
         if holds and waiting >= _CROWDED_FROM and now_s >= load.crowded_until_s:
             load.crowded_until_s = now_s + _WINDOW_S
-        return load.level + (now_s < load.crowded_until_s)
+        if now_s < load.crowded_until_s:
+            return load.level + 1
+        return load.level
 
 
 class KnownLevels:

@@ -90,7 +90,8 @@ class Participant:
         """The hop to the next entity, until it has begun."""
 
     def start(self) -> None:
-        entity, hop = self._entity, self._hop
+        entity = self._entity
+        hop = self._hop
         level = self._holds.visit(entity, hop)
         if level != hop.stops[0].level:
             self._levels[entity.stream] = level
@@ -121,7 +122,9 @@ class Participant:
     # --------------------------------------------------------------------------------------------------- the way there
 
     def _run_when_ready(self) -> None:
-        entity, call, hop = self._entity, self._call, self._hop
+        entity = self._entity
+        call = self._call
+        hop = self._hop
         may_store = call.handler.kind.writes and (hop.rejected is None or bool(hop.digest))
         is_last = len(hop.stops) == 1
         if call.progress != "queued":
@@ -171,7 +174,8 @@ class Participant:
 
     def _run(self) -> None:
         self._call.progress = "running"
-        work = self._work = Work(self._entity, self._call)
+        work = Work(self._entity, self._call)
+        self._work = work
         hop = work.run()
         self._entity.held_change = work.change
         if work.failure is not None:
@@ -185,7 +189,8 @@ class Participant:
 
     def _turn_on(self, feature: Feature) -> None:
         """Turn a feature of the journal on, and then have the transaction run again."""
-        entity, features = self._entity, self._entity.services.features
+        entity = self._entity
+        features = entity.services.features
 
         async def turn_on() -> None:
             try:
@@ -193,8 +198,10 @@ class Participant:
             except JournalError as error:
                 verdict = _again(entity.stream, f"the journal cannot be prepared for {feature}: {error}")
             else:
-                verdict = _again(entity.stream, f"the journal was being prepared for {feature}")
-                verdict = Verdict(error=Unavailable(entity.stream, why_not)) if why_not else verdict
+                if why_not:
+                    verdict = Verdict(error=Unavailable(entity.stream, why_not))
+                else:
+                    verdict = _again(entity.stream, f"the journal was being prepared for {feature}")
             self.continue_with(self._abort, verdict)
 
         entity.hold(self._call)
@@ -202,10 +209,13 @@ class Participant:
 
     def _send_on(self, hop: Hop, draft: Append | None) -> None:
         """Hold the entity, and send the transaction to its next entity."""
-        entity, router = self._entity, self._holds.router
+        entity = self._entity
+        router = self._holds.router
         entity.hold(self._call)
         self._holds.add(entity, self._hop.stops[0].rank)
-        intent = None if router is None or draft is None else router.decisions.intent_for(draft, hop.stops[-1].stream)
+        intent = None
+        if router is not None and draft is not None:
+            intent = router.decisions.intent_for(draft, hop.stops[-1].stream)
         if intent is None:
             self._forward(hop, draft)
             return
@@ -234,7 +244,8 @@ class Participant:
         self.continue_with(self._abort, _again(entity.stream, f"the journal has not stored its intent: {result}"))
 
     def _forward(self, hop: Hop, draft: Append | None) -> None:
-        entity, call = self._entity, self._call
+        entity = self._entity
+        call = self._call
         left_s = call.deadline - entity.services.loop.time() - EXPIRY_MARGIN_S
         margins_s = _PER_HOP_S * (len(hop.stops) - 1)
         if self._hop.held is not None:
@@ -246,10 +257,13 @@ class Participant:
             within_s = hop.hold_s + margins_s
             if left_s - margins_s < HOLD_MIN_S:
                 take_back_s = call.deadline - (1 - _TAKEN_BACK_AT) * (left_s + EXPIRY_MARGIN_S)
+                # This is minus the transaction's age at which the hop is taken back; see ``Hop.hold_s``.
                 hop = replace(hop, hold_s=call.begun_s - take_back_s)
-        handler, pid = NEXT if call.handler.kind.writes else READ, pid_of(hop.stops[0].stream)
+        handler = NEXT if call.handler.kind.writes else READ
+        pid = pid_of(hop.stops[0].stream)
         onward: Call[Verdict] = Call(NOWHERE, pid, handler, (hop,), call.key, within_s, call.trace)
-        onward.command_id, onward.fence = call.command_id, call.fence
+        onward.command_id = call.command_id
+        onward.fence = call.fence
         self._promised = draft
         self._onward = onward
         # Not at once: routing is not reentrant, and the stack would grow with each entity.
@@ -262,18 +276,23 @@ class Participant:
         self._onward = None
         onward.age_s = self._entity.services.loop.time() - self._call.begun_s
         self._holds.begin(onward).add_done_callback(partial(self._answered, onward.deadline))
-        if (hold_s := onward.args[0].hold_s) < 0:
+        hold_s = onward.args[0].hold_s
+        if hold_s < 0:
             self._entity.services.loop.call_at(self._call.begun_s - hold_s, onward.expire_if_queued)
 
     def _decide(self, hop: Hop, draft: Append | None) -> None:
         """Decide the transaction as its last entity, and commit it if there is anything to store."""
-        entity, services = self._entity, self._entity.services
+        entity = self._entity
+        services = entity.services
         if hop.rejected is not None and not hop.is_remembered:
             # The entity whose call has failed puts the real error in, on the way back.
             rejection = decode_outcome(hop.rejection).rejection() if hop.rejection else None
             self._abort(Verdict(error=rejection or HandlerFailed(entity.stream, "a call failed"), index=hop.rejected))
             return
-        layout = Layout.FULL if draft is None else self._holds.layouts.choose(services)
+        if draft is None:
+            layout = Layout.FULL
+        else:
+            layout = self._holds.layouts.choose(services)
         record = _record_of(self._call.command_id, hop, layout)
         verdict = Verdict(record, encode_record(record), levels=self._levels)
         if draft is None:
@@ -312,7 +331,8 @@ class Participant:
 
     def _resolve_doubt(self, verdict: Verdict, waits_for: str, why: str) -> None:
         """Raise the epoch, which stores the entity's promise if it is committed. Otherwise abort with ``verdict``."""
-        entity, draft = self._entity, self._promised
+        entity = self._entity
+        draft = self._promised
         if draft is not None:
             entity.services.counters.transaction_doubts += 1
             _log.warning("transaction.in_doubt", entity=entity.stream, waits_for=waits_for, why=why)
@@ -324,7 +344,9 @@ class Participant:
         self._abort(verdict)
 
     def _conclude(self, verdict: Verdict) -> None:
-        entity, draft, record = self._entity, self._promised, verdict.record
+        entity = self._entity
+        draft = self._promised
+        record = verdict.record
         if record is not None and verdict.is_partial and record.id == self._call.command_id:
             # The record cannot complete the draft. If this attempt is the committed one, its promise can.
             self._resolve_doubt(verdict, self._hop.stops[1].stream, "the verdict was recalled from a stored key")
@@ -352,12 +374,14 @@ class Participant:
         A later entity may have answered from its stored keys. The record is then that of an earlier transaction, or of
         a retry that has overtaken this attempt, which has the same id.
         """
-        share = Share(draft.stream, draft.expected, len(draft.events) if record.rejected is None else 0)
+        events = len(draft.events) if record.rejected is None else 0
+        share = Share(draft.stream, draft.expected, events)
         return record.id == self._call.command_id and share in record.shares
 
     def _store(self, append: Append, verdict: Verdict) -> None:
         """Commit the entity's append, end the hold, and send the verdict once the append is durable."""
-        entity, work = self._entity, self._work
+        entity = self._entity
+        work = self._work
         assert work is not None
         assert verdict.record is not None
         answer = Answer(self._call, verdict, None, append.expected + len(append.events), append, False)
@@ -389,10 +413,14 @@ class Participant:
 
     def _abort(self, verdict: Verdict) -> None:
         """Discard what the handlers have done, end the hold, and send the verdict through the output gate."""
-        entity, call, work = self._entity, self._call, self._work
+        entity = self._entity
+        call = self._call
+        work = self._work
         verdict = self._with_levels(verdict)
-        if work is not None and (error := work.report_failure_of(verdict.index)) is not None:
-            verdict = replace(verdict, error=error)
+        if work is not None:
+            error = work.report_failure_of(verdict.index)
+            if error is not None:
+                verdict = replace(verdict, error=error)
         if self._intent is not None and self._holds.router is not None:
             self._holds.router.decisions.withdraw(self._intent)
         entity.held = None
@@ -406,7 +434,9 @@ class Participant:
             entity.discard_state()
 
     def _with_levels(self, verdict: Verdict) -> Verdict:
-        return replace(verdict, levels=verdict.levels | self._levels) if self._levels else verdict
+        if not self._levels:
+            return verdict
+        return replace(verdict, levels=verdict.levels | self._levels)
 
 
 def _again(stream: str, why: str) -> Verdict:
@@ -419,9 +449,11 @@ def _outdated(stream: str, shards: Sequence[int]) -> Verdict:
 
 
 def _record_of(id: str, hop: Hop, layout: Layout) -> TransactionRecord:
-    shares, calls = hop.shares, [call for _, call in sorted(hop.calls)]
+    shares = hop.shares
+    calls = [call for _, call in sorted(hop.calls)]
     if hop.rejected is not None:
-        shares, calls = tuple(replace(each, events=0) for each in shares), [replace(each, reply=b"") for each in calls]
+        shares = tuple(replace(each, events=0) for each in shares)
+        calls = [replace(each, reply=b"") for each in calls]
     return TransactionRecord(id, shares, tuple(calls), hop.rejected, hop.rejection, layout)
 
 

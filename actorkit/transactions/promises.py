@@ -106,8 +106,8 @@ class PromiseKeeper:
 
         Return the new last position of each shard whose log has grown.
         """
-        parts, heads, after = parts_of(self._services.store), dict[int, int](), (-1, "")
-        part = parts.promises
+        heads: dict[int, int] = {}
+        part = parts_of(self._services.store).promises
         router = router_of(self._services.store)
         for shard in epochs:
             self._found.pop(shard, None)
@@ -124,6 +124,7 @@ class PromiseKeeper:
                 self._found.setdefault(intent.shard, {})[intent.stream] = why
                 self._deciding.setdefault(intent.shard, []).append(router.peer_of(intent))
             await self._store(decided, epochs, heads)
+        after = (-1, "")
         while True:
             page = await read(list(epochs), after=after, limit=_PAGE)
             await self._store(page, epochs, heads)
@@ -150,7 +151,8 @@ class PromiseKeeper:
 
         try:
             stored = _decode_body(promise.body)
-            draft, record = replace(_decode_draft(stored.draft), epoch=epoch), decode_record(stored.record)
+            draft = replace(_decode_draft(stored.draft), epoch=epoch)
+            record = decode_record(stored.record)
             services.stamps.observe(stored.stamp)
             append = completed(draft, record, stamp=services.stamps.next(draft.time_us), fulfils=True)
             services.writers[promise.shard].submit(append, landed)
@@ -160,7 +162,9 @@ class PromiseKeeper:
 
     def served(self, shard: ShardOwnership) -> list[str]:
         """Block the entities of a shard whose promises ``keep`` could not store. Return all streams that had one."""
-        services, failures = self._services, self._failures.get(shard.number, 0) + 1
+        services = self._services
+        # Read this first, because ``evicted`` forgets the count.
+        failures = self._failures.get(shard.number, 0) + 1
         self.evicted(shard)
         found = self._found.pop(shard.number, {})
         blocked = {stream: why for stream, why in found.items() if why is not None}
@@ -168,7 +172,8 @@ class PromiseKeeper:
             _log.error("transaction.promise_blocked", entity=stream, why=str(why))
         if blocked:
             services.blocked |= blocked
-            self._blocked[shard.number], self._failures[shard.number] = list(blocked), failures
+            self._blocked[shard.number] = list(blocked)
+            self._failures[shard.number] = failures
             deciding = self._deciding.pop(shard.number, [])
             services.begin_task(_try_again(shard, shard.epoch, failures, deciding), "actorkit.promises")
         return list(found)
@@ -181,7 +186,10 @@ class PromiseKeeper:
 
 
 async def _try_again(shard: ShardOwnership, epoch: int, failures: int, deciding: Sequence[Partition]) -> None:
-    await asyncio.sleep(_RETRY_FIRST_S if deciding else backoff_s(failures, _RETRY_FIRST_S, _RETRY_MAX_S))
+    if deciding:
+        await asyncio.sleep(_RETRY_FIRST_S)
+    else:
+        await asyncio.sleep(backoff_s(failures, _RETRY_FIRST_S, _RETRY_MAX_S))
     while deciding and shard.epoch == epoch and all(each.is_stalled for each in deciding):
         await asyncio.sleep(_RETRY_FIRST_S)
     shard.raise_epoch(epoch)
@@ -197,8 +205,10 @@ def _why_not_stored(promise: Promise, result: AppendResult | JournalError) -> Jo
         raise result
     if isinstance(result, Conflict):
         why = f"it does not follow the entity's version {result.sequence}"
+    elif isinstance(result, Refused):
+        why = result.why
     else:
-        why = result.why if isinstance(result, Refused) else str(result)
+        why = str(result)
     return JournalCorrupt(
         f"Its part of a committed transaction cannot be stored: {why}. The node keeps trying. Run `actorkit journal "
         "verify`, and check that all nodes have the same payload_max_bytes."

@@ -84,7 +84,9 @@ class TransactionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     def common(self) -> object:
         """Return a value that is equal for the records of all entities of one transaction."""
-        return self if self.layout is Layout.FULL else (self.id, self.rejected, self.shares[-1])
+        if self.layout is Layout.FULL:
+            return self
+        return self.id, self.rejected, self.shares[-1]
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -93,14 +95,17 @@ decode_record: Final[Callable[[bytes], TransactionRecord]] = msgspec.msgpack.Dec
 
 def encode_record(record: TransactionRecord) -> bytes:
     """Encode a record. A full one has the bytes that release 0.3.0 wrote."""
-    return _encode(astuple(record)[:-1] if record.layout is Layout.FULL else record)
+    if record.layout is Layout.FULL:
+        return _encode(astuple(record)[:-1])
+    return _encode(record)
 
 
 def record_for(record: TransactionRecord, index: int) -> TransactionRecord:
     """Return the record that the entity of the share ``index`` stores, given the verdict's record."""
     if record.layout is Layout.FULL:
         return record
-    shares, last = record.shares, len(record.shares) - 1
+    shares = record.shares
+    last = len(shares) - 1
     if record.rejected is not None:
         listers = [record.calls[record.rejected].share]
     elif shares[0].events and shares[last].events:

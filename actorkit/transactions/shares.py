@@ -37,7 +37,8 @@ def transaction_id(record: Recorded) -> str:
 
 async def promises_in(store: Store, shards: Sequence[int]) -> AsyncIterator[Promise]:
     """Yield the promises of these shards."""
-    promises, after = parts_of(store).promises, (-1, "")
+    promises = parts_of(store).promises
+    after = (-1, "")
     while promises is not None:
         page = await promises.read_promises(shards, after=after, limit=_PROMISES_AT_ONCE)
         for promise in page:
@@ -84,11 +85,17 @@ async def record_at(store: Store, id: str, stream: str, key: str, version: int =
             found = next(iter(await store.read_stream(stream, after=version - 1, limit=1)), None)
         else:
             found = await store.find_key(stream, key, since_us=0)
-        return record_in(found.outcome) if found is not None and transaction_id(found) == id else None
+        if found is None or transaction_id(found) != id:
+            return None
+        return record_in(found.outcome)
 
-    if (record := await in_stream()) is not None:
+    record = await in_stream()
+    if record is not None:
         return record
     promise = await promise_of(store, stream)
-    if promise is not None and (record := promised(promise.body)[1]).id == id:
-        return record
+    if promise is not None:
+        _, record = promised(promise.body)
+        if record.id == id:
+            return record
+    # The promise may have been stored between the two reads.
     return await in_stream()

@@ -79,8 +79,10 @@ class _Check:
         """Like ``_sums``, but a transaction adds nothing if only its shares with events are left."""
         self._ranges: dict[int, tuple[int, int]] = {}
         """The first and the last position of each shard at which ``add`` has seen a transaction."""
-        self._append, self._length = ("", ""), 0
-        """The transaction and the stream of the last record, and how many consecutive records had them."""
+        self._append = ("", "")
+        """The transaction and the stream of the last record."""
+        self._length = 0
+        """The number of consecutive records that had that transaction and stream."""
         self._has_retention = False
         self._with_gaps: set[int] = set()
         self._starts: dict[str, _Start | None] = {}
@@ -92,10 +94,14 @@ class _Check:
     def add(self, records: Sequence[Recorded]) -> None:
         """Add the next records of a shard to the sums."""
         for record in records:
-            if not (id := transaction_id(record)):
+            id = transaction_id(record)
+            if not id:
                 continue
-            self._length = self._length + 1 if self._append == (id, record.stream) else 1
-            self._append = id, record.stream
+            if self._append == (id, record.stream):
+                self._length += 1
+            else:
+                self._append = id, record.stream
+                self._length = 1
             if record.outcome is None:
                 continue
             transaction = _described(record, id)
@@ -104,10 +110,15 @@ class _Check:
                 self._fault(f"{where}: it belongs to transaction {id}, but lacks a description of it that fits")
                 continue
             self._ranges[record.shard] = self._ranges.get(record.shard, (record.position,))[0], record.position
+            shares = transaction.shares
+            index = _index(transaction, record.stream)
+            whole = hash(transaction.common())
             # The shares form a ring. Each adds its own term and that of the next, so only a whole ring adds nothing.
-            shares, index, whole = transaction.shares, _index(transaction, record.stream), hash(transaction.common())
             term = hash((whole, shares[index])) ^ hash((whole, shares[(index + 1) % len(shares)]))
-            cut = hash((whole, record.stream)) if self._length != max(shares[index].events, 1) else 0
+            cut = 0
+            if self._length != max(shares[index].events, 1):
+                # The append has the wrong number of records, so it adds a term that nothing cancels.
+                cut = hash((whole, record.stream))
             self._sums[hash(id) % _SUMS] ^= term ^ cut
             self._event_sums[hash(id) % _SUMS] ^= _event_term(shares, index, whole) ^ cut
 
@@ -118,13 +129,19 @@ class _Check:
             self._sums = array("q", (a and b for a, b in zip(self._sums, self._event_sums, strict=True)))
         if self._sums.count(0) == _SUMS:
             return
-        done, total = 0, sum(last - first + 1 for first, last in self._ranges.values())
+        done = 0
+        total = sum(last - first + 1 for first, last in self._ranges.values())
         for shard, (first, last) in self._ranges.items():
             try:
                 async for page in self._pages(shard, first - 1, last):
                     for record in page:
-                        id = transaction_id(record) if record.outcome is not None else ""
-                        if id and self._sums[hash(id) % _SUMS] and (transaction := _described(record, id)):
+                        if record.outcome is None:
+                            continue
+                        id = transaction_id(record)
+                        if not id or not self._sums[hash(id) % _SUMS]:
+                            continue
+                        transaction = _described(record, id)
+                        if transaction is not None:
                             await self._follow_ring(_Known(transaction, record.key, record.time_us), record.stream)
                     progress("transactions", done + page[-1].position - first + 1, total)
             except JournalCorrupt as error:
@@ -133,7 +150,8 @@ class _Check:
 
     async def _pages(self, shard: int, after: int, last: int) -> AsyncIterator[list[Recorded]]:
         for start in range(after, last, _PAGE):
-            if page := await retried(partial(self._store.read_logs, {shard: (start, min(start + _PAGE, last))})):
+            page = await retried(partial(self._store.read_logs, {shard: (start, min(start + _PAGE, last))}))
+            if page:
                 yield page
 
     async def _follow_ring(self, known: _Known, stream: str) -> None:
@@ -142,7 +160,8 @@ class _Check:
         An excerpt does not know the share behind a removed one, so a listing checks all shares.
         """
         is_listing = known.transaction.layout is Layout.LISTING
-        shares, index = known.transaction.shares, _index(known.transaction, stream)
+        shares = known.transaction.shares
+        index = _index(known.transaction, stream)
         for share in (*shares[index + 1 :], *shares[: index + 1]):
             problem, last = await retried(partial(self._look_up, known, share))
             if problem:
@@ -152,28 +171,34 @@ class _Check:
 
     async def _look_up(self, known: _Known, share: Share) -> tuple[str, Recorded | None]:
         """Return what is wrong with a share, or else an empty string. Also return its last record, if that is sound."""
-        id, stream = known.transaction.id, share.stream
+        id = known.transaction.id
+        stream = share.stream
         if share.events and stream in self._starts and _removed(known, share, self._starts[stream]) == share.events:
             return "", None
         records = await self._records_of(known, share)
         if len(records) < max(share.events, 1):
-            if (promise := await promise_of(self._store, stream)) is not None and _id_in(promise) == id:
+            promise = await promise_of(self._store, stream)
+            if promise is not None and _id_in(promise) == id:
                 return "", None
             # The promise may have been stored between the two reads.
             records = await self._records_of(known, share)
         if not share.events:
             if not records:
-                problem = f"{stream} lacks its record of it, and has no promise"
-                return "" if await self._has_gaps(stream) else problem, None
+                if await self._has_gaps(stream):
+                    return "", None  # Retention may have removed the record.
+                return f"{stream} lacks its record of it, and has no promise", None
             if transaction_id(records[0]) != id:
                 return "", None  # The key has expired, and another command has used it.
         elif len(records) < share.events and len(records) + await self._count_removed(known, share) < share.events:
-            first, last = share.after + 1, share.after + share.events
+            first = share.after + 1
+            last = share.after + share.events
             which = f"event {first}" if first == last else f"some of the events {first} to {last}"
             return f"{stream} lacks {which} of it, and has no promise", None
-        if records and not _agrees(records[-1], known.transaction, share):
+        if not records:
+            return "", None
+        if not _agrees(records[-1], known.transaction, share):
             return f"the record of {stream} describes it differently, or not at all", None
-        return "", records[-1] if records else None
+        return "", records[-1]
 
     async def _records_of(self, known: _Known, share: Share) -> list[Recorded]:
         if share.events:
@@ -204,7 +229,9 @@ class _Check:
         if len(self._starts) >= _STARTS_MAX:
             self._starts.clear()
         found = await self._store.read_stream(share.stream, after=0, limit=1)
-        start = _Start(found[0].sequence, stamp_of(found[0].metadata), transaction_id(found[0])) if found else None
+        start = None
+        if found:
+            start = _Start(found[0].sequence, stamp_of(found[0].metadata), transaction_id(found[0]))
         self._starts[share.stream] = start
         return _removed(known, share, start)
 
@@ -231,7 +258,8 @@ class _Check:
             append, transaction = promised(promise.body)
         except UNDECODABLE as error:
             return f"cannot be read: {error}"
-        stream, index = promise.stream, _index(transaction, promise.stream)
+        stream = promise.stream
+        index = _index(transaction, stream)
         if append.stream != stream or not append.shard == promise.shard == shard_of(stream, self._store.shards):
             return f"is an append to {append.stream} in shard {append.shard}"
         share = transaction.shares[index] if index >= 0 else None
@@ -239,16 +267,20 @@ class _Check:
             return f"does not fit the description of transaction {transaction.id}"
         if append.expected != ANY:
             found = await self._store.read_stream(stream, after=append.expected - 1, limit=2)
-            if [each.sequence for each in found] != ([append.expected] if append.expected else []):
+            wanted = [append.expected] if append.expected else []
+            if [each.sequence for each in found] != wanted:
                 return f"follows event {append.expected}, which is not the last event of that entity"
         problem, _ = await self._look_up(_Known(transaction, append.key, append.time_us), transaction.shares[-1])
-        return problem and f"belongs to transaction {transaction.id}, which was not committed: {problem}"
+        if problem:
+            return f"belongs to transaction {transaction.id}, which was not committed: {problem}"
+        return ""
 
 
 def _event_term(shares: Sequence[Share], index: int, whole: int) -> int:
     """Return a share's term in the ring of the shares with events. Nothing cancels that of a share outside the ring."""
     later = (at % len(shares) for at in range(index + 1, index + 1 + len(shares)))
-    if (following := next((at for at in later if shares[at].events), None)) is None:
+    following = next((at for at in later if shares[at].events), None)
+    if following is None:
         return 0
     return hash((whole, shares[index])) ^ hash((whole, shares[following]))
 
@@ -267,10 +299,17 @@ def _described(record: Recorded, id: str) -> TransactionRecord | None:
         transaction = record_in(record.outcome)
     except UNDECODABLE:
         return None
-    if transaction is None or transaction.id != id or (index := _index(transaction, record.stream)) < 0:
+    if transaction is None or transaction.id != id:
+        return None
+    index = _index(transaction, record.stream)
+    if index < 0:
         return None
     share = transaction.shares[index]
-    return transaction if record.sequence == (share.after + share.events if share.events else 0) else None
+    # An append without events is a record with the sequence 0.
+    sequence = share.after + share.events if share.events else 0
+    if record.sequence != sequence:
+        return None
+    return transaction
 
 
 def _agrees(record: Recorded, known: TransactionRecord, share: Share) -> bool:

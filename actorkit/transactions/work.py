@@ -56,7 +56,9 @@ class Work:
         self._call = call
         hop: Hop = call.args[0]
         self._hop = hop
-        handlers = [each.handler for each in hop.stops[0].requests] if call.handler.kind.writes else []
+        handlers: list[str] = []
+        if call.handler.kind.writes:
+            handlers = [each.handler for each in hop.stops[0].requests]
         self._rollback = Rollback(entity, handlers)
         self.decision = Decision(entity, call, max(entity.services.clock.wall_us(), entity.time_us))
         self.decision.undo = self._rollback.log
@@ -76,7 +78,9 @@ class Work:
 
     def missing_feature(self) -> Feature | None:
         """Return a feature of the journal that the append needs, such as deletion, if that is not on yet."""
-        for attachment in self.decision.attachments if self.draft is not None and self.draft.events else ():
+        if self.draft is None or not self.draft.events:
+            return None
+        for attachment in self.decision.attachments:
             if attachment.feature is not None and not self._entity.services.features.is_on(attachment.feature):
                 return attachment.feature
         return None
@@ -90,14 +94,19 @@ class Work:
         """If the call with this index has failed here, log that and return its error."""
         if self._failed is None or self._failed[0] != index:
             return None
-        if isinstance(error := self._failed[1], HandlerFailed):
+        error = self._failed[1]
+        if isinstance(error, HandlerFailed):
             self._report(error, next(each.handler for each in self._hop.stops[0].requests if each.index == index))
         return error
 
     def run(self) -> Hop:
         """Run the calls, and return the hop for the following entities. Check ``failure`` before you use it."""
-        entity, decision, hop = self._entity, self.decision, self._hop
-        stop, calls, size_bytes = hop.stops[0], hop.calls, hop.size_bytes
+        entity = self._entity
+        decision = self.decision
+        hop = self._hop
+        stop = hop.stops[0]
+        calls = hop.calls
+        size_bytes = hop.size_bytes
         for request in stop.requests:
             reply = b""
             # The calls behave as if they ran in the caller's order, so an error hides only the calls after it.
@@ -107,7 +116,8 @@ class Work:
                 if entity.sequence > version and request.handler not in self._emitters:
                     self._emitters.append(request.handler)
                 if isinstance(error, Rejected):
-                    is_remembered, rejection = bool(hop.digest) and error.remembered, encode_rejection(b"", error)
+                    is_remembered = bool(hop.digest) and error.remembered
+                    rejection = encode_rejection(b"", error)
                     hop = replace(hop, rejected=request.index, rejection=rejection, is_remembered=is_remembered)
                 elif error is not None:
                     self._failed = request.index, error
@@ -116,10 +126,12 @@ class Work:
                     reply = decision.encoded
             calls += ((request.index, CallRecord(len(hop.shares), request.handler, reply, request.digest)),)
             size_bytes += len(reply)
-        stops, promises = hop.stops[1:], hop.promises
+        stops = hop.stops[1:]
+        promises = hop.promises
         if hop.rejected is not None and not hop.digest:
             # Nothing will be stored. Only an earlier call's rejection can still change the result.
-            stops, promises = tuple(each for each in stops if each.requests[0].index < hop.rejected), ()
+            stops = tuple(each for each in stops if each.requests[0].index < hop.rejected)
+            promises = ()
         elif self._call.handler.kind.writes:
             body = self._make_draft(is_rejected=hop.rejected is not None)
             size_bytes += len(body)
@@ -142,7 +154,8 @@ class Work:
 
     def _has_run_unlogged(self) -> bool:
         """Return whether the calls may have changed the state in a way that no undo log has recorded."""
-        entity, log = self._entity, self.decision.undo
+        entity = self._entity
+        log = self.decision.undo
         if log is not None:
             return bool(log.why_incomplete)
         if entity.gate.answers is None:
@@ -153,12 +166,17 @@ class Work:
 
     def _run_handler(self, request: Request) -> CallError | None:
         """Run one call. Return its error, or leave its serialized reply in the decision."""
-        entity, decision, counters = self._entity, self.decision, self._entity.services.counters
+        entity = self._entity
+        decision = self.decision
+        counters = entity.services.counters
         try:
-            call = decision.call = self._call_of(request)
+            call = self._call_of(request)
         except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
             return Unavailable(entity.stream, f"its owner cannot accept the call: {str(error) or repr(error)}")
-        decision.has_returned, here.decision = False, decision
+        decision.call = call
+        # The entity's earlier calls in this transaction have run with the same decision.
+        decision.has_returned = False
+        here.decision = decision
         span = None if tracing.tracer is None else tracing.tracer.command(decision)
         try:
             decision.run(entity.actor)
@@ -168,8 +186,10 @@ class Work:
                 span.decided(decision.error, commits=False)
         if decision.error is None:
             decision.encoded = decision.encoded or call.handler.signature.reply.encode(decision.reply)
-            counters.commands += call.handler.kind.writes
-            counters.queries += not call.handler.kind.writes
+            if call.handler.kind.writes:
+                counters.commands += 1
+            else:
+                counters.queries += 1
         elif isinstance(decision.error, Rejected):
             counters.rejected += 1
         return decision.error
@@ -181,7 +201,8 @@ class Work:
         without_frames(failure.__cause__)
 
     def _call_of(self, request: Request) -> Call[Any]:
-        entity, hop_call = self._entity, self._call
+        entity = self._entity
+        hop_call = self._call
         handler = entity.entity_type.by_stored_name.get(request.handler)
         if handler is None or not handler.in_transactions:
             raise TypeError(f"{entity.pid.type} has no handler {request.handler!r} for transactions in its program")
@@ -190,23 +211,30 @@ class Work:
         args = handler.signature.decode_sent(request.arguments, request.digest)
         key = hop_call.key if self._hop.digest else None
         call: Call[Any] = Call(NOWHERE, entity.pid, handler, args, key, None, hop_call.trace)
-        call.progress, call.command_id, call.fence = "running", hop_call.command_id, hop_call.fence
+        call.progress = "running"
+        call.command_id = hop_call.command_id
+        call.fence = hop_call.fence
         return call
 
     def _make_draft(self, *, is_rejected: bool) -> bytes:
         """Build ``draft``, and return it encoded. Set ``failure`` instead if the journal would not accept it."""
-        entity, decision, services = self._entity, self.decision, self._entity.services
+        entity = self._entity
+        decision = self.decision
+        services = entity.services
         if is_rejected:
             # The events of a failed call may be half applied, and none of them will be stored.
             decision = Decision(entity, decision.call, decision.time_us)
         elif not decision.events and (decision.sends or decision.reminders):
             decision.events.append(NO_EVENT)
             entity.sequence += 1
-        last, here.decision = decision.call, decision
+        last = decision.call
+        here.decision = decision
         try:
             if decision.events and entity.entity_type.published:
                 self.views = entity.entity_type.published_values(entity.actor, decision.events[-1])
-            decision.call, decision.encoded = self._call, decision.encoded or b"\xc0"
+            # The append takes its key and digest from the hop. Without a reply, its outcome has an encoded ``None``.
+            decision.call = self._call
+            decision.encoded = decision.encoded or b"\xc0"
             draft = append_of(decision, entity.shard, services)
             names = "+".join(self._emitters or dict.fromkeys([each.handler for each in self._hop.stops[0].requests]))
             metadata = metadata_of(self._call.command_id, names, last.trace, 0)
@@ -214,7 +242,8 @@ class Work:
             body = encode_draft(draft)
         except Exception as error:  # noqa: BLE001 - a value that cannot be stored or published is the handler's failure
             decision.call = last
-            self.failure = failure = decision.failure(error)
+            failure = decision.failure(error)
+            self.failure = failure
             self._report(failure, last.handler.name)
             return b""
         finally:
@@ -222,10 +251,10 @@ class Work:
         # Nothing may keep an append from being stored once it is promised. Encoding it has checked its texts.
         limit = services.store.capabilities.payload_max_bytes - _STAMP_BYTES
         may_be_refused = len(body) > limit or draft.reminders
-        if may_be_refused and (
-            why := refusals((draft,), shards=services.store.shards, payload_max_bytes=limit, strict=True)
-        ):
-            self.failure = HandlerFailed(entity.stream, f"the journal rejected the command's changes: {why[0]}")
-        else:
-            self.draft = draft
+        if may_be_refused:
+            why = refusals((draft,), shards=services.store.shards, payload_max_bytes=limit, strict=True)
+            if why:
+                self.failure = HandlerFailed(entity.stream, f"the journal rejected the command's changes: {why[0]}")
+                return body
+        self.draft = draft
         return body
