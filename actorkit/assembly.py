@@ -195,7 +195,8 @@ async def open_store(store: Store, options: NodeOptions, shutdown: Shutdown) -> 
     """Open the store, check this program's classes against the stored event schemas, and return those schemas."""
     await store.open(options.shards)
     shutdown.add(Stage.JOURNAL, store.close)
-    declared, read_only = declared_types(options.entities), parts_of(store).read_only
+    declared = declared_types(options.entities)
+    read_only = parts_of(store).read_only
     owns = options.owns and not read_only
     if options.tasks:
         _fences(store)
@@ -224,7 +225,10 @@ async def assemble(
     shutdown: Shutdown,
 ) -> NodeParts:
     """Build and start the parts of a node whose store is open, and add their cleanup to ``shutdown``."""
-    store, clock, randomness, fatal = system.store, options.clock, options.randomness, options.fatal
+    store = system.store
+    clock = options.clock
+    randomness = options.randomness
+    fatal = options.fatal
 
     # 1. Read the state of the journal.
     if not options.client:
@@ -245,7 +249,8 @@ async def assemble(
         transport=options.transport,
     )
     labels = _labels(options)
-    port, console_url = None, ""
+    port = None
+    console_url = ""
     if options.operations:
         from actorkit.operations.port import OperationsPort
 
@@ -253,7 +258,8 @@ async def assemble(
         shutdown.add(Stage.PORTS, port.close)
         with _listening(options.operations, "operations"):
             labels["operations"] = await port.open(options.operations)
-        console_url = f"http://{labels['operations']}/console" if options.make_console else ""
+        if options.make_console:
+            console_url = f"http://{labels['operations']}/console"
     with _listening(remoting.listens, "other nodes"):
         await remoting.start()
     shutdown.add(Stage.PORTS, remoting.stop)
@@ -391,7 +397,8 @@ async def _finish_joining(cluster: Cluster, region: Region, runtime: ActorRuntim
 
 
 def _fences(store: Store) -> Fences:
-    if (fences := parts_of(store).fences) is None:
+    fences = parts_of(store).fences
+    if fences is None:
         raise ConfigurationError("tasks= needs fencing tokens, and this journal has none. Add the part Fences to it.")
     return fences
 
@@ -399,7 +406,9 @@ def _fences(store: Store) -> Fences:
 def _labels(options: NodeOptions) -> dict[str, str]:
     """Return the labels of this node as strings. Other nodes could not decode a member whose label is a number."""
     labels = {_text(name): _text(value) for name, value in options.labels.items()}
-    return labels if options.schedules is None else {**labels, **options.schedules.labels}
+    if options.schedules is not None:
+        labels.update(options.schedules.labels)
+    return labels
 
 
 def _text(value: object) -> str:
@@ -437,7 +446,8 @@ def _start_partition_upkeep(region: Region, store: Store, clock: Clock) -> None:
     def served() -> list[int]:
         return [shard.number for shard in region.served_shards]
 
-    if (router := router_of(store)) is not None:
+    router = router_of(store)
+    if router is not None:
         probing = keep_probing(router.partitions.all, served, region.routing.overdue_shards)
         region.tasks.begin_endless(probing, "actorkit.probe")
         region.tasks.begin_endless(keep_sweeping(router, served, clock.wall_us), "actorkit.sweep")
@@ -457,7 +467,8 @@ def _start_retention(
 
 def _start_inbox(region: Region, store: Store, relay: AnyRelay, clock: Clock, settings: SystemSettings) -> None:
     """Start to read the commands that other programs post with SQL, if the store has an inbox."""
-    if (posted := parts_of(store).inbox) is not None:
+    posted = parts_of(store).inbox
+    if posted is not None:
         inbox = InboxReader(region, posted, relay, clock=clock, settings=settings.sharding)
         region.subscribe(served=lambda _: inbox.look())
         inbox.start()

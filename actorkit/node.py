@@ -189,8 +189,12 @@ class ActorSystem:
         if cluster is not None:
             advice = "nodes find each other through the journal; pass listen=, advertise=, tls=, labels= and owns="
             warn_deprecated("ActorSystem(cluster=...)", since="0.2.0", advice=advice)
-            listen, advertise, tls = listen or cluster.remoting, advertise or cluster.advertise, tls or cluster.tls
-            labels, owns = cluster.all_labels if labels is None else labels, owns and cluster.weight > 0
+            listen = listen or cluster.remoting
+            advertise = advertise or cluster.advertise
+            tls = tls or cluster.tls
+            owns = owns and cluster.weight > 0
+            if labels is None:
+                labels = cluster.all_labels
         if on_downed is not None:
             advice = "it is never called, because an excluded node joins again"
             warn_deprecated("ActorSystem(on_downed=...)", since="0.2.0", advice=advice)
@@ -198,7 +202,10 @@ class ActorSystem:
             warn_deprecated("ActorSystem(singletons=...)", since="0.2.0", advice=INSTEAD_OF_SINGLETONS)
             for cls in singletons:
                 started_handler(cls)
-        clock, randomness = clock or SystemClock(), randomness or SystemRandomness()
+        clock = clock or SystemClock()
+        randomness = randomness or SystemRandomness()
+        if operations is None:
+            operations = os.environ.get("ACTORKIT_OPERATIONS", "")
         self.store: Store = store_for(journal)
         self.settings = settings
         self._console = console or os.environ.get("ACTORKIT_CONSOLE") or "on"
@@ -218,7 +225,7 @@ class ActorSystem:
             advertise=advertise,
             tls=tls,
             labels={} if labels is None else labels,
-            operations=os.environ.get("ACTORKIT_OPERATIONS", "") if operations is None else operations,
+            operations=operations,
             operations_access=checked_access(
                 operations_access or os.environ.get("ACTORKIT_OPERATIONS_ACCESS") or "local"
             ),
@@ -317,7 +324,8 @@ class ActorSystem:
         self.started_s = self.loop.time()
         if self._process is not this_process():
             # The system was created before a fork. Its siblings have the same identity, and perhaps the same seed.
-            self._process, self._node = this_process(), _identity(self._name, os.urandom(8))
+            self._process = this_process()
+            self._node = _identity(self._name, os.urandom(8))
         elif self._life.has_run:
             # A new incarnation, so that no peer mistakes this node for the one that has left.
             self._node = NodeId(self._node.name, self._options.randomness.token(8).hex())
@@ -345,7 +353,8 @@ class ActorSystem:
         self.retention = parts.retention
         self.console_url = parts.console_url
         self._event_feeds = parts.event_feeds
-        if (schedules := self._options.schedules) is not None:
+        schedules = self._options.schedules
+        if schedules is not None:
             self.region.tasks.begin(schedules.apply(self.clustering.cluster, self.get), "actorkit.schedules")
         if parts.port is not None:
             parts.port.node_started()
@@ -424,8 +433,9 @@ class ActorSystem:
     @property
     def node(self) -> NodeId:
         """This node's name and incarnation, as in `Member.node`. A node that joins again has a new incarnation."""
-        is_member = self._life.phase in (Phase.RUNNING, Phase.STOPPING) and not self._read_only
-        return self.clustering.cluster.myself.node if is_member else self._node
+        if self._life.phase in (Phase.RUNNING, Phase.STOPPING) and not self._read_only:
+            return self.clustering.cluster.myself.node
+        return self._node
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -699,7 +709,8 @@ class ActorSystem:
             )
         self._check_here(reads=True)
         if self._read_only:
-            self._schemas.admit(entity_type := entity_type_of(cls))
+            entity_type = entity_type_of(cls)
+            self._schemas.admit(entity_type)
         else:
             entity_type = self._registered(cls)
         past, _ = await read_past(

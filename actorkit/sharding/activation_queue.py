@@ -91,7 +91,9 @@ class ActivationQueue:
         """Remove the next entity to activate, and return its shard and calls. Skip shards that accept no calls."""
         while (shard := next((each for each in self._queues if each.direct), None)) is not None:
             queue = self._queues[shard]
-            if calls := self._remove(shard, queue, -1 if queue.newest_next else 0):
+            place = -1 if queue.newest_next else 0
+            calls = self._remove(shard, queue, place)
+            if calls:
                 if queue.order:
                     self._queues.move_to_end(shard)
                 queue.newest_next = not queue.newest_next
@@ -102,7 +104,9 @@ class ActivationQueue:
     def take(self, shard: Shard) -> list[Call[Any]]:
         """Remove and return all calls that wait for the entities of a shard."""
         queue = self._queues.pop(shard, None)
-        return [] if queue is None else [call for calls in queue.calls.values() for call in _still_queued(calls)]
+        if queue is None:
+            return []
+        return [call for calls in queue.calls.values() for call in _still_queued(calls)]
 
     def clear(self) -> None:
         self._queues.clear()
@@ -114,7 +118,8 @@ class ActivationQueue:
         """
         if self._tick_at_s is not None and now > self._tick_at_s:
             self._intervals.append((now - self._tick_at_s, self._done))
-        self._tick_at_s, self._done = now, 0
+        self._tick_at_s = now
+        self._done = 0
         if not self._queues:
             # An interval without a backlog does not show how many activations were possible.
             self._tick_at_s = None
@@ -122,8 +127,10 @@ class ActivationQueue:
             return []
         rate = max((done / lasted_s for lasted_s, done in self._intervals), default=0.0)
         horizon_s = now + _HORIZON * sum(lasted_s for lasted_s, _ in self._intervals)
-        # No activations at all point to an outage and not to overload, so reject nothing.
-        return self._shed_late_calls(now, rate, horizon_s) if rate else []
+        if not rate:
+            # No activations at all point to an outage and not to overload, so reject nothing.
+            return []
+        return self._shed_late_calls(now, rate, horizon_s)
 
     def _shed_late_calls(self, now: float, rate: float, horizon_s: float) -> list[Call[Any]]:
         """Remove and return the calls that would time out in the queue, at ``rate`` activations per second.
@@ -136,7 +143,8 @@ class ActivationQueue:
         late: list[Call[Any]] = []
         for shard, queue in list(self._queues.items()):
             while queue.order:
-                pid, rounds = queue.order[queue.middle], 2 * queue.middle
+                pid = queue.order[queue.middle]
+                rounds = 2 * queue.middle
                 smaller = bisect_right(sizes, rounds)
                 before = sums[smaller] + rounds * (len(sizes) - smaller)
                 until_s = max((call.deadline for call in _still_queued(queue.calls[pid])), default=now)

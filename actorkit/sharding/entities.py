@@ -164,11 +164,13 @@ class Entities:
         self.here.move_to_end(entity.pid)
         entity.used = self._sweeps
         if entity.was_idle:
-            entity.was_idle, self._maybe_busy[entity.shard][entity.pid] = False, entity
+            entity.was_idle = False
+            self._maybe_busy[entity.shard][entity.pid] = entity
         if entity.waiting is None:
             if self._services.writers[entity.shard.number].is_busy and call.handler.is_gathered:
                 waiting: deque[Call[Any]] = self._spare.pop() if self._spare else deque()
-                entity.waiting, call.context = waiting, copy_context()
+                entity.waiting = waiting
+                call.context = copy_context()
                 waiting.append(call)
                 if not self._ready:
                     self._services.loop.call_soon(self._handle_ready)
@@ -195,11 +197,15 @@ class Entities:
             call.fail(Overloaded(what, limit=len(entity.waiting), setting="PersistenceSettings.calls_max"))
 
     def _handle_ready(self) -> None:
-        ready, self._ready = iter(self._ready), []
+        # An iterator, so that the `finally` block goes on where the loop has stopped.
+        ready = iter(self._ready)
+        self._ready = []
         try:
             for entity in ready:
-                if (waiting := entity.waiting) is not None and len(waiting) == 1 and not entity.ended:
-                    entity.waiting, call = None, waiting.pop()
+                waiting = entity.waiting
+                if waiting is not None and len(waiting) == 1 and not entity.ended:
+                    call = waiting.pop()
+                    entity.waiting = None
                     self._spare.append(waiting)
                     assert call.context is not None
                     call.context.run(entity.handle, call)
@@ -240,16 +246,21 @@ class Entities:
     def _activate_group(self, part: _Activations) -> None:
         part.gathering = False
         group: list[Entity] = []
-        room = self._services.settings.openings_max - len(part.activating) if part.reads < _READS_MAX else 0
+        room = 0
+        if part.reads < _READS_MAX:
+            room = self._services.settings.openings_max - len(part.activating)
         while len(group) < room and (found := part.queue.next()) is not None:
             shard, calls = found
             if self._too_many:
                 self._shrink(_CHECKS)
-            if len(self.here) >= (bound := 2 * self._settings.entities_max):
+            bound = 2 * self._settings.entities_max
+            if len(self.here) >= bound:
                 what = f"the table of active entities on node {self._name}"
                 for call in calls:
                     call.fail(Overloaded(what, limit=bound, setting="ShardingSettings.entities_max"))
-            elif (entity := self._create(calls[0].pid, shard, deque(calls))) is not None:
+                continue
+            entity = self._create(calls[0].pid, shard, deque(calls))
+            if entity is not None:
                 group.append(entity)
         if group:
             self._shrink(_CHECKS)
@@ -268,7 +279,10 @@ class Entities:
 
     def _tick(self, part: _Activations) -> None:
         self._shed(part.queue.tick(self._services.loop.time()))
-        part.ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick, part) if part.queue else None
+        if part.queue:
+            part.ticker = self._services.loop.call_later(_QUEUE_TICK_S, self._tick, part)
+        else:
+            part.ticker = None
 
     def _create(self, pid: PersistenceId, shard: ShardOwnership, calls: deque[Call[Any]]) -> Entity | None:
         """Create an ``Entity`` with its waiting calls. If its constructor raises, fail them and return ``None``."""
@@ -301,7 +315,8 @@ class Entities:
 
     def reactivate(self, ended: Entity) -> None:
         """Replace the failed activation ``ended`` by a new one, which takes over its waiting calls."""
-        waiting, ended.waiting = ended.waiting or deque(), None
+        waiting = ended.waiting or deque()
+        ended.waiting = None
         entity = self._create(ended.pid, ended.shard, waiting)
         if entity is None:
             self.remove(ended)
@@ -317,7 +332,8 @@ class Entities:
 
     @property
     def _too_many(self) -> bool:
-        count, memory = len(self.here), self._services.memory
+        count = len(self.here)
+        memory = self._services.memory
         bytes = count * _ENTITY_BYTES + memory.states_bytes * _MEMORY_PER_STORED_BYTE + memory.keys_bytes
         return count > self._settings.entities_max or (bytes > self._settings.entities_max_bytes and count > 1)
 
@@ -326,7 +342,10 @@ class Entities:
         self._shrink(_CHECKS_OF_A_SWEEP)
         if self._services.memory.keys_bytes > self._services.memory.keys_max_bytes * 7 // 8:
             self._drop_idle_filters()
-        self._sweeper = self._services.loop.call_later(self._sweep_s, self._sweep) if self.here else None
+        if self.here:
+            self._sweeper = self._services.loop.call_later(self._sweep_s, self._sweep)
+        else:
+            self._sweeper = None
 
     def _drop_idle_filters(self) -> None:
         """Free key filters, the least recently used first. At the limit, a busy entity would lose its own."""
@@ -345,7 +364,8 @@ class Entities:
         with it again.
         """
         here = self.here
-        before, long_ago = len(here), self._sweeps - self._settings.passivate_after_s / self._sweep_s
+        before = len(here)
+        long_ago = self._sweeps - self._settings.passivate_after_s / self._sweep_s
         for _ in range(min(checks, before)):
             entity = next(iter(here.values()))
             if entity.used >= long_ago and not self._too_many:

@@ -173,7 +173,8 @@ class EventFeeds:
     def _join(self, stream: str) -> _Feed:
         feed = self._feeds.get(stream)
         if feed is None:
-            if len(self._feeds) >= (limit := self._settings.followed_max_entities):
+            limit = self._settings.followed_max_entities
+            if len(self._feeds) >= limit:
                 setting = "ShardingSettings.followed_max_entities"
                 raise Overloaded("the set of entities that this node follows", limit=limit, setting=setting)
             shard = self._region.shard_of(stream)
@@ -200,7 +201,9 @@ class EventFeeds:
         if shard.direct:
             return _HERE, shard.tenure
         address = self._region.routing.owner(shard)
-        peer = None if address is None else self._remoting.connected(address)
+        if address is None:
+            return None
+        peer = self._remoting.connected(address)
         if peer is None or peer.version < Since.FOLLOWING:
             return None
         return peer.address, shard.owner_tenure
@@ -243,7 +246,8 @@ class EventFeeds:
             self._send(self._shards[feed.shard.number], added=[feed.stream])
             feed.wake()
         for number, group in self._shards.items():
-            if (owner := self._owner(self._region.shards[number])) != group.owner:
+            owner = self._owner(self._region.shards[number])
+            if owner != group.owner:
                 self._send(group, removed=list(group.feeds))
                 group.owner = owner
                 self._subscribe(group, list(group.feeds.values()))

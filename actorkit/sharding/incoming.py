@@ -60,7 +60,8 @@ class _Sending(msgspec.Struct, eq=False):
 
     def expire(self) -> None:
         """Set an exact timer, now that the call's deadline is near."""
-        if (call := self.incoming.taken.get(self.sender, {}).get(self.number)) is not None:
+        call = self.incoming.taken.get(self.sender, {}).get(self.number)
+        if call is not None:
             self.incoming.loop.call_at(call.deadline, call.expire_if_queued)
 
     def ended(self, call: Call[Any]) -> None:
@@ -100,7 +101,8 @@ class Incoming:
 
     def _take(self, peer: Peer, message: RemoteCall) -> None:
         self.received += 1
-        sender, region = peer.address, self._region
+        sender = peer.address
+        region = self._region
         region.stamps.observe(message.stamp)
         # A plain tuple finds the entity too, and is made much faster.
         key: Any = message.entity_type, message.entity_id
@@ -109,8 +111,11 @@ class Incoming:
         try:
             handler = region.handler(message.entity_type, message.handler)
             args = handler.signature.decode_sent(message.arguments, message.digest)
-            # Hashing takes long, and an entity that is in memory knows its shard.
-            shard = region.shard_of(str(pid)) if entity is None else region.shards[entity.shard.number]
+            if entity is None:
+                shard = region.shard_of(str(pid))
+            else:
+                # Hashing takes long, and an entity that is in memory knows its shard.
+                shard = region.shards[entity.shard.number]
             if message.shard != shard.number:
                 raise ConfigurationError(
                     f"{pid} is not in shard {message.shard}, so the nodes disagree on the number of shards. Check that "
@@ -136,7 +141,9 @@ class Incoming:
             self._fail(sender, message.number, pid, late)
             return
         call: Call[Any] = Call(region, pid, handler, args, message.key, remaining_s, message.trace)
-        call.command_id, call.attempt, call.fence = message.command_id, message.attempt, message.driver
+        call.command_id = message.command_id
+        call.attempt = message.attempt
+        call.fence = message.driver
         call.remote = sending = _Sending(self, sender, message.number, message.attempt, shard, message.tenure)
         self.taken[sender][message.number] = call
         call.age_s = message.age_s + waited_s
@@ -162,11 +169,14 @@ class Incoming:
 
     def send_replies(self) -> None:
         """Send the replies of the calls that have ended, except for those that were withdrawn or sent back."""
-        ended, taken = self.ended, self.taken
+        ended = self.ended
+        taken = self.taken
         try:
             while ended:
                 sending, call = ended.popleft()
-                sender, number, future = sending.sender, sending.number, call.future
+                sender = sending.sender
+                number = sending.number
+                future = call.future
                 if sender in taken:
                     taken[sender].pop(number, None)
                 if not future.cancelled():
@@ -185,12 +195,15 @@ class Incoming:
         except Exception as failure:  # noqa: BLE001 - a reply that cannot be encoded is the handler's failure
             return HandlerFailed(str(call.pid), f"its reply cannot be encoded: {failure}")
         writes = call.handler.kind.writes
-        fill = (_FILL_STORED if writes else _FILL_REPEATABLE) if len(reply) > _SMALL_BYTES else inf
+        if len(reply) <= _SMALL_BYTES:
+            fill = inf
+        elif writes:
+            fill = _FILL_STORED
+        else:
+            fill = _FILL_REPEATABLE
         try:
-            if (
-                self._remoting.send(sender, RemoteReply(number, reply, None, self._region.stamps.last), fill)
-                or fill == inf
-            ):
+            is_sent = self._remoting.send(sender, RemoteReply(number, reply, None, self._region.stamps.last), fill)
+            if is_sent or fill == inf:
                 # A small reply is dropped only if the connection is gone, and then nobody waits for it.
                 return None
             full = self._remoting.full(sender, fill)
@@ -226,7 +239,8 @@ class Incoming:
         self._returns.setdefault(sender, {})[number] = acted
 
     def _send_returns(self) -> None:
-        returns, self._returns = self._returns, {}
+        returns = self._returns
+        self._returns = {}
         for sender, calls in returns.items():
             acted = tuple(number for number, has_acted in calls.items() if has_acted)
             self._remoting.send(sender, RemoteReturn(tuple(calls), acted), inf)

@@ -194,7 +194,9 @@ class LeaseKeeper:
         """Recompute the placement if the owning members have changed. If none is up, keep the old placement."""
         up = {member.node.name: member.address for member in self._cluster.up}
         owners = (member for member in self._cluster.members if member.owns and member.status is not Status.JOINING)
-        partitions = self.partitions if all(member.protocol >= Since.PARTITION_PLACEMENT for member in owners) else 1
+        partitions = 1
+        if all(member.protocol >= Since.PARTITION_PLACEMENT for member in owners):
+            partitions = self.partitions
         if up and (up, partitions) != self._placed_for:
             self._placed_for = up, partitions
             for shard, name in zip(self.shards, place(len(self.shards), up, partitions), strict=True):
@@ -209,7 +211,8 @@ class LeaseKeeper:
         self._was_displaced = False
         if self._router is not None:
             # After a fail-over of home, the node rejoins. After that of another partition, only its shards are lost.
-            before, self._generations = self._generations, generations(self._store)
+            before = self._generations
+            self._generations = generations(self._store)
             moved = [n for n in range(1, self.partitions) if before[n] not in (0, self._generations[n])]
             for partition in moved:
                 for shard in self.shards[partition :: self.partitions]:
@@ -271,7 +274,9 @@ class LeaseKeeper:
 
     async def keep_acquiring(self, partition: int = 0) -> None:
         """Run forever, and ask one partition for the shards that this node wants whenever one of them may be free."""
-        failures, shards, may_acquire = 0, self.shards[partition :: self.partitions], self._may_acquire[partition]
+        shards = self.shards[partition :: self.partitions]
+        may_acquire = self._may_acquire[partition]
+        failures = 0
         while True:
             wants_any = any(shard.wanted for shard in shards)
             with suppress(TimeoutError):
@@ -307,7 +312,9 @@ class LeaseKeeper:
             for record in await last_records(self._store, heads):
                 self._stamps.observe(stamp_of(record.metadata) or record.time_us)
         epochs = {each.shard: each.epoch for each in answers if isinstance(each, Acquired)}
-        moved = {} if self._keep_promises is None else await self._keep_promises(epochs)
+        moved: dict[int, int] = {}
+        if self._keep_promises is not None:
+            moved = await self._keep_promises(epochs)
         return [
             Acquired(each.shard, each.epoch, moved[each.shard]) if each.shard in moved else each for each in answers
         ]
@@ -319,7 +326,8 @@ class LeaseKeeper:
     async def _apply_answers(self, answers: Sequence[Acquired | Held], owner: str, partition: int) -> None:
         unwanted: dict[int, int] = {}
         held = [self.shards[answer.shard] for answer in answers if isinstance(answer, Held)]
-        if owner == self._cluster.owner and (lost := [shard for shard in held if shard.epoch]):
+        lost = [shard for shard in held if shard.epoch]
+        if lost and owner == self._cluster.owner:
             self._was_displaced = True
             _log_lost(self._lose(lost), "another node has acquired them")
         for count, answer in enumerate(answers, 1):
@@ -331,7 +339,8 @@ class LeaseKeeper:
             shard = self.shards[answer.shard]
             if shard.wanted:
                 unbroken = shard.acquired(answer.epoch)
-                self.taken += not unbroken
+                if not unbroken:
+                    self.taken += 1
                 self._acquired(shard, unbroken, answer.head)
                 if count % _SHARDS_PER_TURN == 0:
                     await asyncio.sleep(0)
@@ -350,7 +359,8 @@ class LeaseKeeper:
 
         The line is written when a new owner appears, and then once a minute.
         """
-        owners, now_s = set(of_shards), self._loop.time()
+        owners = set(of_shards)
+        now_s = self._loop.time()
         if not owners <= self._logged_owners or (owners and now_s >= self._log_again_s):
             self._log_again_s = now_s + _LOG_INTERVAL_S
             hint = "These nodes will hand off the shards, or their leases will expire."
@@ -375,9 +385,12 @@ class LeaseKeeper:
                         else:
                             # Calls wait for the shards that are draining, so no partition may hold up the next poll.
                             releases.create_task(release)
-                    if not drained:
-                        is_busy = self._handoffs.moving or self._handoffs.is_delayed
-                        await (asyncio.sleep(_POLL_S) if is_busy else self._placed.wait())
+                    if drained:
+                        continue
+                    if self._handoffs.moving or self._handoffs.is_delayed:
+                        await asyncio.sleep(_POLL_S)
+                    else:
+                        await self._placed.wait()
         finally:
             # No later poll would end the delay, and the node's stop would wait for ever.
             self._handoffs.is_delayed = False
@@ -403,7 +416,10 @@ class LeaseKeeper:
         return epochs
 
     async def _give_up(self, epochs: dict[int, int]) -> None:
-        if epochs and (owner := self._cluster.owner):
+        if not epochs:
+            return
+        owner = self._cluster.owner
+        if owner:
             await self._request(self._store.release(epochs, owner=owner), epochs, "leases.not_released")
 
     async def _give_up_unknown(self, owner: str, partition: int) -> None:
@@ -411,7 +427,8 @@ class LeaseKeeper:
 
         ``owner`` is this node's name in the store. Shards that this node wants are kept.
         """
-        shards, asked_s = self.shards[partition :: self.partitions], self._loop.time()
+        shards = self.shards[partition :: self.partitions]
+        asked_s = self._loop.time()
         statuses = await self._request(self._store.status([each.number for each in shards]), (), "leases.not_compared")
         if statuses is None:
             return

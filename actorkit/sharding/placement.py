@@ -89,12 +89,15 @@ def _share(shards: Sequence[int], names: Sequence[str], left: dict[str, int]) ->
     # Pack each point and its member's index into one integer, which is the fastest to sort and search.
     bits = len(names).bit_length()
     ring = sorted([point << bits | number for number, name in enumerate(names) for point in _points(name)])
-    mask, size = (1 << bits) - 1, len(ring)
+    mask = (1 << bits) - 1
+    size = len(ring)
     owners: dict[int, str] = {}
     for shard in shards[: sum(left[name] for name in names)]:
         at = bisect_right(ring, _shard_point(shard) << bits)
-        while not left[name := names[ring[at % size] & mask]]:
+        name = names[ring[at % size] & mask]
+        while not left[name]:
             at += 1
+            name = names[ring[at % size] & mask]
         left[name] -= 1
         owners[shard] = name
     return owners

@@ -220,12 +220,18 @@ class Region:
                 receiver. It raises ``Overloaded`` if too many messages wait between the two.
             may_hand_off: Polled with the number of a shard that belongs elsewhere. False delays the hand-off.
         """
-        self._on_served += [served] if served else []
-        self._on_evicted += [evicted] if evicted else []
-        self._on_registered += [registered] if registered else []
-        self._hand_off_checks += [may_hand_off] if may_hand_off else []
-        self.services.on_commit += [committed] if committed else []
-        self.services.channel_checks += [check_channel] if check_channel else []
+        if served:
+            self._on_served.append(served)
+        if evicted:
+            self._on_evicted.append(evicted)
+        if registered:
+            self._on_registered.append(registered)
+        if may_hand_off:
+            self._hand_off_checks.append(may_hand_off)
+        if committed:
+            self.services.on_commit.append(committed)
+        if check_channel:
+            self.services.channel_checks.append(check_channel)
 
     def provide(self, extension: object) -> None:
         """Make an object available to built-in entities, which get it by its class from ``services.provided``."""
@@ -243,8 +249,9 @@ class Region:
         """Reject new calls, wait up to ``drain_timeout_s`` for local and remote calls, and give the shards up."""
         self.is_stopping = True
         for shard in self.shards:
-            for call in self.routing.take_waiting(shard) if shard.epoch else ():
-                call.fail(Unavailable(str(self._node), "its node is stopping"))
+            if shard.epoch:
+                for call in self.routing.take_waiting(shard):
+                    call.fail(Unavailable(str(self._node), "its node is stopping"))
         until_s = self._loop.time() + self._settings.drain_timeout_s
         while self._loop.time() < until_s and (len(self._deadlines) or not self.memory.all_idle):
             await asyncio.sleep(_POLL_S)
@@ -287,15 +294,20 @@ class Region:
             raise RuntimeError(
                 f"{call!r} was already awaited, sent or closed. Call the method again to make a new call."
             )
-        call.progress, call.future = "queued", loop.create_future()
-        call.order = self._order = order = self._order + 1
+        call.progress = "queued"
+        call.future = loop.create_future()
+        order = self._order + 1
+        self._order = order
+        call.order = order
         call.command_id = call.command_id or f"{self._id_prefix}{order}"
         within_s = self.services.settings.deadline_default_s if call.deadline_s is None else call.deadline_s
         now_s = loop.time()
         call.begun_s = now_s - call.age_s
         call.deadline = now_s + within_s
         bucket = self._deadlines.recent.get(within_s)
-        call.bucket = bucket = self._deadlines.within(within_s) if bucket is None else bucket
+        if bucket is None:
+            bucket = self._deadlines.within(within_s)
+        call.bucket = bucket
         bucket[call] = None
         call.waited_for = self._waited_for
         # The hops of transactions in progress may pass while the node stops.
@@ -421,7 +433,9 @@ class Region:
         entity = self.memory.here.get(pid)
         if entity is None:
             return False
-        return None if entity.state is None else True
+        if entity.state is None:
+            return None
+        return True
 
     def owned_since(self, shard: int) -> int:
         """Return the epoch at which this node's tenure of the shard began, or 0.
@@ -430,7 +444,9 @@ class Region:
         reconciling a commit in doubt.
         """
         owned = self.shards[shard]
-        return owned.tenure if owned.lease_is_valid() and not self.memory.is_reconciling(owned) else 0
+        if not owned.lease_is_valid() or self.memory.is_reconciling(owned):
+            return 0
+        return owned.tenure
 
     def evict(self, shard: Shard) -> None:
         """Drop the shard's entities from memory, and route their unanswered calls anew."""
@@ -554,7 +570,9 @@ def _waited_for(partitions: Partitions, call: Call[Any]) -> str:
     # Home is needed to move a shard, and to turn a feature on.
     stalled = [each for each in (*needed, partitions.home) if each.is_stalled]
     where = f"It needs {' and '.join(map(str, needed))}"
-    return f"{where}. {stalled[0].why_stalled.removesuffix('.')}" if stalled else where
+    if not stalled:
+        return where
+    return f"{where}. {stalled[0].why_stalled.removesuffix('.')}"
 
 
 def declared_types(registered: Iterable[type[Any]]) -> dict[str, EntityType | None]:
@@ -574,7 +592,8 @@ def declared_types(registered: Iterable[type[Any]]) -> dict[str, EntityType | No
 
 
 def _enter(types: dict[str, EntityType], entity_type: EntityType) -> EntityType:
-    cls, other = entity_type.cls, types.setdefault(entity_type.name, entity_type).cls
+    cls = entity_type.cls
+    other = types.setdefault(entity_type.name, entity_type).cls
     if other is not cls:
         raise DeclarationError(
             f"{cls.__module__}.{cls.__qualname__} has the name {entity_type.name!r}, which "

@@ -75,7 +75,8 @@ class Router:
         self.carry_out()
 
     def _members_changed(self) -> None:
-        members, owned = self._cluster.members, self._cluster.owned
+        members = self._cluster.members
+        owned = self._cluster.owned
         # Until the store has answered, the other members are unknown, so assume that there are owners.
         has_owners = not self._cluster.valid() or any(member.owns for member in members)
         self._routing.members({member.address for member in members}, has_owners=has_owners)
@@ -122,15 +123,18 @@ class Router:
                     effect.call.fail(effect.error)
                 elif effect.node is None:
                     self._deliver(effect.shard, effect.call)
-                elif (failure := self._send(effect.node, effect)) is not None:
-                    routing.answered(effect.node, effect.number)
-                    effect.call.fail(failure)
+                else:
+                    failure = self._send(effect.node, effect)
+                    if failure is not None:
+                        routing.answered(effect.node, effect.number)
+                        effect.call.fail(failure)
         if routing.waiting and self._timer is None:
             self._timer = self._loop.call_later(TICK_S, self._tick)
 
     def _send(self, node: str, dispatch: Dispatch) -> CallError | None:
         """Send a call to another node. Return an error if it was certainly not sent."""
-        call, now_s = dispatch.call, self._loop.time()
+        call = dispatch.call
+        now_s = self._loop.time()
         remaining_s = call.deadline - now_s - self._margin_s
         if call.handler.kind.is_forwarded:
             # Its sender holds an entity, and must learn that it expired unexecuted before it expires here.
@@ -151,7 +155,9 @@ class Router:
 
 def _message(dispatch: Dispatch, remaining_s: float, now_s: float, stamp: int) -> RemoteCall:
     call = dispatch.call
-    signature, args, (entity_type, entity_id) = call.handler.signature, call.args, call.pid
+    signature = call.handler.signature
+    args = call.args
+    entity_type, entity_id = call.pid
     return RemoteCall(
         dispatch.number,
         dispatch.shard.number,

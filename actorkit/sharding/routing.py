@@ -95,11 +95,9 @@ class Routing:
 
     def owner(self, shard: Shard) -> str | None:
         """Return the address of the other node that owns the shard, if calls can be sent to it now."""
-        return (
-            shard.owner
-            if not shard.epoch and shard.owner in self._connected and not shard.owner_returns_calls
-            else None
-        )
+        if shard.epoch or shard.owner not in self._connected or shard.owner_returns_calls:
+            return None
+        return shard.owner
 
     def overdue_shards(self, since_s: float) -> set[int]:
         """Return the shards with a call that began by ``since_s``, and waits for an owner or for its reply."""
@@ -111,7 +109,8 @@ class Routing:
 
     def poll(self) -> list[Dispatch | Shed]:
         """Return and clear the pending instructions to dispatch or fail calls. Carry them out in order."""
-        effects, self.effects = self.effects, []
+        effects = self.effects
+        self.effects = []
         return effects
 
     # --------------------------------------------------------------------------------------------------------- calls
@@ -152,7 +151,8 @@ class Routing:
 
     def take_waiting(self, shard: Shard) -> list[Call[Any]]:
         """Remove and return the calls that wait for the shard, in order, without those that have ended."""
-        calls, shard.waiting = shard.waiting, []
+        calls = shard.waiting
+        shard.waiting = []
         self.waiting -= len(calls)
         return sorted([call for call in calls if not call.has_ended], key=_by_order)
 
@@ -164,12 +164,14 @@ class Routing:
                 self._dispatch(call, shard, node)
 
     def _dispatch(self, call: Call[Any], shard: Shard, node: str | None) -> None:
-        number = self._number = self._number + 1
+        self._number += 1
+        number = self._number
         dispatch = Dispatch(call, shard, node, shard.owner_tenure, number)
         self.effects.append(dispatch)
         if node is not None:
             self._in_flight[node][number] = dispatch
-            shard.out, shard.out_to = shard.out + 1, (node, shard.owner_tenure)
+            shard.out += 1
+            shard.out_to = (node, shard.owner_tenure)
             self.out += 1
 
     def answered(self, node: str, number: int) -> Call[Any] | None:
@@ -188,11 +190,16 @@ class Routing:
         """
         for sent in self._requeue(node, numbers, acted):
             shard = sent.shard
-            shard.owner_returns_calls |= (shard.owner, shard.owner_tenure) == (node, sent.tenure)
+            if shard.owner == node and shard.owner_tenure == sent.tenure:
+                shard.owner_returns_calls = True
             self.resume(shard)
 
     def _requeue(self, node: str, numbers: Iterable[int], acted: Collection[int]) -> list[Dispatch]:
-        back = [sent for number in numbers if (sent := self._remove_in_flight(node, number)) is not None]
+        back: list[Dispatch] = []
+        for number in numbers:
+            removed = self._remove_in_flight(node, number)
+            if removed is not None:
+                back.append(removed)
         for sent in back:
             sent.shard.out_to = None
             if sent.call.queue_again(executed_perhaps=sent.number in acted):
@@ -200,7 +207,9 @@ class Routing:
         return back
 
     def _remove_in_flight(self, node: str, number: int) -> Dispatch | None:
-        sent = self._in_flight[node].pop(number, None) if node in self._in_flight else None
+        if node not in self._in_flight:
+            return None
+        sent = self._in_flight[node].pop(number, None)
         if sent is not None:
             sent.shard.out -= 1
             self.out -= 1
@@ -229,7 +238,9 @@ class Routing:
         for shard in (self._shards[number] for number in tenures if number < len(self._shards)):
             tenure = tenures[shard.number]
             if tenure > shard.owner_tenure or (tenure == shard.owner_tenure and shard.owner is None):
-                shard.owner, shard.owner_tenure, shard.owner_returns_calls = node, tenure, False
+                shard.owner = node
+                shard.owner_tenure = tenure
+                shard.owner_returns_calls = False
                 self.resume(shard)
 
     def connected(self, node: str) -> None:

@@ -103,7 +103,9 @@ class Shard:
         return self.lease_is_valid() or (self.ready and self._now_s() < self._confirmed_s + _RECENT_S)
 
     def may_start_steps(self) -> bool:
-        return self.lease_is_valid() if self.steps_need_lease else self.seems_owned()
+        if self.steps_need_lease:
+            return self.lease_is_valid()
+        return self.seems_owned()
 
     def begin_read(self) -> int:
         """Record that a read of the epoch begins. Return the epoch that it must show."""
@@ -120,9 +122,12 @@ class Shard:
         self.epoch = epoch
         if not unbroken:
             self.tenure = epoch
-        self.ready, self.direct, self.doubtful = True, not self.draining, True
+        self.ready = True
+        self.direct = not self.draining
+        self.doubtful = True
         if self.tenure > self.owner_tenure:
-            self.owner, self.owner_tenure = None, self.tenure
+            self.owner = None
+            self.owner_tenure = self.tenure
         return unbroken
 
     def drain(self) -> None:
@@ -130,7 +135,8 @@ class Shard:
 
         This cannot be undone, because a new call could then overtake one that was already sent back.
         """
-        self.draining, self.direct = True, False
+        self.draining = True
+        self.direct = False
 
     def lost(self) -> None:
         """Mark the shard as not owned. Its entities in memory are invalid, even if this node acquires it again."""

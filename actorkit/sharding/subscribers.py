@@ -42,7 +42,9 @@ class Subscribers:
     def _follow(self, peer: Peer, message: EntitiesFollowed) -> None:
         followed = self.by_address.setdefault(peer.address, set())
         followed.difference_update(message.removed)
-        if added := message.added[: max(self._limit - len(followed), 0)]:
+        room = max(self._limit - len(followed), 0)
+        added = message.added[:room]
+        if added:
             followed.update(added)
             self._remoting.send(peer.address, EntitiesChanged(added))
         if not followed:
