@@ -694,7 +694,10 @@ class MemoryJournal:
         self._check_open()
         kept = self._snapshots.setdefault(snapshot.stream, {})
         kept[snapshot.sequence] = snapshot
-        for sequence in sorted(kept)[:-keep] if keep > 0 else list(kept):
+        if keep <= 0:
+            kept.clear()
+            return
+        for sequence in sorted(kept)[:-keep]:
             del kept[sequence]
 
     async def load_snapshots(

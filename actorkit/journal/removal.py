@@ -118,8 +118,10 @@ class Gaps:
 
     def within(self, shard: int, after: int, until: int) -> list[Gap]:
         """Return the shard's gaps that overlap the positions ``(after, until]``."""
+        if after >= until:
+            return []
         found: list[Gap] = []
-        for index in range(self._index(shard, after + 1), len(self.all)) if after < until else ():
+        for index in range(self._index(shard, after + 1), len(self.all)):
             gap = self.all[index]
             if gap.shard != shard or gap.first > until:
                 break

@@ -356,7 +356,9 @@ class _Archiver:
 async def segments_of(store: Store) -> AsyncIterator[Segment]:
     """Yield all segments of a journal, by shard and position."""
     index = archive_of(store).index
-    for shard in sorted(await index.boundaries()) if await index.is_used() else ():
+    if not await index.is_used():
+        return
+    for shard in sorted(await index.boundaries()):
         after = 0
         while segments := await index.segments(shard, after=after, limit=_SEGMENTS_AT_ONCE):
             for segment in segments:

@@ -63,8 +63,9 @@ class PartitionedPromises:
         except JournalError:
             # The queue cannot grow, because the partition stores no new intents either.
             await asyncio.sleep(_RETRY_S)
-            for key in keys if partition.is_open else ():
-                self._withdrawing[partition.number].add(key)
+            if partition.is_open:
+                for key in keys:
+                    self._withdrawing[partition.number].add(key)
 
     async def resolve(self, epochs: Mapping[int, int]) -> tuple[list[Promise], list[tuple[Note, JournalError]]]:
         """Decide the intents of shards that were just acquired under these epochs.

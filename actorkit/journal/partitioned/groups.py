@@ -145,7 +145,9 @@ class Outages:
 
     def of_streams(self, streams: Iterable[str]) -> str:
         """Return why the partition of one of these streams is silent, or ""."""
-        for stream in streams if self._suspects or any(map(_IS_STALLED, self._partitions)) else ():
+        if not self._suspects and not any(map(_IS_STALLED, self._partitions)):
+            return ""
+        for stream in streams:
             if problem := self.of_shard(shard_of(stream, self._shards)):
                 return problem
         return ""

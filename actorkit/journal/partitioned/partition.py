@@ -344,9 +344,11 @@ class Partition:
             self._stall(True)
 
     def _stall(self, is_stalled: bool) -> None:
-        was_stalled, self.is_stalled = self.is_stalled, is_stalled
-        for notify in self.on_stall if is_stalled and not was_stalled else ():
-            notify(self)
+        was_stalled = self.is_stalled
+        self.is_stalled = is_stalled
+        if is_stalled and not was_stalled:
+            for notify in self.on_stall:
+                notify(self)
 
 
 async def read_standby(parts: StoreParts) -> StandbyState:

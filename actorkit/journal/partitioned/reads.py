@@ -131,7 +131,9 @@ class PartitionedSnapshots:
         def delete(parts: StoreParts) -> Awaitable[int]:
             return parts.snapshots.delete_snapshots(name, limit=limit - deleted)
 
-        for partition in [self._of(name)] if "/" in name else self._partitions.all:
+        if "/" in name:
+            return await self._of(name).call(delete)
+        for partition in self._partitions.all:
             deleted += await partition.call(delete)
         return deleted
 

@@ -83,4 +83,6 @@ class PostgresLeases:
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
         rows = await self._reads.read(_STATUS, None if shards is None else list(shards))
         found = {shard: ShardStatus(shard, owner.decode(), epoch, head) for shard, owner, epoch, head in rows}
-        return [found[shard] for shard in (found if shards is None else shards)]
+        if shards is None:
+            return list(found.values())
+        return [found[shard] for shard in shards]

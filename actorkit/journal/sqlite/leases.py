@@ -30,7 +30,9 @@ class SqliteLeases:
     async def status(self, shards: Sequence[int] | None = None) -> list[ShardStatus]:
         asked = None if shards is None else json.dumps(list(shards))
         found = {row[0]: ShardStatus(*row) for row in json.loads((await self._database.read(_STATUS, (asked,)))[0][0])}
-        return [found[shard] for shard in (sorted(found) if shards is None else shards)]
+        if shards is None:
+            shards = sorted(found)
+        return [found[shard] for shard in shards]
 
 
 def _acquire(db: sqlite3.Connection, shards: Sequence[int], *, owner: str) -> list[Acquired | Held]:

@@ -80,7 +80,10 @@ async def leap(connector: Connector, layout: Layout, number: int, *, above: int)
             return int(await connector.transaction(url, lambda connection: connection.fetchval(statement, *arguments)))
 
     value = await run(number, _RAISE, COUNTER, above, LEAP)
-    for witness in [0] if number else range(1, len(layout.urls)):
+    witnesses: Iterable[int] = [0]
+    if number == 0:
+        witnesses = range(1, len(layout.urls))
+    for witness in witnesses:
         sight = await connector.glance(layout.urls[witness])
         if sight is not None and layout.holds(witness, sight.meta):
             await run(witness, _RAISE, f"{RECORDED}{number}", value, 0)
@@ -176,8 +179,11 @@ class Counters:
         if raises:
             self._to_raise.remove(number)
             self.expected[number] = max(self.expected[number], rows[0][0])
-            for witness in [0] if number else self._witnesses_of_home(set(values)):
-                self._to_record[witness].add(number)
+            if number:
+                self._to_record[0].add(number)
+            else:
+                for witness in self._witnesses_of_home(set(values)):
+                    self._to_record[witness].add(number)
         if not number:
             # An operator may have replaced a partition to which this process is still connected.
             with suppress(JournalError, ConfigurationError):
