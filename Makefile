@@ -34,6 +34,7 @@ WORKERS ?= 2
 SLOW_WORKERS ?= $(if $(filter 2,$(WORKERS)),3,$(WORKERS))
 # Any value makes test-pythons and test-compiled also run the repeats that CI leaves out.
 REPEATS ?=
+WITH_REPEATS := $(if $(REPEATS),--repeats)
 PYTEST_ARGS ?=
 # The seed of `make test-long`: a fresh one, unless you pass one to repeat a run.
 ifndef SEED
@@ -55,7 +56,7 @@ ON_EACH_PYTHON := $(PYTHONS:%=test-python-%)
 # Tests start hundreds of Python processes. Without cached bytecode, each one compiles the package again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-slow test-long $(LONG) simulate check docs bench compare plots format lock clean
+.PHONY: help run test test-core test-slow test-long $(LONG) simulate check docs bench compare plots format lock clean
 .PHONY: environments test-pythons $(ON_EACH_PYTHON) test-dependencies costs budgets wheel compiled test-compiled
 
 help:
@@ -63,6 +64,7 @@ help:
 	@echo 'make check        run ruff, mypy, pyright, import-linter and the check of the released API'
 	@echo 'make docs         build the manual into build/docs/html; a warning or a broken link fails it'
 	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
+	@echo 'make test-core    run the fast tests of the core: entities, the cluster, the read model and the journal'
 	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
 	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
 	@echo 'make test-compiled run the tests of the compiled modules on the compiled form'
@@ -94,43 +96,24 @@ run: $(VENV)/.ready-to-run
 test: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' $(PYTEST_ARGS)
 
+test-core: $(VENV)/.ready-to-develop
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' --marked=core $(PYTEST_ARGS)
+
 test-slow: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m 'slow and not long' $(PYTEST_ARGS)
 
-# These rely on asyncio, annotations, frames, bytecode, sqlite3 or the garbage collector. Each Python runs them.
-CPYTHON_TESTS := tests/cpython tests/node/test_gc_tuning.py tests/serialization/test_fingerprint.py \
-	$(if $(REPEATS),tests/costs,tests/costs/test_costs.py tests/costs/test_counting.py) \
-	tests/simulation/test_guards.py tests/simulation/test_loop.py tests/testing/test_workflows.py \
-	tests/compatibility/test_deprecated.py tests/erasure/test_vault.py
-# Entities depend most on msgspec, which is oldest on the oldest Python. Workflows and actors depend most on asyncio.
-test-python-$(OLDEST): MORE := tests/persistence $(if $(REPEATS),tests/workflow tests/actor)
-test-python-$(NEWEST): MORE := tests/workflow tests/actor $(if $(REPEATS),tests/persistence)
+# pyproject.toml describes the markers that --marked selects.
+test-python-$(OLDEST): MORE := --marked=oldest_python
+test-python-$(NEWEST): MORE := --marked=newest_python
 # Hypothesis draws other inputs on each Python, so its tests would be a new search.
 $(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
 	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not slow and not long and not generated' \
-		--junitxml=$(ENVIRONMENTS)/python-$*.xml $(CPYTHON_TESTS) $(MORE) $(PYTEST_ARGS)
+		--junitxml=$(ENVIRONMENTS)/python-$*.xml --marked=each_python $(MORE) $(WITH_REPEATS) $(PYTEST_ARGS)
 
 # The oldest Python has the lowest dependency versions. Its tests of entities use msgspec, structlog and uvloop.
-SCRAM_TEST := test_channel_binding_is_honoured_or_refused_with_the_reason
-DEPENDENCY_TESTS := tests/schedules/test_cron.py tests/schedules/test_dialects.py # cronsim, tzdata
-DEPENDENCY_TESTS += tests/wire tests/remoting/test_websockets.py # msgpack, aiohttp
-DEPENDENCY_TESTS += tests/readmodel/test_documents.py tests/readmodel/test_other_threads.py # pycrdt
-DEPENDENCY_TESTS += tests/console/test_pages.py # jinja2
-DEPENDENCY_TESTS += tests/cli/test_running_node.py tests/cli/test_options.py # click, rich, aiosqlite
-DEPENDENCY_TESTS += tests/journal/test_contract.py::TestSqliteJournal # SQLite
-DEPENDENCY_TESTS += tests/operations # prometheus-client
-DEPENDENCY_TESTS += tests/journal/postgres/test_failures.py::$(SCRAM_TEST) # scramp
-DEPENDENCY_TESTS += tests/journal/postgres/test_packing.py $(if $(REPEATS),tests/journal/postgres/test_contract.py) # asyncpg
-DEPENDENCY_TESTS += tests/projection/test_tables.py tests/projection/test_kafka.py # SQLAlchemy, aiokafka
-DEPENDENCY_TESTS += tests/sql/test_steps.py # SQLAlchemy's sessions
-DEPENDENCY_TESTS += tests/serialization/test_pydantic.py tests/agents/test_agents.py # pydantic, pydantic-ai
-DEPENDENCY_TESTS += tests/otel/test_otel.py --deselect tests/otel/test_otel.py::test_a_fastapi_request # opentelemetry-api
-DEPENDENCY_TESTS += tests/erasure/test_vault.py # cryptography
-DEPENDENCY_TESTS += tests/archive/test_everyday_use.py tests/archive/test_s3_requests.py # zstandard, obstore
 test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long' \
-		-k 'not slow or TestPostgresJournal or test_packing or test_tables or $(SCRAM_TEST)' \
-		--junitxml=$(ENVIRONMENTS)/dependencies.xml $(DEPENDENCY_TESTS) $(PYTEST_ARGS)
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long and not locked_versions' -k 'not slow or even_if_slow' \
+		--junitxml=$(ENVIRONMENTS)/dependencies.xml --marked=dependency $(WITH_REPEATS) $(PYTEST_ARGS)
 
 test-pythons:
 	$(MAKE) --jobs $(WORKERS) environments
@@ -156,13 +139,11 @@ $(COMPILED)/.ready: pyproject.toml hatch_build.py $(shell find actorkit -name '*
 	ln -s "$(CURDIR)/.git" $(@D)/tree/.git
 	@touch $@
 
-COMPILED_TESTS ?= tests/compiled tests/persistence tests/serialization tests/transactions tests/cpython \
-	tests/journal/postgres/test_contract.py tests/partitions/test_isolation.py tests/partitions/test_home.py \
-	$(if $(REPEATS),tests/workflow tests/compatibility,tests/compatibility/test_deprecated.py)
+COMPILED_TESTS ?= --marked=compiled $(WITH_REPEATS)
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
-		-m 'not long' -k 'not slow or compatibility or TestPostgresJournal' \
+		-m 'not long' -k 'not slow or even_if_slow' \
 		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
 
 costs: $(VENV)/.ready-to-develop

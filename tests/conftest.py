@@ -18,6 +18,7 @@ from actorkit import logs
 from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
 from tests.support.postgres import PostgresServer, running_server
+from tests.support.selection import Selection
 
 # No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
 # depend on earlier runs.
@@ -29,11 +30,15 @@ settings.load_profile("pinned")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--compiled", action="store_true", help="expect the compiled form, and leave out the `pure` tests")
+    parser.addoption("--marked", action="append", metavar="MARKER", help="collect only the tests with such a marker")
+    parser.addoption("--repeats", action="store_true", help="let --marked count the markers with repeat=True")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if config.pluginmanager.hasplugin("timeout"):
         config.pluginmanager.register(Hangs())
+    if config.getoption("marked"):
+        config.pluginmanager.register(Selection(config.getoption("marked"), repeats=config.getoption("repeats")))
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker

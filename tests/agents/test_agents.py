@@ -19,6 +19,8 @@ from tests.agents.kit import agent_of, any_run, model
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, take_back
 from tests.workflow.test_channels import read
 
+pytestmark = pytest.mark.dependency("pydantic-ai")
+
 __all__ = ["no_effects"]
 
 

@@ -40,6 +40,8 @@ from tests.archive.kit import (
 )
 from tests.journal.postgres.test_store import asking
 
+pytestmark = pytest.mark.dependency("zstandard")
+
 
 def quiet(*_):
     pass

@@ -10,6 +10,8 @@ from actorkit.cli.main import main
 from actorkit.cli.options import Duration
 from examples.capacity_service.command_line import cli as demo
 
+pytestmark = pytest.mark.dependency("click", "rich")
+
 PLACES = ["--journal", "sqlite:///j.db", "--database", "sqlite:///d.db"]
 
 

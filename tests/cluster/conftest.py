@@ -1,3 +1,7 @@
-from tests.support.loops import virtual_time
+import pytest
 
+from tests.support.loops import virtual_time
+from tests.support.selection import folder_marks
+
+pytest_itemcollected = folder_marks(pytest.mark.core)
 pytest_asyncio_loop_factories = virtual_time()

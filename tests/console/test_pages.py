@@ -33,7 +33,7 @@ from tests.console.kit import fill, reaches
 from tests.console.visitor import Visitor, links
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.dependency("jinja2")]
 ACTIONS = [route.path for route in ROUTES if route.access == "act"]
 
 

@@ -10,6 +10,8 @@ import pytest
 from tests.costs import budgets
 from tests.costs.scenarios import SCENARIOS
 
+pytestmark = pytest.mark.each_python
+
 
 def test_costs_are_within_their_budgets():
     # A process of its own has no tracer, log level, cache or declaration that another test has left.

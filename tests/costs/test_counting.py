@@ -1,7 +1,11 @@
 """The counts show added work exactly."""
 
+import pytest
+
 from tests.costs.counting import measure
 from tests.costs.scenarios import Scenario, plain_command
+
+pytestmark = pytest.mark.each_python
 
 
 def extra():

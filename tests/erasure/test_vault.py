@@ -25,6 +25,8 @@ from actorkit.errors import ConfigurationError, SubjectErased, VaultError
 from actorkit.persistence.history import plain
 from actorkit.serialization.encoding import Encoding
 
+pytestmark = [pytest.mark.each_python, pytest.mark.dependency("cryptography")]
+
 
 class Files:
     """A vault in SQLite, and what an operator can do to its two databases."""

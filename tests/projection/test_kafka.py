@@ -13,6 +13,8 @@ from tests.processes.ports import free_port
 from tests.projection.boxes import Box, Other, Put
 from tests.projection.kit import cli
 
+pytestmark = pytest.mark.dependency("aiokafka")
+
 POM = """<project><modelVersion>4.0.0</modelVersion><groupId>t</groupId><artifactId>t</artifactId><version>1</version>
 <dependencies><dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId>
 <version>4.1.0</version></dependency></dependencies></project>"""

@@ -22,6 +22,8 @@ from actorkit.projection import Cause, Projections, Table, key, on
 from actorkit.projection.kept import LETTER, STATE
 from tests.support.waiting import until
 
+pytestmark = [pytest.mark.dependency("sqlalchemy"), pytest.mark.even_if_slow]
+
 
 class Reserved(Event, name="projected.reserved"):
     units: int

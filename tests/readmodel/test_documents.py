@@ -18,6 +18,8 @@ from actorkit.readmodel.messages import Updates
 from actorkit.readmodel.value_versions import value_version_of, versioned
 from actorkit.wire import Codec
 
+pytestmark = pytest.mark.dependency("pycrdt")
+
 SHARD, EPOCH = 3, 7
 
 

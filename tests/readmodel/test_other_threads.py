@@ -4,8 +4,12 @@ import gc
 import sys
 import threading
 
+import pytest
+
 from actorkit.readmodel.documents import NOTHING, Copy, Document
 from actorkit.readmodel.value_versions import value_version_of, versioned
+
+pytestmark = pytest.mark.dependency("pycrdt")
 
 
 def test_a_copy_can_be_freed_on_another_thread(monkeypatch):

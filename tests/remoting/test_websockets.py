@@ -18,6 +18,8 @@ from tests.remoting.nodes import SECRET, Note
 from tests.remoting.sockets import SocketNode, free_port, knocking, started
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.dependency("aiohttp")
+
 QUICK = RemotingSettings(heartbeat_s=0.05, idle_timeout_s=2.0, backoff_max_s=0.1)
 
 

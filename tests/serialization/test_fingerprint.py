@@ -13,6 +13,8 @@ import pytest
 
 from actorkit.serialization.fingerprint import fingerprint
 
+pytestmark = pytest.mark.each_python
+
 SHOP = '''
 """A shop."""
 from __future__ import annotations

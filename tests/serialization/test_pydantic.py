@@ -50,6 +50,8 @@ from actorkit.serialization.schemas import encode_schema, incompatibilities, sch
 from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import canonical
 
+pytestmark = pytest.mark.dependency("pydantic")
+
 T = TypeVar("T")
 
 

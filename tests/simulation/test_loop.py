@@ -10,6 +10,8 @@ import pytest
 from actorkit.errors import SimulationEscape, SimulationStuck
 from actorkit.testing.simulation import SimulatedLoop
 
+pytestmark = pytest.mark.each_python
+
 
 @pytest.fixture
 def loop() -> Iterator[SimulatedLoop]:

@@ -10,8 +10,11 @@ from actorkit.testing.contract.kit import MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 from tests.support.postgres import PostgresServer
 
+pytestmark = [pytest.mark.compiled, pytest.mark.dependency(repeat=True)]
+
 
 @pytest.mark.slow
+@pytest.mark.even_if_slow
 class TestPostgresJournal(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self, postgres: PostgresServer) -> MakeStore:

@@ -402,6 +402,8 @@ async def test_sixteen_workers_with_tables_fit_into_the_default_connections(post
 
 
 @pytest.mark.slow
+@pytest.mark.dependency("scramp")
+@pytest.mark.even_if_slow
 async def test_channel_binding_is_honoured_or_refused_with_the_reason(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]

@@ -1,0 +1,5 @@
+import pytest
+
+from tests.support.selection import folder_marks
+
+pytest_itemcollected = folder_marks(pytest.mark.core, pytest.mark.compiled)
