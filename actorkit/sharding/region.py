@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import structlog
 
+from actorkit._util import program
 from actorkit._util.clock import Clock, Randomness
 from actorkit._util.deadlines import Deadlines
 from actorkit._util.loops import elsewhere, running_loop
@@ -606,7 +607,7 @@ def _enter(types: dict[str, EntityType], entity_type: EntityType) -> EntityType:
 def _declared(cls: type[Any]) -> list[EntityType]:
     """Return the entity types of all subclasses of ``cls`` that currently exist."""
     found: list[EntityType] = []
-    for subclass in cls.__subclasses__():
+    for subclass in program.entity_classes(cls):
         if subclass.entity_type is not None:
             found.append(subclass.entity_type)
         found += _declared(subclass)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, cast
 
+from actorkit._util import program
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import NOWHERE
 from actorkit.workflow.background_jobs import JOB_STEPS, job_named
@@ -30,7 +31,8 @@ def workflow_named(name: str) -> Workflow[..., Any]:
             return job_named(name)
         except DeclarationError as error:
             raise LookupError(str(error)) from error
-    found = [runs.workflow for runs in run_entity().__subclasses__() if getattr(runs.workflow, "name", None) == name]
+    classes = program.entity_classes(run_entity())
+    found = [runs.workflow for runs in classes if getattr(runs.workflow, "name", None) == name]
     if not found:
         raise LookupError(f"This program has no workflow named {name!r}. Import the module that declares it.")
     if len(found) > 1:

@@ -3,6 +3,7 @@
 import gc
 
 from actorkit import PersistentActor, Run, workflow
+from actorkit._util import program
 from tests.support import entity_classes
 from tests.support.entity_classes import module_of
 
@@ -13,9 +14,9 @@ async def isolated(run: Run) -> None:
 
 
 def test_only_the_classes_of_this_file_are_visible():
-    visible = PersistentActor.__subclasses__()
+    visible = program.entity_classes(PersistentActor)
     for cls in visible:
-        visible += cls.__subclasses__()
+        visible += program.entity_classes(cls)
     assert {module for module in map(module_of, visible) if module.startswith("tests.")} == {__name__}
 
 

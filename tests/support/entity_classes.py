@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from actorkit import PersistentActor
+from actorkit._util import program
 
 _PROJECT = Path(__file__).parents[2]
 _IMPORT = re.compile(r"from (tests[\w.]*|\.\w*) import (\([^)]*\)|.*)")
@@ -37,21 +38,22 @@ def classes_of(test_file: Path) -> Iterator[None]:
     kept, unused = _living(), _unused_modules(test_file)
     hidden = {number for number, module in _known.items() if module in unused}
 
-    def subclasses(cls: type[Any]) -> list[type[Any]]:
-        return [each for each in type.__subclasses__(cls) if id(each) not in hidden]
+    def visible(base: type[Any]) -> list[type[Any]]:
+        return [each for each in base.__subclasses__() if id(each) not in hidden]
 
-    PersistentActor.__subclasses__ = classmethod(subclasses)
+    original = program.entity_classes
+    program.entity_classes = visible
     try:
         yield
     finally:
-        del PersistentActor.__subclasses__
+        program.entity_classes = original
         kept.clear()
 
 
 def _living() -> list[type[Any]]:
-    found = type.__subclasses__(PersistentActor)
+    found = PersistentActor.__subclasses__()
     for cls in found:
-        found += type.__subclasses__(cls)
+        found += cls.__subclasses__()
     return found
 
 

@@ -32,6 +32,7 @@ from actorkit import (
     workflow,
     workflow_named,
 )
+from actorkit._util import program as declared
 from actorkit.errors import DeclarationError, EventMismatch
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import faked, killed_everywhere, replayed_everywhere, to
@@ -304,9 +305,8 @@ async def bj_caller(run: Run) -> str:
 def deploy(actor_system, monkeypatch):
     """Return a function that replaces the running node with one that has freshly imported a program."""
     journal, running, retired = MemoryJournal(), [], []
-    subclasses = PersistentActor.__subclasses__.__func__
-    visible = classmethod(lambda cls: [each for each in subclasses(cls) if each not in retired])
-    monkeypatch.setattr(PersistentActor, "__subclasses__", visible)
+    visible = declared.entity_classes
+    monkeypatch.setattr(declared, "entity_classes", lambda base: [cls for cls in visible(base) if cls not in retired])
 
     def forget():
         JOB_STEPS.pop("job.bj_deployed", None)
@@ -316,7 +316,7 @@ def deploy(actor_system, monkeypatch):
         while running:
             await running.pop().stop()
         forget()
-        retired.extend(each for each in RunEntity.__subclasses__() if module_of(each) == "bj_release")
+        retired.extend(each for each in declared.entity_classes(RunEntity) if module_of(each) == "bj_release")
         module = ModuleType("bj_release")
         module.calls = calls
         monkeypatch.setitem(sys.modules, module.__name__, module)
@@ -387,6 +387,6 @@ async def test_a_restarted_node_removes_old_jobs_and_then_needs_their_step_no_mo
 async def test_a_release_that_only_adds_a_job_can_be_rolled_back(deploy):
     await deploy(program="")
     system = await deploy(program=PROGRAM.partition("@workflow")[0])
-    assert [each for each in RunEntity.__subclasses__() if module_of(each) == "bj_release"] == []
+    assert [each for each in declared.entity_classes(RunEntity) if module_of(each) == "bj_release"] == []
     await deployed(system, "job.bj_deployed", "j")("a")
     await deploy(program="")

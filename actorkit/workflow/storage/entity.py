@@ -21,6 +21,7 @@ from typing import Any, Final, ParamSpec, Self
 
 import msgspec
 
+from actorkit._util import program
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import Overloaded, Rejected, RunCancelled, RunEnded, RunTerminated
 from actorkit.ids import PersistenceId
@@ -659,7 +660,7 @@ RUN_CODEC: Final = entity_type_of(RunEntity).codec
 
 def _earlier_arguments(name: str, bound: tuple[Any, ...]) -> Iterator[tuple[Any, ...]]:
     """Yield the arguments that another release of the workflow may have sent for the same ``start`` or ``replace``."""
-    for runs in RunEntity.__subclasses__():
+    for runs in program.entity_classes(RunEntity):
         if getattr(runs.workflow, "name", None) == name and bound[0] is not None:
             yield from ((each, *bound[1:]) for each in earlier_beginnings(runs.workflow.signature, bound[0]))
 
