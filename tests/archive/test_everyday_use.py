@@ -38,7 +38,7 @@ from tests.archive.kit import (
     opened,
     segment_files,
 )
-from tests.journal.postgres.test_store import asking
+from tests.journal.postgres.kit import asking
 
 pytestmark = pytest.mark.dependency("zstandard")
 

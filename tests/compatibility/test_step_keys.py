@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.compatibility.history import unpack_release
-from tests.compatibility.test_features import old
+from tests.compatibility.old_programs import old
 from tests.docs.pages import PROJECT
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ import pytest
 from actorkit import ActorSystem
 from actorkit.errors import OutcomeUnknown
 from actorkit.journal.tools.survey import survey
-from tests.node.test_node_of_a_cluster import Purse
+from tests.node.purses import Purse
 
 
 async def test_a_damaged_outcome_fails_one_call_and_is_reported(tmp_path):

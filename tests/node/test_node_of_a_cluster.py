@@ -4,46 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from actorkit import ActorSystem, PersistentActor, Unavailable, command, published
+from actorkit import ActorSystem, PersistentActor, Unavailable, command
 from actorkit.journal.protocols import Append, AppendResult
+from tests.node.purses import Purse, two
 from tests.persistence.actors import AccountState, Put
-
-
-class Purse(PersistentActor[AccountState, Put], name="purse"):
-    @command
-    def put(self, amount: int) -> int:
-        self.emit(Put(amount))
-        return self.state.balance
-
-    @published
-    def balance(self) -> int:
-        return self.state.balance
-
-
-@asynccontextmanager
-async def two(tmp_path: Path, *entities: type[PersistentActor[Any, Any]]) -> AsyncIterator[list[ActorSystem]]:
-    systems = [
-        ActorSystem(
-            f"sqlite:///{tmp_path}/a.db",
-            name=f"n{number}",
-            shards=8,
-            entities=(Purse, *entities),
-            labels={"http": f"{number}"},
-        )
-        for number in range(2)
-    ]
-    async with AsyncExitStack() as stack, asyncio.timeout(60):
-        for system in systems:
-            await stack.enter_async_context(system)
-        await asyncio.gather(*(system.served() for system in systems))
-        yield systems
 
 
 async def owners(system: ActorSystem) -> set[str]:

@@ -10,7 +10,7 @@ import asyncpg
 import pytest
 
 from actorkit import ActorkitError, ActorSystem
-from tests.node.test_node_of_a_cluster import Purse
+from tests.node.purses import Purse
 from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ from actorkit.persistence.published import PUBLISHED_MAX_BYTES
 from actorkit.remoting.settings import RemotingSettings
 from actorkit.serialization.encoding import CONTENT_MAX_BYTES
 from actorkit.wire.frames import WireSettings
-from tests.node.test_node_of_a_cluster import two
+from tests.node.purses import two
 from tests.persistence.actors import AccountState, Noted
 
 LARGE = 400_000

@@ -22,7 +22,7 @@ from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release
-from tests.compatibility.test_features import OLD_NODE, old
+from tests.compatibility.old_programs import OLD_NODE, old
 from tests.replication.kit import cli
 from tests.retention.kit import MovableClock, Notebook, faults_of
 from tests.retention.test_cleanup import database, later, node, now  # noqa: F401 - a fixture

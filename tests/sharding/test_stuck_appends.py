@@ -16,7 +16,7 @@ from actorkit.ids import shard_of
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
-from tests.node.test_node_of_a_cluster import Purse
+from tests.node.purses import Purse
 
 DRAIN_S = 0.3
 

@@ -16,7 +16,7 @@ from actorkit.erasure.postgres import PostgresDatabase
 from actorkit.errors import AppendUncertain, JournalUnavailable, VaultError
 from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.postgres.test_store import opened
+from tests.journal.postgres.kit import opened
 
 pytestmark = pytest.mark.slow
 

@@ -3,7 +3,7 @@
 import asyncio
 import subprocess
 import tempfile
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import quote
 
@@ -20,8 +20,8 @@ from actorkit.journal.settings import PostgresSettings
 from actorkit.projection import Projections
 from actorkit.projection.engine import engine_of
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.postgres.test_store import asking, opened, until_waiting
-from tests.node.test_node_of_a_cluster import Purse
+from tests.journal.postgres.kit import asking, journal_at, opened, until_waiting
+from tests.node.purses import Purse
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import PostgresServer
 
@@ -35,16 +35,6 @@ def url(request, postgres):
     else:
         with running_pgbouncer(postgres, request.param) as through:
             yield through
-
-
-@asynccontextmanager
-async def journal_at(url, schema):
-    journal = PostgresJournal(url, schema=schema)
-    try:
-        await journal.open(4)
-        yield journal
-    finally:
-        await journal.close()
 
 
 async def test_commands_the_inbox_and_tables_work_in_a_schema_with_any_name(postgres, url):

@@ -22,13 +22,12 @@ from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavaila
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.protocols import Appended, Fenced
 from actorkit.journal.settings import PostgresSettings
-from actorkit.projection import Projections, Table, key, on
+from actorkit.projection import Projections
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release
-from tests.journal.postgres.test_deployments import journal_at
-from tests.journal.postgres.test_store import asking, until_waiting
-from tests.node.test_node_of_a_cluster import Purse
-from tests.persistence.actors import Put
+from tests.journal.postgres.kit import asking, journal_at, until_waiting
+from tests.journal.postgres.totals import Totals
+from tests.node.purses import Purse
 from tests.replication.kit import USER, cli
 from tests.replication.pair import running_pair, sql
 from tests.support.pgbouncer import running_pgbouncer
@@ -37,15 +36,6 @@ from tests.support.waiting import until
 
 END_CLIENTS = """SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"""
-
-
-class Totals(Table, entity=Purse):
-    purse: str = key()
-    total: int = 0
-
-    @on(Put)
-    def put(self, event: Put) -> None:
-        self.total += event.amount
 
 
 async def retried(call):

@@ -6,7 +6,7 @@ from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import KeyCursor
 from actorkit.journal.settings import PostgresSettings
-from tests.journal.postgres.test_store import asking, opened
+from tests.journal.postgres.kit import asking, opened
 
 KEYLESS = "INSERT INTO record SELECT n, 1, n, 1, 1, 1, 'a', 'b', 'c', NULL, 'o' FROM generate_series(1, 5000) AS n"
 KEYED = """INSERT INTO record SELECT n, 1, n, 1, n, 1, 'a', 'b', 'c', convert_to('k' || n, 'UTF8'), 'o'

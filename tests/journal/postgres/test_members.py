@@ -22,8 +22,8 @@ from actorkit.journal.engine import sealed_files as module
 from actorkit.journal.engine.sealed_files import sealed_files
 from actorkit.journal.records import Acquired, Appended, Fenced, Held
 from actorkit.journal.settings import PostgresSettings
-from actorkit.testing.contract.kit import take_shards
-from tests.journal.postgres.test_store import asking, opened, some_append
+from actorkit.testing.contract.kit import some_append, take_shards
+from tests.journal.postgres.kit import asking, opened
 from tests.support.waiting import block_until, until
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux has /proc")

@@ -15,7 +15,7 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.postgres.packing import PackedHeads, PackedRecords
 from actorkit.journal.protocols import Append, Appended, NewEvent, Refused
 from actorkit.testing.contract.kit import take_shards
-from tests.journal.postgres.test_deployments import journal_at
+from tests.journal.postgres.kit import journal_at
 from tests.replication.pair import sql
 from tests.support.pgbouncer import running_pgbouncer
 

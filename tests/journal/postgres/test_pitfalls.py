@@ -15,9 +15,9 @@ from actorkit.journal.protocols import Appended
 from actorkit.projection import Projections
 from actorkit.projection.engine import engine_of
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.postgres.test_deployments import journal_at
-from tests.journal.postgres.test_failures import Totals
-from tests.node.test_node_of_a_cluster import Purse
+from tests.journal.postgres.kit import journal_at
+from tests.journal.postgres.totals import Totals
+from tests.node.purses import Purse
 from tests.support.pgbouncer import running_pgbouncer
 
 

@@ -13,7 +13,7 @@ from actorkit.journal.postgres.migrations import REVISIONS
 from actorkit.journal.records import Append, Appended, Fenced, Outdated, Promise, Reminder
 from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.postgres.test_store import asking
+from tests.journal.postgres.kit import asking
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.waiting import until
 

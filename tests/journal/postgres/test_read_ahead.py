@@ -7,7 +7,7 @@ import pytest
 from actorkit.journal.protocols import Appended, Conflict
 from actorkit.journal.settings import PostgresSettings
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.postgres.test_store import opened
+from tests.journal.postgres.kit import opened
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ from actorkit.errors import ConfigurationError
 from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.testing.contract.promises import pending
 from tests.compatibility.history import unpack_release
-from tests.compatibility.test_features import OLD_NODE, old
-from tests.journal.postgres.test_store import asking
+from tests.compatibility.old_programs import OLD_NODE, old
+from tests.journal.postgres.kit import asking
 from tests.transactions.test_storage import Purse, opened, transfer
 
 pytestmark = pytest.mark.slow

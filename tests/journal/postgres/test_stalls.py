@@ -12,7 +12,7 @@ from actorkit.journal.records import Appended
 from actorkit.journal.settings import PostgresSettings, WriterSettings
 from actorkit.journal.writer import GroupCommit
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.journal.postgres.test_store import asking, opened, until_waiting
+from tests.journal.postgres.kit import asking, opened, until_waiting
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.waiting import until
 

@@ -4,29 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import tempfile
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from pathlib import Path
-from typing import Any
+from collections.abc import Callable
 
-import asyncpg
 import pytest
 
 from actorkit.errors import AppendUncertain, ConfigurationError, JournalUnavailable
 from actorkit.journal.postgres import PostgresJournal
 from actorkit.journal.postgres.migrations import STEPS
-from actorkit.journal.protocols import Acquired, Appended, Conflict, Fenced, Refused, Settlement, Store
+from actorkit.journal.protocols import Acquired, Appended, Fenced, Refused, Settlement, Store
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.crashes import CrashStore, JournalCrashSpec
 from actorkit.testing.contract.kit import MakeStore, some_append, take_shards
+from tests.journal.postgres.failures import (  # noqa: F401 - pytest collects them here
+    test_a_commit_that_did_not_wait_for_the_standby_is_uncertain,
+    test_a_former_primary_is_neither_read_nor_written_once_its_standby_was_promoted,
+    test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again,
+    test_an_append_that_comes_alone_leaves_no_gap_in_a_log_that_has_gone_back,
+    test_an_append_whose_answer_is_lost_is_uncertain_and_may_be_stored,
+)
+from tests.journal.postgres.kit import asking, opened, until_waiting
 from tests.support.postgres import PostgresServer
-from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
-
-QUICK = PostgresSettings(answer_timeout_s=5.0, lock_timeout_s=1.5)
 
 
 class TestCrashesOfPostgres(JournalCrashSpec):
@@ -43,38 +43,6 @@ class TestCrashesOfPostgres(JournalCrashSpec):
             return make()
 
         return crash
-
-
-@asynccontextmanager
-async def opened(server: PostgresServer, schema: str, settings: PostgresSettings = QUICK) -> AsyncIterator[Any]:
-    journal = PostgresJournal(server.url, schema=schema, settings=settings)
-    try:
-        await journal.open(4)
-        yield journal
-    finally:
-        await journal.close()
-
-
-@asynccontextmanager
-async def asking(server: PostgresServer, schema: str) -> AsyncIterator[Any]:
-    """A connection beside those of the journal."""
-    connection = await asyncpg.connect(server.url, server_settings={"search_path": schema})
-    try:
-        yield connection
-    finally:
-        await connection.close()
-
-
-async def until_waiting(connection: Any, event: str) -> int:
-    """Returns the server's process that waits for this, once there is one."""
-    waiting = "SELECT pid FROM pg_stat_activity WHERE $1 IN (wait_event_type, wait_event)"
-
-    async def find():
-        # Inside a transaction, the view would never show a process that has connected since the first look.
-        await connection.execute("SELECT pg_stat_clear_snapshot()")
-        return await connection.fetchval(waiting, event)
-
-    return await until(find, f"a process waits for {event}")
 
 
 async def test_it_goes_on_by_itself_after_a_restart_of_the_server(postgres: PostgresServer) -> None:
@@ -100,34 +68,6 @@ async def test_it_goes_on_by_itself_after_a_restart_of_the_server(postgres: Post
         assert len(await journal.read_log(0, after=0, limit=9)) == 2
 
 
-async def test_an_append_whose_answer_is_lost_is_uncertain_and_may_be_stored(postgres: PostgresServer) -> None:
-    schema = postgres.new_schema()
-    async with (
-        opened(postgres, schema, PostgresSettings(answer_timeout_s=3.0, lock_timeout_s=30.0)) as journal,
-        asking(postgres, schema) as beside,
-    ):
-        await take_shards(journal, [0], owner="me")
-        async with beside.transaction():
-            await beside.execute("SELECT FROM shard FOR UPDATE")
-            with pytest.raises(AppendUncertain):
-                await journal.append([some_append(0)])
-        while not await beside.fetchval("SELECT count(*) FROM record"):
-            await asyncio.sleep(0.01)
-        assert await journal.append([some_append(0), some_append(1)]) == [Conflict(1), Appended(2)]
-
-
-async def test_an_append_that_comes_alone_leaves_no_gap_in_a_log_that_has_gone_back(postgres: PostgresServer) -> None:
-    schema = postgres.new_schema()
-    async with opened(postgres, schema) as journal, asking(postgres, schema) as beside:
-        await take_shards(journal, [0], owner="me")
-        assert await journal.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
-        # As on a standby that lagged behind when it was promoted.
-        await beside.execute("DELETE FROM record WHERE sequence = 2; UPDATE shard SET head = 1 WHERE shard = 0")
-        (fenced,) = await journal.append([some_append(2)])
-        assert isinstance(fenced, Fenced)
-        assert await journal.append([some_append(2, epoch=fenced.epoch)]) == [Conflict(1)]
-
-
 async def test_an_append_that_waits_for_a_lock_in_vain_is_surely_not_stored(postgres: PostgresServer) -> None:
     schema = postgres.new_schema()
     async with opened(postgres, schema) as journal, asking(postgres, schema) as beside:
@@ -143,87 +83,6 @@ async def test_an_append_that_waits_for_a_lock_in_vain_is_surely_not_stored(post
             with pytest.raises(JournalUnavailable):
                 await taking
         assert await journal.append([some_append(0)]) == [Appended(1)]
-
-
-async def test_a_commit_that_did_not_wait_for_the_standby_is_uncertain(postgres: PostgresServer) -> None:
-    schema = postgres.new_schema()
-    async with opened(postgres, schema) as journal, asking(postgres, schema) as beside:
-        await take_shards(journal, [0], owner="me")
-        await beside.execute("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
-        await beside.execute("SELECT pg_reload_conf()")
-        try:
-            while await beside.fetchval("SHOW synchronous_standby_names") != "nobody":
-                await asyncio.sleep(0.01)
-            appending = asyncio.ensure_future(journal.append([some_append(0)]))
-            await beside.execute("SELECT pg_cancel_backend($1)", await until_waiting(beside, "SyncRep"))
-            with pytest.raises(AppendUncertain, match="standby"):
-                await appending
-        finally:
-            await beside.execute("SET synchronous_commit = local")
-            await beside.execute("ALTER SYSTEM RESET synchronous_standby_names")
-            await beside.execute("SELECT pg_reload_conf()")
-
-
-async def test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(own_postgres: PostgresServer) -> None:
-    schema = own_postgres.new_schema()
-    async with opened(own_postgres, schema) as journal:
-        await take_shards(journal, [0], owner="first")
-        await journal.depart("first")
-    own_postgres.stop()
-    with tempfile.TemporaryDirectory(prefix="actorkit-standby-", ignore_cleanup_errors=True) as directory:
-        standby = PostgresServer(Path(directory), copy_of=own_postgres)
-        own_postgres.start()
-        async with opened(own_postgres, schema) as journal:
-            (lost,) = await take_shards(journal, [0], owner="second")
-            generation = journal.generation
-        try:
-            standby.start()
-            async with asking(standby, schema) as connection:
-                await connection.fetchval("SELECT pg_promote()")
-            async with opened(standby, schema) as journal:
-                (acquired,) = await take_shards(journal, [0], owner="third")
-                assert acquired.epoch > lost.epoch
-                # The second owner has not heard of it.
-                assert await journal.append([some_append(0, epoch=lost.epoch)]) == [Fenced(acquired.epoch)]
-                assert await journal.append([some_append(0, epoch=acquired.epoch)]) == [Appended(1)]
-                assert journal.generation > generation
-        finally:
-            standby.stop()
-
-
-async def test_a_former_primary_is_neither_read_nor_written_once_its_standby_was_promoted(
-    own_postgres: PostgresServer,
-) -> None:
-    schema = own_postgres.new_schema()
-    async with opened(own_postgres, schema) as journal:
-        await take_shards(journal, [0], owner="me")
-    own_postgres.stop()
-    with tempfile.TemporaryDirectory(prefix="actorkit-standby-", ignore_cleanup_errors=True) as directory:
-        standby = PostgresServer(Path(directory), copy_of=own_postgres)
-        own_postgres.start()
-        standby.start()
-        url = f"postgresql:///postgres?host={own_postgres.directory},{directory}&user=postgres"
-        both = PostgresJournal(url, schema=schema, settings=QUICK)
-        try:
-            await both.open(4)
-            # It reads from the primary, and has connections there.
-            (lease,) = await take_shards(both, [0], owner="me")
-            assert await both.append([some_append(0, epoch=lease.epoch)]) == [Appended(1)]
-            assert len(await both.read_stream("pool/a", after=0, limit=9)) == 1
-            async with asking(standby, schema) as connection:
-                await connection.fetchval("SELECT pg_promote()")
-            own_postgres.stop()
-            with pytest.raises(AppendUncertain):
-                await both.append([some_append(1, epoch=lease.epoch)])
-            assert await both.read_stream("pool/a", after=0, limit=9) == []
-            own_postgres.start()
-            assert await both.read_stream("pool/a", after=0, limit=9) == []
-            standby.stop()
-            with pytest.raises(JournalUnavailable, match=r"replaced.*standby"):
-                await both.read_stream("pool/a", after=0, limit=9)
-        finally:
-            await both.close()
-            standby.stop()
 
 
 async def test_a_name_that_no_index_takes_is_refused_for_itself(postgres: PostgresServer) -> None:

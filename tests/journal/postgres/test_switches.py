@@ -15,7 +15,7 @@ from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.functions import FUNCTIONS
 from actorkit.testing.contract.kit import take_shards
 from actorkit.testing.contract.shared import SharedSpec
-from tests.journal.postgres import test_store as failing
+from tests.journal.postgres import failures
 from tests.support.postgres import PostgresServer
 
 pytestmark = pytest.mark.slow
@@ -76,7 +76,7 @@ async def test_without_the_head_a_record_that_comes_alone_leaves_a_gap(
     """That a log has gone on, its primary key tells as well; that it has gone back, only the head."""
     leave_out_where_a_record_comes_alone("head = $3", monkeypatch)
     with pytest.raises(AssertionError):
-        await failing.test_an_append_that_comes_alone_leaves_no_gap_in_a_log_that_has_gone_back(postgres)
+        await failures.test_an_append_that_comes_alone_leaves_no_gap_in_a_log_that_has_gone_back(postgres)
 
 
 async def test_the_suite_finds_that_a_record_that_comes_alone_is_not_fenced(
@@ -105,7 +105,7 @@ async def test_without_the_time_line_in_epochs_a_lagging_copy_that_is_promoted_g
     without = FUNCTIONS.replace(protection, "shard.epoch + 1")
     monkeypatch.setattr("actorkit.journal.postgres.setup.FUNCTIONS", without)
     with pytest.raises(AssertionError):
-        await failing.test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(postgres)
+        await failures.test_a_promoted_standby_that_lagged_behind_gives_no_epoch_again(postgres)
 
 
 @pytest.mark.parametrize(
@@ -115,19 +115,19 @@ async def test_without_the_time_line_in_epochs_a_lagging_copy_that_is_promoted_g
             Connections,
             "_translate",
             lambda self, error: JournalUnavailable("surely not stored"),
-            failing.test_an_append_whose_answer_is_lost_is_uncertain_and_may_be_stored,
+            failures.test_an_append_whose_answer_is_lost_is_uncertain_and_may_be_stored,
         ),
         (
             Session,
             "_on_notice",
             lambda self, connection, notice: None,
-            failing.test_a_commit_that_did_not_wait_for_the_standby_is_uncertain,
+            failures.test_a_commit_that_did_not_wait_for_the_standby_is_uncertain,
         ),
         (
             Succession,
             "is_replaced",
             lambda self, seen: False,
-            failing.test_a_former_primary_is_neither_read_nor_written_once_its_standby_was_promoted,
+            failures.test_a_former_primary_is_neither_read_nor_written_once_its_standby_was_promoted,
         ),
     ],
 )

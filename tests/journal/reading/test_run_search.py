@@ -29,7 +29,7 @@ from actorkit.testing.contract.runs import HELD, RUNNING, WAITING
 from actorkit.testing.forwarding import ForwardingStore
 from actorkit.workflow.storage.listing import RunFilter, RunListing, newest_runs
 from tests.compatibility.history import unpack_release
-from tests.journal.postgres.test_store import asking
+from tests.journal.postgres.kit import asking
 from tests.support.waiting import until
 
 ACME = {"customer": "acme"}

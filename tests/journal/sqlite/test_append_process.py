@@ -21,11 +21,10 @@ from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.frames import Receipt, receipt_of, results_of
 from actorkit.testing.contract.journal import JournalSpec
-from actorkit.testing.contract.kit import MakeStore, some_append, take_shards
+from actorkit.testing.contract.kit import MakeStore, some_append
+from tests.journal.sqlite.append_processes import SHARDS, opened, patched_process, process_of, restart, sequences
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: the append process needs POSIX signals")
-
-SHARDS = 4
 
 
 @pytest.mark.long
@@ -41,29 +40,11 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "journal.db"
 
 
-async def opened(file: Path, **settings: Any) -> SqliteJournal:
-    journal = SqliteJournal(file, settings=SqliteSettings(**{"process_after_appends": 0, **settings}))
-    await journal.open(SHARDS)
-    await take_shards(journal, range(SHARDS), owner="me")
-    return journal
-
-
 @pytest.fixture
 async def journal(file: Path) -> AsyncIterator[SqliteJournal]:
     journal = await opened(file)
     yield journal
     await journal.close()
-
-
-def process_of(journal: SqliteJournal) -> asyncio.SubprocessTransport:
-    process = journal._helper.ready_for(1)
-    assert process is not None
-    assert process._transport is not None
-    return process._transport
-
-
-async def sequences(journal: SqliteJournal, stream: str = "pool/a") -> list[int]:
-    return [record.sequence for record in await journal.read_stream(stream, after=0, limit=1_000_000)]
 
 
 async def test_it_starts_once_appends_come_in_large_batches_and_goes_on_where_the_thread_was(file: Path) -> None:
@@ -188,19 +169,6 @@ async def test_a_sync_that_fails_there_fails_everything_here(journal: SqliteJour
     ):
         with pytest.raises(JournalFailed):
             await call
-
-
-def patched_process(patch: str) -> list[str]:
-    """The command of an append process in which something is made to fail."""
-    code = f"import sqlite3\n{patch}\nfrom actorkit.journal.sqlite.process_main import main\nmain()\n"
-    return [sys.executable, "-c", code]
-
-
-async def restart(journal: SqliteJournal, command: list[str]) -> None:
-    """The journal goes on with another append process."""
-    await journal._helper.close()
-    journal._helper.command = command
-    await journal._helper.open()
 
 
 @pytest.mark.parametrize("command", [["/no/such/program"], [sys.executable, "-c", "raise SystemExit(3)"]])

@@ -20,7 +20,7 @@ from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite import process as sqlite_process
 from actorkit.testing.contract.kit import some_append
-from tests.journal.sqlite.test_append_process import opened, patched_process, process_of, restart, sequences
+from tests.journal.sqlite.append_processes import opened, patched_process, process_of, restart, sequences
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -6,7 +6,6 @@ import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from msgspec import structs
@@ -20,6 +19,7 @@ from actorkit.journal.sqlite.log import starts_of
 from actorkit.journal.sqlite.outbox import FIND_DUE, READ_CALLS, DueRows, find_parameters, page_of
 from actorkit.journal.sqlite.runs import ACTIVE_RUNS, READ_RUNS
 from actorkit.testing.contract.kit import owing, some_append, take_shards
+from tests.journal.sqlite.work import steps
 
 PAGE_MAX_BYTES = 1000
 
@@ -45,21 +45,6 @@ async def test_a_page_holds_no_more_than_fits_and_at_least_one_item(journal: Sql
         skip += [(item.stream, item.name, item.lane) for item in page.items]
         assert bool(page.next_us) == (len(skip) <= len(sizes)), "what did not fit is due still"
     assert found == [[1001], [10, 500, 490], [1], [3000], [1], [2100]]
-
-
-def steps(db: sqlite3.Connection, statement: str, parameters: tuple[Any, ...]) -> int:
-    """How much work SQLite has with a statement, in tens of its instructions."""
-    counted = 0
-
-    def count() -> int:
-        nonlocal counted
-        counted += 1
-        return 0
-
-    db.set_progress_handler(count, 10)
-    assert db.execute(statement, parameters).fetchall()
-    db.set_progress_handler(None, 0)
-    return counted
 
 
 async def test_the_work_does_not_depend_on_how_much_is_due_or_is_not(journal: SqliteJournal) -> None:

@@ -10,7 +10,7 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.log import _FIND_KEY
 from actorkit.journal.sqlite.removal import _READ_OUTCOMES
 from actorkit.testing.contract.kit import take_shards
-from tests.journal.sqlite.test_due import steps
+from tests.journal.sqlite.work import steps
 
 
 @pytest.mark.parametrize(
