@@ -11,9 +11,9 @@ from actorkit import Presence, by, by_range
 from actorkit.readmodel.presence_state import SLICE
 from actorkit.testing import SimulatedClusters
 from tests.costs.counting import counted_calls
-from tests.costs.test_growth_of_views import assert_no_growth, at_two_sizes
+from tests.costs.growth import assert_no_growth, at_two_sizes
 from tests.readmodel.shop import Item, every, on, settled
-from tests.readmodel.test_presence_in_cluster import inside, put, view_of
+from tests.readmodel.vans import inside, put, view_of
 
 pytestmark = pytest.mark.pure
 

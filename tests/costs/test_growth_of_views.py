@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 import actorkit
-from actorkit.testing import SimulatedClusters
 from tests.costs.counting import counted_calls
+from tests.costs.growth import assert_no_growth, at_two_sizes
 from tests.readmodel.shop import (
     Item,
     every,
@@ -25,16 +25,6 @@ from tests.readmodel.shop import (
 )
 
 pytestmark = pytest.mark.pure
-
-
-def at_two_sizes(scenario, small):
-    """Return the counts that ``scenario(clusters, size)`` returns for ``small`` and for ten times that."""
-    return [(clusters := SimulatedClusters(1)).run(scenario(clusters, size)) for size in (small, 10 * small)]
-
-
-def assert_no_growth(small, large, *names, slack=0):
-    for name in names:
-        assert large[name] <= 1.5 * small[name] + slack, f"{name}: {small[name]} grew to {large[name]}"
 
 
 def ids(count, prefix="i"):

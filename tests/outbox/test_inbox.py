@@ -16,6 +16,7 @@ import pytest
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, field, query
 from actorkit.journal.protocols import RefusedCall
 from actorkit.persistence.records import decode_outcome, decode_stored_call
+from tests.outbox.fruit import Fruit
 from tests.support.postgres import PostgresServer
 
 
@@ -25,13 +26,6 @@ class Noted(Event):
 
 class Tree(msgspec.Struct, frozen=True):
     branches: tuple[Tree, ...] = ()
-
-
-class Fruit(msgspec.Struct, frozen=True):
-    name: str
-
-    def __post_init__(self) -> None:
-        {"apple": 1, "pear": 2}[self.name]
 
 
 class Notes(State):

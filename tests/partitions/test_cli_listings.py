@@ -12,8 +12,8 @@ from tests.alerts.test_deploy import answer
 from tests.cli.kit import command
 from tests.console.bank import SCHEDULES, ConAccount, con_queue
 from tests.console.kit import PROJECT, process
+from tests.partitions.filled import ANN, BANNER, BOB, PAGES, RUNS, fill
 from tests.partitions.operated import SHARDS
-from tests.partitions.test_console import ANN, BANNER, BOB, PAGES, RUNS, fill
 from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until

@@ -24,7 +24,7 @@ from tests.retention.test_gaps import Shop, chore
 from tests.support.partitions import create_journal, journal_in_schemas, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until
-from tests.transactions.test_storage import Purse, balances, check_whole, copy, node, opened, transfer
+from tests.transactions.purses import Purse, balances, check_whole, copy, node, opened, transfer
 
 SHARDS = 4
 

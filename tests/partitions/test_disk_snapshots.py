@@ -19,7 +19,7 @@ from tests.replication.kit import cli
 from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until
-from tests.transactions import test_storage as storage
+from tests.transactions import purses
 from tests.wallet.nodes import node
 
 
@@ -143,8 +143,8 @@ async def test_verify_names_the_transactions_that_an_accepted_loss_has_split(pos
     ids = [next(ids_in(partition, 2, "storage.purse", "p")) for partition in range(2)]
 
     async def move(*amounts):
-        async with storage.node(urls[0]) as system:
-            await atomically(*[system.get(storage.Purse, id).move(n) for id, n in zip(ids, amounts, strict=True)])
+        async with purses.node(urls[0]) as system:
+            await atomically(*[system.get(purses.Purse, id).move(n) for id, n in zip(ids, amounts, strict=True)])
 
     await move(10, 10)
     text = await dump(postgres, urls[number])

@@ -19,7 +19,7 @@ from tests.partitions.operated import SHARDS, Database, journal_of
 from tests.partitions.outages import Added, Tally, begun, faults, ids_in, outage, promptly
 from tests.support.tiers import slow, slow_after
 from tests.support.waiting import until
-from tests.transactions.test_merging import Consumer
+from tests.transactions.consumer import Consumer
 
 
 class Totals(Table):

@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from tests.partitions.lost_writes import lose_writes
 from tests.partitions.outages import Tally, begun, ids_in
 from tests.support.waiting import until
 
@@ -25,14 +26,6 @@ async def started(simulated_cluster):
     await all_show(cluster, expected)
     await asyncio.sleep(2)
     return cluster, expected
-
-
-def lose_writes(server, length):
-    """Promote a standby that has only the first ``length`` writes."""
-    server.crash()
-    server.disk.replicate()
-    server.disk.promote(length - server.disk.length)
-    server.start()
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["", "a node restarts"])

@@ -18,7 +18,7 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.testing.forwarding import ForwardingStore
 from tests.persistence.actors import Account
 from tests.persistence.kit import sent, start, stored_in_doubt
-from tests.persistence.test_many_keys import SlowJournal, put, put_all
+from tests.persistence.many_keys import SlowJournal, put, put_all
 from tests.support.waiting import spin_until
 
 HOUR_US = 3_600_000_000

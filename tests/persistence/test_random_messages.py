@@ -28,9 +28,9 @@ from actorkit import (
     query,
 )
 from actorkit.errors import JournalUnavailable
+from tests.persistence.faults import FAULTS, a_shard_is_fenced, partly_stored
 from tests.persistence.interleaving import pause
 from tests.persistence.kit import Nodes, ScriptedJournal, late
-from tests.persistence.test_random_faults import FAULTS, a_shard_is_fenced, partly_stored
 
 SEEDS = range(int(os.environ.get("ACTORKIT_SEEDS", "20")))
 IDS = [f"w{number}" for number in range(5)]

@@ -24,6 +24,7 @@ from actorkit.persistence.undo.log import UndoLog
 from actorkit.persistence.undo.purity import may_change
 from actorkit.testing import ActorSystems
 from tests.persistence.kit import outcome
+from tests.persistence.tidying import tidy
 
 
 class Changed(Event, name="tests.undo-changed"):
@@ -397,10 +398,6 @@ def test_every_augmented_assignment_computes_the_same():
     log.apply(arithmetic, logged, None)
     assert logged.total == plain.total != 0
     assert log.undo()
-
-
-def tidy(state):
-    state.numbers.sort()
 
 
 @pytest.mark.parametrize(

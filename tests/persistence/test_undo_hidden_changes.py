@@ -94,7 +94,7 @@ class Stocker(PersistentActor[Shelf, Noted], name="tests.hidden-stocker"):
         fill(self.state.numbers)
 
     def import_helper(self):
-        from tests.persistence.test_undo import tidy
+        from tests.persistence.tidying import tidy
 
         tidy(self.state)
 

@@ -19,7 +19,7 @@ from actorkit.persistence.indexes import declared_indexes
 from actorkit.readmodel import after, at_least, before, between, ordered
 from actorkit.readmodel.lww_map import LwwMap
 from tests.persistence.actors import AccountState, Put
-from tests.readmodel.test_index import meets
+from tests.readmodel.conditions import meets
 
 NOON = datetime(2026, 5, 1, 12, tzinfo=UTC)
 

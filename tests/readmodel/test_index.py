@@ -16,10 +16,11 @@ from msgspec import Meta, Struct
 from actorkit import PersistentActor, published
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import Index, by, by_range, by_window, declared_indexes
-from actorkit.readmodel.conditions import Range, after, at_least, at_most, before, between
+from actorkit.readmodel.conditions import after, at_least, at_most, before, between
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
+from tests.readmodel.conditions import meets
 
 NOON = datetime(2026, 5, 1, 12, tzinfo=UTC)
 NAIVE = NOON.replace(tzinfo=None)
@@ -59,16 +60,6 @@ QUESTIONS = st.fixed_dictionaries(
         "ends_at": ranges(TIMES),
     },
 )
-
-
-def meets(value: Any, wanted: Any) -> bool:
-    if not isinstance(wanted, Range):
-        return bool(value is not None and value == wanted)
-    if value is None:
-        return False
-    low, high = wanted.low, wanted.high
-    above = low is None or value > low or (wanted.low_included and value == low)
-    return bool(above and (high is None or value < high or (wanted.high_included and value == high)))
 
 
 def all_that_meet(values: LwwMap[Slot], question: dict[str, Any]) -> list[str]:

@@ -18,24 +18,8 @@ from actorkit.readmodel.presence_state import PresenceState
 from actorkit.remoting.remoting import Remoting
 from actorkit.testing import SimulatedClusters
 from tests.readmodel.shop import Item, every, now, on, running, settled, start, stop
+from tests.readmodel.vans import inside, put, vans, view_of
 from tests.support.tiers import slow_after
-
-vans = Presence("vans", int)
-
-
-def inside(node):
-    """Make the timers of a write belong to the node's process."""
-    return node._loop.inside(node.process)
-
-
-def put(node, key, value, ttl_s=600, presence=vans):
-    with inside(node):
-        presence.set(node.system, key, value, ttl_s=ttl_s)
-
-
-def view_of(node, presence=vans):
-    with inside(node):
-        return node.system.view(presence)
 
 
 def shown(node, presence=vans):

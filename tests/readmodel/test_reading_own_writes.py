@@ -17,7 +17,7 @@ from actorkit.readmodel.read_model import ReadModel
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.testing import SimulatedClusters
 from actorkit.write_tokens import Scope, token_of
-from tests.partitions.test_views import lose_writes
+from tests.partitions.lost_writes import lose_writes
 from tests.readmodel import shop
 from tests.readmodel.shop import IDS, Item, ItemInWords, ItemWithDouble, every, now, on, running, settled, start, stop
 from tests.support.tiers import slow_after

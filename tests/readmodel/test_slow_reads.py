@@ -8,7 +8,7 @@ import pytest
 from actorkit.ids import PersistenceId, shard_of
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.replicator import Replicator
-from tests.partitions.test_views import lose_writes
+from tests.partitions.lost_writes import lose_writes
 from tests.readmodel import shop
 from tests.readmodel.shop import (
     FORGOTTEN_S,

@@ -37,15 +37,15 @@ from tests.retention.kit import faults_of
 from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import running_server
 from tests.support.waiting import until
-from tests.transactions import test_storage as storage
+from tests.transactions import purses
 
 slow, long = pytest.mark.slow, pytest.mark.long
 
 
-class Purse(PersistentActor[storage.Coins, storage.Moved], name="going-back.purse"):
+class Purse(PersistentActor[purses.Coins, purses.Moved], name="going-back.purse"):
     @command
     def put(self, coins: int) -> None:
-        self.emit(storage.Moved(coins))
+        self.emit(purses.Moved(coins))
 
     @query
     def coins(self) -> int:
@@ -60,8 +60,8 @@ class Totals(Table, entity=Purse):
     purse: str = key()
     coins: int = 0
 
-    @on(storage.Moved)
-    def moved(self, event: storage.Moved) -> None:
+    @on(purses.Moved)
+    def moved(self, event: purses.Moved) -> None:
         self.coins += event.coins
 
 
@@ -119,8 +119,8 @@ async def test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, 
     with ExitStack() as stack:
         if pooled:
             url = url.replace(server.url, stack.enter_context(running_pgbouncer(server, "transaction")))
-        async with storage.node(Late(journal_from_url(url))) as system:
-            a, z = system.get(storage.Purse, "a"), system.get(storage.Purse, "z")
+        async with purses.node(Late(journal_from_url(url))) as system:
+            a, z = system.get(purses.Purse, "a"), system.get(purses.Purse, "z")
             await a.move(10)
             await system.store.use_feature("transactions")
             await take_snapshot(server)
@@ -131,8 +131,8 @@ async def test_a_verdict_that_a_disk_snapshot_lacks_stores_no_half(server, url, 
             await eventually(system.store.status)
             has_gone_back.set()
             assert await running == (5, 5)
-        async with storage.node(url) as system:
-            assert await storage.balances(system) == [5, 5]
+        async with purses.node(url) as system:
+            assert await purses.balances(system) == [5, 5]
             assert await pending(system.store) == []
             assert await faults_of(system.store) == []
 
@@ -181,7 +181,7 @@ async def test_nodes_notice_a_point_in_time_recovery(tmp_path):
 
 @slow
 async def test_a_clean_restart_raises_neither_epochs_nor_the_generation(server, url):
-    async with storage.opened(url) as store:
+    async with purses.opened(url) as store:
         await take_shards(store, [0], owner="me")
         await shut_down(server)
         await asyncio.to_thread(server.start)
@@ -192,12 +192,12 @@ async def test_a_clean_restart_raises_neither_epochs_nor_the_generation(server, 
 
 @slow
 async def test_a_new_process_hands_out_no_lost_epoch_and_follows_the_generation_of_a_survivor(server, url):
-    async with storage.opened(url) as survivor:
+    async with purses.opened(url) as survivor:
         await take_shards(survivor, [0], owner="me")
         await take_snapshot(server)
         (lost,) = await take_shards(survivor, [1], owner="me")
         await start_from_snapshot(server)
-        async with storage.opened(url) as new:
+        async with purses.opened(url) as new:
             (taken,) = await take_shards(new, [1], owner="new")
             assert taken.epoch > lost.epoch
             (result,) = await eventually(lambda: survivor.append([some_append(0)]))
@@ -218,7 +218,7 @@ async def test_a_new_process_hands_out_no_lost_epoch_and_follows_the_generation_
 
 @long
 async def test_a_snapshot_from_before_an_earlier_crash_is_refused_with_the_remedy(server, url):
-    async with storage.opened(url) as store:
+    async with purses.opened(url) as store:
         await take_shards(store, [0], owner="me")
         await take_snapshot(server)
         server.stop()
@@ -236,7 +236,7 @@ async def test_a_snapshot_from_before_an_earlier_crash_is_refused_with_the_remed
 async def test_a_heartbeat_notices_a_server_that_has_gone_back_without_a_restart(server, url, joined):
     """The rows go back as they do when a virtual machine resumes from a snapshot of its memory."""
     in_schema = f"SET search_path = {url.rpartition('=')[2]}"
-    async with storage.opened(url) as store:
+    async with purses.opened(url) as store:
         (lost,) = await take_shards(store, [0], owner="me")
         await store.announce("me", b"")
         if joined == "before the snapshot":
@@ -259,7 +259,7 @@ async def test_nodes_notice_a_backup_that_sqlite_has_written_into_their_file(tmp
     async with AsyncExitStack() as stack:
         nodes = await start(stack, f"sqlite:///{file}")
         await put(nodes, "abcd", 1)
-        await asyncio.to_thread(back_up, file, backup, storage.ignored)
+        await asyncio.to_thread(back_up, file, backup, purses.ignored)
         await put(nodes, "abcdef", 10)
         await all_show(nodes, dict.fromkeys("abcd", 11) | dict.fromkeys("ef", 10))
         # The backup is older than a heartbeat of each node.
@@ -329,7 +329,7 @@ async def test_no_transaction_commits_on_top_of_a_lost_event(engine, request, tm
     url = request.getfixturevalue("url") if engine == "postgres" else f"sqlite:///{tmp_path}/journal.db"
     draft = some_append(2)
     promises = committed([Promise(0, 1, draft.stream, encode_draft(draft))], TransactionRecord("tx:1", (), ()), 1)
-    async with storage.opened(url) as holding, storage.opened(url) as deciding:
+    async with purses.opened(url) as holding, purses.opened(url) as deciding:
         await take_shards(holding, [0], owner="holding")
         await take_shards(deciding, [1], owner="deciding")
         assert await holding.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
@@ -351,7 +351,7 @@ async def test_a_failed_batch_erases_no_evidence_of_a_loss(engine, request, tmp_
         raise JournalUnavailable("no connection")
 
     url = request.getfixturevalue("url") if engine == "postgres" else f"sqlite:///{tmp_path}/journal.db"
-    async with storage.opened(url) as store:
+    async with purses.opened(url) as store:
         await take_shards(store, [0], owner="me")
         assert await store.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
         with monkeypatch.context() as patch:
@@ -370,7 +370,7 @@ async def test_an_append_notices_that_its_shard_has_gone_back(engine, stream, re
     """The copy is newer than the last heartbeat, and the server has not restarted."""
     file = tmp_path / "journal.db"
     url = f"sqlite:///{file}" if engine == "sqlite" else request.getfixturevalue("url")
-    async with storage.opened(url) as store:
+    async with purses.opened(url) as store:
         await take_shards(store, [0], owner="me")
         assert await store.append([some_append(0), some_append(1)]) == [Appended(1), Appended(2)]
         await lose_second_record(request, url)

@@ -10,7 +10,7 @@ from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.replication.pair import running_pair, sql
 from tests.retention.kit import faults_of
-from tests.transactions.test_storage import Purse, balances, node
+from tests.transactions.purses import Purse, balances, node
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import asyncio
 from actorkit import atomically
 from actorkit.journal.memory import MemoryJournal
 from tests.support.waiting import until
-from tests.transactions.test_storage import Purse, balances
+from tests.transactions.purses import Purse, balances
 
 
 class Paused(MemoryJournal):

@@ -24,7 +24,7 @@ from actorkit.transactions.shares import transaction_id
 from actorkit.transactions.verifying import verify_journal
 from tests.support.waiting import until
 from tests.transactions.bank import TooLittle, Wallet
-from tests.transactions.test_merging import Consumer, stored
+from tests.transactions.consumer import Consumer, stored
 
 STREAMS = {name: f"transactions.Wallet/{name}" for name in "abcd"}
 METHODS = ["deposit"] * 9 + ["withdraw", "overdraw", "need"] * 3 + ["balance"] * 9 + ["crash"]

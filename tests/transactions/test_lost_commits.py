@@ -11,7 +11,7 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.records import Refused
 from actorkit.testing.contract.promises import pending
 from tests.retention.kit import faults_of
-from tests.transactions.test_storage import Purse, balances, node
+from tests.transactions.purses import Purse, balances, node
 
 
 class GoingBack(MemoryJournal):

@@ -2,22 +2,14 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from click.testing import CliRunner
 
 from actorkit import (
-    ActorSystem,
-    Event,
-    PersistentActor,
-    State,
-    SystemSettings,
-    applies,
     atomically,
-    command,
-    query,
 )
 from actorkit.cli.replication import diff
 from actorkit.errors import CallError, ConfigurationError
@@ -28,71 +20,12 @@ from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.tools.usage import measure_usage
 from actorkit.journal.urls import journal_from_url
-from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.retention.kit import MovableClock, faults_of
 from tests.support.tiers import slow
 from tests.support.waiting import until
-
-SETTINGS = SystemSettings(sharding=ShardingSettings(drain_timeout_s=0.01))
-
-
-class Moved(Event, name="storage.moved"):
-    coins: int
-
-
-class Coins(State):
-    coins: int = 0
-
-    @applies(Moved)
-    def moved(self, event: Moved) -> None:
-        self.coins += event.coins
-
-
-class Purse(PersistentActor[Coins, Moved], name="storage.purse", keep_deleted=timedelta(days=1)):
-    @command
-    def move(self, coins: int = 0, then: int = 0, tell: str = "") -> int:
-        self.emit(*[Moved(each) for each in (coins, then) if each])
-        if tell:
-            self.send(self.get(Purse, tell).move(1))
-        return self.state.coins
-
-    @command
-    def close(self) -> None:
-        self.delete()
-
-    @query
-    def coins(self) -> int:
-        return self.state.coins
-
-
-def ignored(*_):
-    """Progress that nobody looks at."""
-
-
-def node(journal, **options):
-    return ActorSystem(journal, shards=4, entities=[Purse], settings=SETTINGS, operations="", **options)
-
-
-def transfer(system):
-    """The purse ``z`` sorts last, so its append commits. ``m`` gets no event, and ``a`` sends a message."""
-    a, m, z = (system.get(Purse, id) for id in "amz")
-    return atomically(a.move(-2, -3, tell="told"), m.coins(), z.move(5), idempotency_key="t")
-
-
-async def balances(system, ids="az"):
-    return [await system.get(Purse, id).coins() for id in ids]
-
-
-@asynccontextmanager
-async def opened(url):
-    store = journal_from_url(url)
-    await store.open(None)
-    try:
-        yield store
-    finally:
-        await store.close()
+from tests.transactions.purses import Purse, balances, check_whole, copy, ignored, node, opened, transfer
 
 
 async def interrupt(url, transaction=transfer, **options):
@@ -115,17 +48,6 @@ async def interrupt(url, transaction=transfer, **options):
         return sorted(stream.partition("/")[2] for stream, _ in await pending(store))
 
 
-async def check_whole(url, *, a=-5, **options):
-    """Start a node, and check that the transfer has taken effect exactly once."""
-    async with node(url, **options) as system:
-        assert await balances(system) == [a, 5]
-        await until(system.get(Purse, "told").coins)
-        assert await transfer(system) == (a, 0, 5)
-        assert await balances(system, ["a", "z", "told"]) == [a, 5, 1]
-        assert await pending(system.store) == []
-        assert await faults_of(system.store) == []
-
-
 @pytest.fixture
 def url_of(request, tmp_path):
     def url_of(engine, name="journal"):
@@ -140,15 +62,6 @@ def url_of(request, tmp_path):
 @pytest.fixture(params=["sqlite", slow("postgresql")])
 def url(request, url_of):
     return url_of(request.param)
-
-
-async def copy(url, to):
-    target = journal_from_url(to)
-    async with opened(url) as source:
-        try:
-            assert await copy_journal(source, target, in_use=False, progress=ignored)
-        finally:
-            await target.close()
 
 
 @pytest.mark.verifies("P24")

@@ -19,7 +19,7 @@ from actorkit.persistence.calls import NOWHERE
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, decode_stored_call
 from actorkit.sharding.settings import ShardingSettings
-from tests.outbox import test_inbox
+from tests.outbox import fruit
 
 
 @dataclass
@@ -60,7 +60,7 @@ RUN = ship.reference(NOWHERE, "r")
         ("signal", {"name": "Approval", "value": {"by": "é"}, "about": 17}, RUN.signal(Approval("é"), about=17)),
         ("signal", {"name": "Quote", "value": {"unitPrice": 2.5}}, RUN.signal(Quote(unitPrice=Decimal("2.5")))),
         ("signal", {"name": "str", "value": "okay", "about": "o-17"}, RUN.signal("okay", about="o-17")),
-        ("signal", {"name": "Fruit", "value": {"name": "pear"}}, RUN.signal(test_inbox.Fruit("pear"))),
+        ("signal", {"name": "Fruit", "value": {"name": "pear"}}, RUN.signal(fruit.Fruit("pear"))),
     ],
 )
 def test_a_row_becomes_the_call_that_python_would_make(command, arguments, call):

@@ -9,7 +9,7 @@ from actorkit.testing.contract.promises import pending
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old
 from tests.journal.postgres.kit import asking
-from tests.transactions.test_storage import Purse, opened, transfer
+from tests.transactions.purses import Purse, opened, transfer
 
 pytestmark = pytest.mark.slow
 
