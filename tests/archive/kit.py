@@ -1,11 +1,16 @@
 """An entity, and ways to age, archive and read a journal."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 
+from click.testing import CliRunner
+
 from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, query
 from actorkit._util.clock import SystemClock
+from actorkit.cli.main import main
 from actorkit.journal.archive import archive_journal
+from actorkit.journal.removal import Removal, gaps_of
 from actorkit.journal.urls import journal_from_url
 
 SHARDS = 2
@@ -84,3 +89,22 @@ async def in_database(store):
 
 def segment_files(directory):
     return sorted(directory.glob("*/0*"))
+
+
+async def actorkit(*arguments, exit_code=0):
+    result = await asyncio.to_thread(CliRunner().invoke, main, list(map(str, arguments)))
+    assert result.exit_code == exit_code, result.output
+    return result
+
+
+async def remove(store, stream, *, shard=0, before=None):
+    """Removes a stream as retention does: its events before a sequence, or all of it."""
+    events = await store.read_stream(stream, after=0, limit=10_000)
+    records = [event for event in events if before is None or event.sequence < before]
+    if before is None:
+        records += await store.read_outcomes(stream, after=0, before=10_000, limit=10_000)
+    if events and records:
+        await store.use_feature("retention")
+        until, epoch = max(each.sequence for each in records), (await store.status([shard]))[0].epoch
+        removal = Removal(shard, epoch, stream, events[-1].position, gaps_of(records), until, whole=before is None)
+        assert await store.remove_records([removal]) == [True]

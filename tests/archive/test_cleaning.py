@@ -18,13 +18,22 @@ from actorkit.journal.archive.archiver import segments_of
 from actorkit.journal.archive.files import ArchiveFiles, _Directory
 from actorkit.journal.archive.segments import decode_segment
 from actorkit.journal.memory import MemoryJournal
-from actorkit.journal.removal import Removal, gaps_of
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.journal.sqlite.backup import back_up, restore
 from actorkit.testing.contract.kit import some_append, take_shards
-from tests.archive.kit import AGE, JAR, SHARDS, ArchiveJar, LastYear, everything, opened, segment_files
-from tests.archive.test_command_line import actorkit
-from tests.archive.test_model import STREAMS, Killed, append_some, compare, dying
+from tests.archive.kit import (
+    AGE,
+    JAR,
+    SHARDS,
+    ArchiveJar,
+    LastYear,
+    actorkit,
+    everything,
+    opened,
+    remove,
+    segment_files,
+)
+from tests.archive.model import STREAMS, Killed, append_some, compare, dying
 from tests.compatibility.history import unpack_release
 from tests.support.tiers import slow_after
 
@@ -39,19 +48,6 @@ async def run_on(day, store, cold, **options):
 async def add(store, *streams, events=3):
     for sequence in range(events):
         await store.append([some_append(sequence, name.encode(), stream=name, shard=0, time_us=1) for name in streams])
-
-
-async def remove(store, stream, *, shard=0, before=None):
-    """Removes a stream as retention does: its events before a sequence, or all of it."""
-    events = await store.read_stream(stream, after=0, limit=10_000)
-    records = [event for event in events if before is None or event.sequence < before]
-    if before is None:
-        records += await store.read_outcomes(stream, after=0, before=10_000, limit=10_000)
-    if events and records:
-        await store.use_feature("retention")
-        until, epoch = max(each.sequence for each in records), (await store.status([shard]))[0].epoch
-        removal = Removal(shard, epoch, stream, events[-1].position, gaps_of(records), until, whole=before is None)
-        assert await store.remove_records([removal]) == [True]
 
 
 def in_files(cold):

@@ -6,18 +6,20 @@ import signal
 import sys
 
 import pytest
-from click.testing import CliRunner
 
 from actorkit import ActorSystem, Run, workflow
-from actorkit.cli.main import main
 from actorkit.testing.contract.kit import some_append
-from tests.archive.kit import JAR, ArchiveJar, LastYear, archive, everything, fill_last_year, opened, segment_files
-
-
-async def actorkit(*arguments, exit_code=0):
-    result = await asyncio.to_thread(CliRunner().invoke, main, list(map(str, arguments)))
-    assert result.exit_code == exit_code, result.output
-    return result
+from tests.archive.kit import (
+    JAR,
+    ArchiveJar,
+    LastYear,
+    actorkit,
+    archive,
+    everything,
+    fill_last_year,
+    opened,
+    segment_files,
+)
 
 
 async def stats(url, *options):

@@ -18,9 +18,7 @@ from obstore.store import S3Store
 from actorkit import ActorSystem
 from actorkit.errors import JournalCorrupt, JournalUnavailable
 from actorkit.ids import shard_of
-from tests.archive.kit import JAR, SHARDS, ArchiveJar, archive, everything, fill_last_year, opened
-from tests.archive.test_cleaning import remove
-from tests.archive.test_command_line import actorkit
+from tests.archive.kit import JAR, SHARDS, ArchiveJar, actorkit, archive, everything, fill_last_year, opened, remove
 from tests.processes.ports import free_port
 from tests.support.programs import directory_of
 

@@ -17,7 +17,7 @@ from actorkit.journal.urls import journal_from_url
 from tests.replication.kit import cli
 from tests.replication.pair import sql
 from tests.retention.kit import MovableClock, Notebook, faults_of
-from tests.retention.test_gaps import chore, opened
+from tests.retention.shop import chore, opened
 from tests.support.partitions import create_journal, journal_in_schemas, schema_urls
 
 pytestmark = pytest.mark.slow

@@ -17,10 +17,10 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import OWNER, some_append, take_shards
 from actorkit.testing.contract.promises import pending
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
-from tests.projection.test_history import Hook, follow
+from tests.projection.hooks import Hook, follow
 from tests.replication.kit import cli
 from tests.retention.kit import Notebook, faults_of
-from tests.retention.test_gaps import Shop, chore
+from tests.retention.shop import Shop, chore
 from tests.support.partitions import create_journal, journal_in_schemas, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until

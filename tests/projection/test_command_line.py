@@ -13,7 +13,7 @@ import pytest
 
 from actorkit import ActorSystem
 from tests.processes.ports import free_port
-from tests.projection.test_projections import Order
+from tests.projection.orders import Order
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -29,12 +29,12 @@ async def test_projections_run_and_are_watched_apart(tmp_path: Path) -> None:
     async def begin(*arguments: str) -> asyncio.subprocess.Process:
         return await asyncio.create_subprocess_exec(*ACTORKIT, *arguments, stdout=PIPE, stderr=PIPE, env=environment)
 
-    table, several = "tests.projection.test_projections:History", "tests.projection.test_projections:Sales"
+    table, several = "tests.projection.orders:History", "tests.projection.orders:Sales"
     async with ActorSystem(journal) as system:
         await asyncio.gather(*(system.get(Order, str(number)).place("ann", 1) for number in range(100)))
         running = await begin("run", table, several)
         assert running.stdout is not None
-        assert b"test_projections:Sales" in await running.stdout.readline()
+        assert b"orders:Sales" in await running.stdout.readline()
         for name in ("order_history", "sales"):
             out, _ = await (await begin("wait", name)).communicate()
             assert out == f"{name} 1 has caught up.\n".encode()

@@ -30,7 +30,7 @@ from actorkit.projection.event_sources import NodeShards
 from actorkit.projection.kept import DATABASE, STATE, database_id
 from actorkit.projection.sinks import copy_place
 from actorkit.queries.projections import list_projections, set_paused
-from tests.projection.test_tables import Occupancy, Pool, Renamed, Reserved, Wider, rows
+from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
 
 SHARDS = 8

@@ -14,28 +14,15 @@ from actorkit.journal.archive import archive_journal
 from actorkit.journal.tools.comparing import lost_records
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
-from actorkit.projection import AtLeastOnce, Cause, Projections, ProjectionStopped, on
+from actorkit.projection import Projections, ProjectionStopped
 from actorkit.projection.verifying import verify_table
 from actorkit.queries.projections import list_projections
-from tests.projection.boxes import ask
+from tests.projection.hooks import Hook, follow
 from tests.replication.kit import cli
-from tests.retention.kit import Notebook, Noted, Sizes
-from tests.retention.test_gaps import Shop, chore, opened
-from tests.retention.test_model import OrderedSearch
+from tests.retention.kit import Notebook, Sizes
+from tests.retention.loops import OrderedSearch
+from tests.retention.shop import Shop, chore, opened
 from tests.support.waiting import until
-
-
-class Hook(AtLeastOnce, name="history_hook", entities=[Notebook], everything=True):
-    def __init__(self):
-        self.sent, self.failing = [], set()
-        self.unique_ids = set()
-
-    @on(Noted)
-    async def noted(self, event: Noted, cause: Cause) -> None:
-        if event.text in self.failing:
-            raise ConnectionError
-        self.sent.append((cause.id.partition("/")[2], event.text))
-        self.unique_ids.add(cause.unique_id)
 
 
 @pytest.fixture
@@ -55,14 +42,6 @@ async def live(shop, steps, *, url=None, expires=False):
         if expires:
             shop.clock.skip(days=2)
             await system.retention.sweep()
-
-
-async def follow(shop, declared, *, url=None, tables=None):
-    async with Projections(url or shop.url, tables or shop.tables, [declared]) as projections:
-        await projections.caught_up(declared)
-        if declared is Sizes:
-            return dict(await ask(projections, "SELECT notebook, notes FROM retention_sizes"))
-        return None
 
 
 async def copy(source, to):

@@ -15,81 +15,15 @@ import pytest
 import sqlalchemy as sa
 from click.testing import CliRunner, Result
 
-from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, field
+from actorkit import ActorSystem, field
 from actorkit.cli.main import main
 from actorkit.errors import ConfigurationError, DeclarationError
-from actorkit.projection import Cause, Projections, Table, key, on
+from actorkit.projection import Projections, Table, key, on
 from actorkit.projection.kept import LETTER, STATE
+from tests.projection.pools import Occupancy, Pool, Reserved, Wider, rows
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.dependency("sqlalchemy"), pytest.mark.even_if_slow]
-
-
-class Reserved(Event, name="projected.reserved"):
-    units: int
-
-
-class Renamed(Event, name="projected.renamed"):
-    name: str
-
-
-class Units(State):
-    held: int = 0
-    name: str = ""
-
-    @applies(Reserved)
-    def reserved(self, event: Reserved) -> None:
-        self.held += event.units
-
-    @applies(Renamed)
-    def renamed(self, event: Renamed) -> None:
-        self.name = event.name
-
-
-class Pool(PersistentActor[Units, Reserved | Renamed], name="projected.pool"):
-    @command
-    def reserve(self, units: int) -> None:
-        self.emit(Reserved(units))
-
-    @command
-    def rename(self, name: str) -> None:
-        self.emit(Renamed(name))
-
-
-class Occupancy(Table):
-    pool: str = key()
-    held: int = 0
-    name: str | None = None
-    changed: datetime | None = None
-    price: Decimal = Decimal(0)
-    sizes: list[int] = field(default_factory=list[int])
-
-    @on(Reserved)
-    def reserved(self, event: Reserved, cause: Cause) -> None:
-        self.sizes.append(event.units)
-        if event.units == 13:
-            raise ValueError("thirteen is no number")
-        self.held += event.units
-        self.changed = cause.time
-        self.price += Decimal("0.1")
-
-    @on(Renamed)
-    def renamed(self, event: Renamed) -> None:
-        self.name = event.name
-
-
-class Wider(Table, name="occupancy", version=2):
-    pool: str = key()
-    doubled: int = 0
-
-    @on(Reserved)
-    def reserved(self, event: Reserved) -> None:
-        self.doubled += 2 * event.units
-
-
-async def rows(projections: Projections, table: str = "occupancy") -> list[dict[str, Any]]:
-    async with projections.engine.connect() as db:
-        return [dict(row) for row in (await db.execute(sa.text(f'SELECT * FROM "{table}" ORDER BY pool'))).mappings()]
 
 
 async def test_a_table_has_what_was_decided_and_one_can_wait_for_ones_own(tmp_path: Path, url: str) -> None:
@@ -296,21 +230,18 @@ async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: 
         assert "thirteen is no number" in (await told("dead-letters", "show", "1")).output
         assert (
             "10 entities compared, 0 rows differ; 1 skipped"
-            in (await told("projection", "verify", "tests.projection.test_tables:Occupancy")).output
+            in (await told("projection", "verify", "tests.projection.pools:Occupancy")).output
         )
         async with reports.engine.begin() as db:
             await db.execute(sa.text("UPDATE occupancy_1 SET held = 99 WHERE pool = 'p-3'"))
             await db.execute(sa.text("DELETE FROM occupancy_1 WHERE pool = 'p-4'"))
-        found = await told("projection", "verify", "tests.projection.test_tables:Occupancy")
+        found = await told("projection", "verify", "tests.projection.pools:Occupancy")
         assert found.exit_code == 1
         assert "2 rows differ" in found.output
         assert (await told("projection", "rebuild", "occupancy")).exit_code == 0
 
         async def is_right() -> bool:
-            return (
-                " 0 rows differ"
-                in (await told("projection", "verify", "tests.projection.test_tables:Occupancy")).output
-            )
+            return " 0 rows differ" in (await told("projection", "verify", "tests.projection.pools:Occupancy")).output
 
         await until(is_right)
         assert "1 marked to be dropped" in (await told("dead-letters", "drop", "--all")).output

@@ -10,7 +10,7 @@ from actorkit import ActorSystem
 from actorkit.errors import InvalidToken
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.kept import CURSOR
-from tests.projection.test_tables import Occupancy, Pool, Wider, rows
+from tests.projection.pools import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
 from tests.support.waiting import until
 

@@ -4,25 +4,16 @@ import asyncio
 import re
 import sqlite3
 from contextlib import closing, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
-import asyncpg
 import pytest
 
 from actorkit import (
-    ActorSystem,
-    Event,
     PersistentActor,
     Rejected,
     Run,
-    State,
     SystemSettings,
-    applies,
-    command,
-    field,
-    published,
-    query,
     workflow,
 )
 from actorkit.errors import ConfigurationError, DeclarationError
@@ -34,47 +25,11 @@ from actorkit.persistence.settings import PersistenceSettings
 from actorkit.projection import Projections, Table, key, on
 from actorkit.queries.entities import count_entities, entity_ids, find_entities, version_at
 from tests.replication.kit import cli
+from tests.retention.drafts import Draft, Drafted, Lines, later, node, now
 from tests.retention.kit import MovableClock, Notebook, faults_of
 
 REFERENCE = Path(__file__).parents[2] / "docs/reference/journals.md"
 SNAPSHOTTING = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=2))
-
-
-class Drafted(Event, name="cleanup.drafted"):
-    text: str
-
-
-class Lines(State):
-    texts: list[str] = field(default_factory=list)
-
-    @applies(Drafted)
-    def drafted(self, event: Drafted) -> None:
-        self.texts.append(event.text)
-
-
-class Draft(PersistentActor[Lines, Drafted], name="cleanup.draft", keep_deleted=timedelta(days=7)):
-    @command
-    def note(self, text: str, times: int = 1) -> int:
-        self.emit(*[Drafted(text)] * times)
-        self.remind("stale", self.close(), after=timedelta(days=1000))
-        return self.version
-
-    @command
-    def close(self) -> None:
-        self.delete()
-
-    @command
-    def check(self) -> None:
-        if not self.state.texts:
-            raise Rejected("there is no such draft")
-
-    @query
-    def read(self) -> tuple[list[str], int]:
-        return self.state.texts, self.version
-
-    @published
-    def size(self) -> int:
-        return len(self.state.texts)
 
 
 class DraftSizes(Table, name="cleanup_sizes"):
@@ -100,48 +55,6 @@ async def parent(run: Run) -> None:
 async def checker(run: Run) -> None:
     with suppress(Rejected):
         await run.get(Draft, "unknown").check()
-
-
-def node(journal, clock, **more):
-    return ActorSystem(journal, shards=1, entities=[Draft, Notebook], clock=clock, **more)
-
-
-async def later(system, clock, **duration):
-    await system.served()
-    clock.skip(**duration)
-    await system.retention.sweep()
-
-
-def now(clock):
-    return datetime.fromtimestamp(clock.wall_us() / 1e6, UTC)
-
-
-class Database:
-    def __init__(self, engine, url, place):
-        self.engine, self.url, self.place = engine, url, place
-
-    async def rows(self):
-        """The number of rows in each table."""
-        if self.engine == "SQLite":
-            with closing(sqlite3.connect(self.place)) as db:
-                names = db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%'")
-                return {name: db.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for (name,) in names.fetchall()}
-        url, schema = self.place
-        db = await asyncpg.connect(url)
-        try:
-            names = await db.fetch("SELECT tablename FROM pg_tables WHERE schemaname = $1", schema)
-            return {name: await db.fetchval(f'SELECT count(*) FROM "{schema}".{name}') for (name,) in names}
-        finally:
-            await db.close()
-
-
-@pytest.fixture(params=["SQLite", pytest.param("PostgreSQL", marks=pytest.mark.slow)])
-def database(request, tmp_path):
-    if request.param == "SQLite":
-        return Database("SQLite", f"sqlite:///{tmp_path}/journal.db", tmp_path / "journal.db")
-    server = request.getfixturevalue("postgres")
-    schema = server.new_schema()
-    return Database("PostgreSQL", f"{server.url}&schema={schema}", (server.url, schema))
 
 
 @pytest.mark.asyncio

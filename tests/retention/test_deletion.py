@@ -5,7 +5,6 @@ from contextlib import aclosing
 
 import msgspec
 import pytest
-import sqlalchemy as sa
 
 from actorkit import (
     ActorSystem,
@@ -14,23 +13,20 @@ from actorkit import (
     PersistentActor,
     Rejected,
     State,
-    SystemSettings,
     applies,
     command,
     query,
 )
-from actorkit.errors import ConfigurationError, DeclarationError
+from actorkit.errors import DeclarationError
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.history import read_history
-from actorkit.persistence.settings import PersistenceSettings
-from actorkit.projection import Cause, Projection, Projections, Table, key, on
+from actorkit.projection import Projections, Table, key, on
 from actorkit.projection.verifying import verify_table
 from actorkit.testing import given
 from tests.projection.boxes import ask
+from tests.retention.deleting import OFTEN, Search, WithOldNodes, reminders_of
 from tests.retention.kit import Notebook, Noted, Notes, Sizes, faults_of
 from tests.support.waiting import until
-
-OFTEN = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=2, recovery_page_events=10))
 
 
 class Versions(Table, name="retention_versions"):
@@ -50,23 +46,6 @@ class Closings(Table, name="retention_closings", entity=Notebook):
     @on(Deleted)
     def deleted(self, event: Deleted) -> None:
         self.times += 1
-
-
-class Search(Projection, name="retention_search"):
-    words = sa.Table("retention_words", sa.MetaData(), sa.Column("notebook", sa.Text), sa.Column("word", sa.Text))
-
-    @on(Noted)
-    async def noted(self, event: Noted, cause: Cause, db) -> None:
-        await db.execute(self.words.insert().values(notebook=cause.entity, word=event.text))
-
-    @on(Deleted)
-    async def deleted(self, event: Deleted, cause: Cause, db) -> None:
-        await db.execute(self.words.delete().where(self.words.c.notebook == cause.entity))
-
-
-async def reminders_of(store):
-    page = await store.read_due(range(store.shards), until_us=1 << 62, limit=100, skip=())
-    return sorted((due.stream.partition("/")[2], due.name) for due in page.items)
 
 
 @pytest.mark.asyncio
@@ -221,15 +200,6 @@ async def test_every_node_forgets_the_published_value(simulated_cluster):
     await cluster.heal()
     await asyncio.sleep(30)
     assert [sorted(node.system.view(Notebook.size).items()) for node in cluster.world.nodes] == [["e", "f"]] * 3
-
-
-class WithOldNodes(MemoryJournal):
-    has_old_nodes = True
-
-    async def use_feature(self, feature):
-        if self.has_old_nodes:
-            raise ConfigurationError("nodes of an older release are running")
-        await super().use_feature(feature)
 
 
 async def test_deletion_fails_whole_until_the_old_nodes_are_gone(actor_system):

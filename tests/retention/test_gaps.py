@@ -3,84 +3,29 @@
 import asyncio
 import shutil
 import signal
-import sqlite3
 import sys
-from contextlib import asynccontextmanager, closing
-from datetime import timedelta
 
 import pytest
 
-from actorkit import ActorSystem, Run, workflow
 from actorkit.journal.tools.comparing import lag_of, lost_records
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.urls import journal_from_url
-from actorkit.projection import Projections, ProjectionSettings, ProjectionStopped
+from actorkit.projection import ProjectionStopped
 from actorkit.queries.entities import read_timeline, version_at
 from actorkit.queries.replaying import Replayer
 from actorkit.testing.contract.kit import some_append
-from tests.projection.boxes import ask
 from tests.replication.kit import cli
-from tests.retention.kit import MovableClock, Notebook, Sizes, faults_of
-from tests.retention.test_model import OrderedSearch, Tick, loop
+from tests.retention.kit import Notebook, Sizes, faults_of
+from tests.retention.loops import OrderedSearch, Tick, loop
+from tests.retention.shop import Shop, chore, opened
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 
-@workflow(name="retention.chore", keep=timedelta(days=1))
-async def chore(run: Run, notebook: str = "") -> None:
-    if notebook:
-        await run.get(Notebook, notebook).note(run.id)
-
-
-class Shop:
-    def __init__(self, directory):
-        self.directory, self.file, self.clock = directory, directory / "journal.db", MovableClock()
-        self.url, self.tables = f"sqlite:///{self.file}", f"sqlite:///{directory}/tables.db"
-
-    def node(self, url=None):
-        return ActorSystem(url or self.url, shards=1, entities=[Notebook], clock=self.clock)
-
-    async def work(self, *ids, notebook="n", url=None):
-        async with self.node(url) as system:
-            for id in ids:
-                await system.get(chore, id)(notebook)
-
-    async def expire(self, url=None):
-        self.clock.skip(days=2)
-        async with self.node(url) as system:
-            await system.served()
-            await system.retention.sweep()
-
-    def back_up(self):
-        return f"sqlite:///{shutil.copy(self.file, self.directory / 'backup.db')}"
-
-    def lose(self, rows):
-        with closing(sqlite3.connect(self.file)) as db, db:
-            assert db.execute(f"DELETE FROM {rows}").rowcount
-
-    async def project(self, declared):
-        settings = ProjectionSettings(events_max=4)
-        async with self.node() as system, Projections(system, self.tables, [declared], settings=settings) as tables:
-            await tables.caught_up(declared)
-            if declared is Sizes:
-                return (await ask(tables, "SELECT coalesce(sum(notes), 0) FROM retention_sizes"))[0][0]
-            return len(await ask(tables, "SELECT * FROM retention_words"))
-
-
 @pytest.fixture
 def shop(tmp_path):
     return Shop(tmp_path)
-
-
-@asynccontextmanager
-async def opened(url):
-    store = journal_from_url(url)
-    await store.open(None)
-    try:
-        yield store
-    finally:
-        await store.close()
 
 
 both_kinds = pytest.mark.parametrize("projection", [Sizes, OrderedSearch()], ids=["table", "ordered"])
@@ -205,7 +150,9 @@ async def test_operators_can_read_a_run_whose_earlier_histories_are_removed(shop
 
 KILLED = """
 import asyncio, os, signal, sys
-from tests.retention.test_gaps import *
+from actorkit import ActorSystem
+from tests.retention.kit import MovableClock, Notebook
+from tests.retention.shop import chore  # declares the workflow whose runs expire
 
 async def main():
     clock = MovableClock()

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import msgspec
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
@@ -31,38 +30,20 @@ from actorkit.projection import Projections
 from actorkit.retention import retention, trimming
 from actorkit.testing.checkers import read_contents
 from tests.projection.boxes import ask
+from tests.retention.deleting import reminders_of
 from tests.retention.kit import Notebook, Sizes, faults_of
+from tests.retention.loops import KEEP, KEEP_HOURS, KEYS_HOURS, OrderedSearch, Tick, loop
 from tests.retention.site import Site
-from tests.retention.test_deletion import Search, reminders_of
 from tests.support.waiting import until
-
-# Time passes in multiples of ten hours, so that the test's own duration never decides.
-KEYS_HOURS, KEEP_HOURS = 26, 45
-KEEP = timedelta(hours=KEEP_HOURS)
 
 ids = st.sampled_from("ab")
 deaths = st.none() | st.tuples(st.integers(0, 3), st.booleans())
-
-
-class Tick(msgspec.Struct):
-    text: str
 
 
 @workflow(name="retention.model.errand", keep=KEEP)
 async def errand(run: Run) -> int:
     await run.get(Notebook, run.id).note("errand")
     return await run.get(Notebook, run.id).note("done")
-
-
-@workflow(name="retention.model.loop", keep=KEEP)
-async def loop(run: Run, count: int) -> None:
-    tick = await run.wait(Tick)
-    await run.get(Notebook, "a").note(f"{tick.text} {count}")
-    run.again(loop, count + 1)
-
-
-class OrderedSearch(Search, name="retention_ordered", ordered=True):
-    pass
 
 
 @dataclass

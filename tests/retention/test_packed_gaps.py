@@ -24,8 +24,8 @@ from actorkit.testing.contract.kit import some_append, take_shards
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old
 from tests.replication.kit import cli
+from tests.retention.drafts import later, node, now
 from tests.retention.kit import MovableClock, Notebook, faults_of
-from tests.retention.test_cleanup import database, later, node, now  # noqa: F401 - a fixture
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -43,7 +43,7 @@ async def a_month(system, clock, month, cold):
     await archive_journal(system.store, to=cold, older_than=timedelta(days=2), now=now(clock))
 
 
-async def test_removed_runs_leave_no_row_between_archived_records(database, tmp_path):  # noqa: F811
+async def test_removed_runs_leave_no_row_between_archived_records(database, tmp_path):
     clock = MovableClock()
     async with node(database.url, clock) as system:
         for month in range(2):
@@ -97,7 +97,7 @@ async def test_packing_waits_for_the_nodes_of_release_0_2_0(tmp_path):
         await store.close()
 
 
-async def test_packed_gaps_agree_with_a_model(database, monkeypatch):  # noqa: F811
+async def test_packed_gaps_agree_with_a_model(database, monkeypatch):
     monkeypatch.setattr(packed_gaps, "_ROWS_MIN", 3)
     rng, store, head = random.Random(1), journal_from_url(database.url), WINDOW + 300
     removed: dict[int, int] = {}
@@ -135,7 +135,7 @@ async def test_packed_gaps_agree_with_a_model(database, monkeypatch):  # noqa: F
 
 
 @pytest.mark.slow
-async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_return(database, tmp_path):  # noqa: F811
+async def test_a_running_node_of_release_0_2_0_holds_packing_back_and_cannot_return(database, tmp_path):
     released, store = unpack_release("0.2.0", tmp_path / "released"), journal_from_url(database.url)
     await store.open(1)
     try:

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 import pytest
 
 from actorkit import Rejected, Run, workflow
+from tests.retention.drafts import Draft, later, node
 from tests.retention.kit import MovableClock
-from tests.retention.test_cleanup import Draft, later, node
 from tests.support.waiting import until
 
 

@@ -11,8 +11,8 @@ from actorkit import Rejected, Run, step, step_key, workflow
 from actorkit.errors import DeclarationError, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.history import read_history
+from tests.retention.deleting import WithOldNodes
 from tests.retention.kit import Notebook, faults_of, size_of
-from tests.retention.test_deletion import WithOldNodes
 
 HOUR, DAY = 3600, 24 * 3600
 KEEP = timedelta(days=2)

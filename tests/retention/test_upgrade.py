@@ -7,8 +7,8 @@ from actorkit import ActorSystem, HandlerFailed
 from actorkit.journal.postgres import PostgresJournal
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old
+from tests.retention.deleting import OFTEN
 from tests.retention.kit import Notebook, faults_of
-from tests.retention.test_deletion import OFTEN
 
 
 @pytest.mark.slow

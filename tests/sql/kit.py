@@ -7,6 +7,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engin
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from actorkit import ActorSystem, Rejected, Retry, Run, Workers, dependency, inject, step, workflow
+from actorkit._util.clock import SystemClock
 from actorkit.sql import AsyncTransaction, Transaction
 from tests.support.waiting import until
 
@@ -132,3 +133,11 @@ async def held(run):
 
     await until(is_held)
     return (await run.status()).why
+
+
+class Later(SystemClock):
+    def __init__(self, days):
+        self.days = days
+
+    def wall_us(self):
+        return super().wall_us() + self.days * 86_400_000_000

@@ -3,19 +3,10 @@
 import pytest
 
 from actorkit import Rejected, Run, workflow
-from actorkit._util.clock import SystemClock
 from actorkit.journal.memory import MemoryJournal
 from actorkit.sql import base
-from tests.sql.kit import STEPS, held
+from tests.sql.kit import STEPS, Later, held
 from tests.support.waiting import until
-
-
-class Later(SystemClock):
-    def __init__(self, days):
-        self.days = days
-
-    def wall_us(self):
-        return super().wall_us() + self.days * 86_400_000_000
 
 
 async def sweep(shop, store, day):

@@ -14,8 +14,7 @@ from actorkit import StepFailed, Worker, Workers, dependency, inject, step
 from actorkit.journal.memory import MemoryJournal
 from actorkit.sql import CREATE_STATEMENTS, Transaction
 from tests.compatibility.history import unpack_release
-from tests.sql.kit import Shop, async_db, held
-from tests.sql.test_cleanup import Later
+from tests.sql.kit import Later, Shop, async_db, held
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow

@@ -19,7 +19,7 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.replication.kit import cli
 from tests.retention.kit import Notebook  # noqa: F401 - the nodes must see it
-from tests.retention.test_gaps import Shop, chore, opened  # noqa: F401
+from tests.retention.shop import Shop, chore, opened  # noqa: F401
 from tests.support.partitions import journal_in_schemas, schema_urls
 from tests.support.tiers import slow
 
