@@ -16,8 +16,7 @@ from actorkit import ActorSystem, Rejected, RunCancelled, StepFailed, current_ru
 from actorkit.pydantic_ai import AgentFailed, Answer, Durable, record_messages
 from actorkit.testing import killed_everywhere, to
 from tests.agents.kit import agent_of, any_run, model
-from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, take_back
-from tests.workflow.test_channels import read
+from tests.workflow.kit import Approval, act, effects, no_effects, reaches, read, restarted, take_back
 
 pytestmark = pytest.mark.dependency("pydantic-ai")
 

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from tests.agents import kit
 from tests.agents.kit import agent_of, model
-from tests.agents.test_replay import Cart, Replay, calling
+from tests.agents.replaying import Cart, Replay, calling
 from tests.workflow.kit import assert_names, effects, no_effects, reaches
 
 __all__ = ["no_effects"]

@@ -10,8 +10,8 @@ from actorkit import Rule, RunCancelled
 from actorkit.errors import ConfigurationError
 from actorkit.limits import read_limit
 from actorkit.persistence.records import decode_metadata
+from tests.limits.jobs import finish, lim_job, start
 from tests.limits.kit import NAME, counts, declare, fresh_usage, usage  # noqa: F401
-from tests.limits.test_limit import finish, lim_job, start
 from tests.workflow.kit import restarted
 
 TEN_MINUTES = timedelta(minutes=10)

@@ -18,30 +18,9 @@ from actorkit.testing import killed_everywhere, replayed_everywhere, to
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
+from tests.limits.jobs import finish, lim_job, start
 from tests.limits.kit import NAME, counts, declare, fresh_usage, gpu, lim_use, usage  # noqa: F401
 from tests.workflow.kit import Approval, reaches, restarted, settings
-
-
-@workflow
-async def lim_job(run: Run, seconds: float = 10, key: str = "", priority: int = 0, stops_in_s: float = 0) -> None:
-    async with gpu(run, key=key, priority=priority + ("priority" in usage.broken)):
-        if run.id in usage.broken:
-            raise KeyError(run.id)
-        await lim_use(run.id, seconds, key, stops_in_s)
-
-
-async def start(system, id, *args, **kwargs):
-    run = system.get(lim_job, id)
-    await run.start(*args, **kwargs)
-    await asyncio.sleep(0.001)
-    return run
-
-
-async def finish(system, runs):
-    await asyncio.gather(*(run.result() for run in runs))
-    await asyncio.sleep(2)
-    assert await counts(system) == (0, 0)
-    assert await system.store.read_refused(after=0, limit=1) == []
 
 
 async def test_at_once_is_reached_and_never_exceeded_and_runs_go_in_order(actor_system):

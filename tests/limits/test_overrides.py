@@ -14,8 +14,8 @@ from actorkit.limits import entity as limit_entity
 from actorkit.limits import read_limit
 from actorkit.limits.overrides import Override, rule_in_force, with_override
 from actorkit.testing import ActorSystems, killed_everywhere, to
+from tests.limits.jobs import finish, lim_job, start
 from tests.limits.kit import NAME, counts, declare, fresh_usage, gpu, lim_use, usage  # noqa: F401
-from tests.limits.test_limit import finish, lim_job, start
 from tests.workflow.kit import restarted
 
 

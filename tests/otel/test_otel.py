@@ -9,9 +9,6 @@ import httpx
 import msgspec
 import pytest
 from opentelemetry import trace as otel
-from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased
 from opentelemetry.trace import SpanKind, StatusCode
 
@@ -21,6 +18,7 @@ from actorkit.otel import instrument, uninstrument
 from actorkit.persistence.records import decode_metadata
 from actorkit.projection import AtLeastOnce, Cause, Projections, on
 from tests.otel.app import OtelPaid, OtelTill, OtelTotals, current_span_name, otel_charge, otel_settle
+from tests.otel.recording import Spans
 from tests.support.waiting import until
 from tests.workflow.kit import settings
 
@@ -86,34 +84,6 @@ async def otel_interrupted(run: Run) -> None:
 async def otel_split(run: Run) -> None:
     await run.wait(OtelGo)
     await run.atomically(run.get(OtelTill, "a").pay(1), run.get(OtelTill, "b").pay(1))
-
-
-class Spans:
-    def __init__(self, **options):
-        self.exporter = InMemorySpanExporter()
-        self.provider = TracerProvider(shutdown_on_exit=False, **options)
-        self.provider.add_span_processor(SimpleSpanProcessor(self.exporter))
-        self.span = self.provider.get_tracer("test").start_as_current_span
-        instrument(self.provider)
-
-    @property
-    def all(self):
-        return self.exporter.get_finished_spans()
-
-    def named(self, name):
-        return [span for span in self.all if span.name == name]
-
-    async def one(self, name):
-        async def look():
-            return self.named(name)
-
-        (span,) = await until(look)
-        return span
-
-    def path(self, span):
-        """The names from the root of the trace down to the span."""
-        parent = next((each for each in self.all if span.parent and each.context.span_id == span.parent.span_id), None)
-        return [span.name] if parent is None else [*self.path(parent), span.name]
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from actorkit import Worker, Workers, step
 from actorkit.otel import uninstrument
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.settings import WorkflowSettings
-from tests.otel.test_otel import Spans
+from tests.otel.recording import Spans
 
 
 @step(on=Workers("otel-pool"), timeout_s=600)

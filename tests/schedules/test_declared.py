@@ -8,7 +8,7 @@ import pytest
 from actorkit import ActorSystem, Cron, Run, Schedule, context, current_context, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.schedules import list_schedules
-from tests.schedules.test_schedule import HOUR, _clean, after_midnight, log, sched_job  # noqa: F401
+from tests.schedules.jobs import HOUR, _clean, after_midnight, log, sched_job  # noqa: F401
 from tests.workflow.kit import restarted
 
 

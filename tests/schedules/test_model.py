@@ -9,10 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from actorkit import Cron, Event, PersistentActor, Run, Schedule, State, applies, command, field, query, workflow
+from actorkit import Cron, Run, Schedule, workflow
 from actorkit.testing import ActorSystems, SimulatedClusters
 from tests.limits.kit import faults
-from tests.schedules.test_schedule import after_midnight, now
+from tests.schedules.jobs import after_midnight, now
+from tests.schedules.logs import SchedLog, lines_once_there_are, sched_logged
 from tests.support.tiers import slow_after
 from tests.workflow.kit import restarted
 
@@ -118,43 +119,6 @@ def check_model(plan, operations):
 @pytest.mark.parametrize("examples", [10, pytest.param(500, marks=pytest.mark.long)])
 def test_the_runs_are_those_of_the_model(examples):
     settings(max_examples=examples, deadline=None)(given(PLANS, OPERATIONS)(check_model))()
-
-
-class SchedNoted(Event):
-    line: tuple[str, int]
-
-
-class SchedLogState(State):
-    lines: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])
-
-    @applies(SchedNoted)
-    def note(self, event: SchedNoted) -> None:
-        self.lines.append(event.line)
-
-
-class SchedLog(PersistentActor[SchedLogState, SchedNoted]):
-    @command
-    def note(self, what: str, second: int) -> None:
-        self.emit(SchedNoted((what, second)))
-
-    @query
-    def lines(self) -> list[tuple[str, int]]:
-        return self.state.lines
-
-
-@workflow
-async def sched_logged(run: Run, tick: datetime, log: str, label: str = "begin", lasts_s: float = 0) -> None:
-    await run.get(SchedLog, log).note(label, int(tick.timestamp()))
-    if lasts_s:
-        await asyncio.sleep(lasts_s)
-        await run.get(SchedLog, log).note("end", int(tick.timestamp()))
-
-
-async def lines_once_there_are(cluster, log, count):
-    async with asyncio.timeout(300):
-        while len(lines := await cluster.surely(cluster.get(SchedLog, log).lines)) < count:
-            await asyncio.sleep(1)
-    return lines
 
 
 async def under_faults(clusters):

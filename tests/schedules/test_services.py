@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from actorkit import Cron, Run, Schedule, workflow
 from actorkit.schedules import declared
 from actorkit.testing import SimulatedClusters
-from tests.schedules.test_model import SchedLog, lines_once_there_are, sched_logged
+from tests.schedules.logs import SchedLog, lines_once_there_are, sched_logged
 
 
 @workflow

@@ -9,7 +9,7 @@ from actorkit import Cron, Run, RunCancelled, Schedule, workflow
 from actorkit.errors import ConfigurationError
 from actorkit.operations.metrics import NodeMetrics
 from actorkit.schedules import read_schedule
-from tests.schedules.test_schedule import HOUR, _clean, broken, hourly, log, sched_job, starts  # noqa: F401
+from tests.schedules.jobs import HOUR, _clean, broken, hourly, log, sched_job, starts  # noqa: F401
 from tests.workflow.kit import reaches, restarted
 
 

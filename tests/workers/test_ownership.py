@@ -20,41 +20,20 @@ from actorkit.workflow.model.queueing import with_job_turn
 from actorkit.workflow.per_node import pauses
 from actorkit.workflow.runner import coordinator
 from actorkit.workflow.storage.stored_state import stored_state
+from tests.workers.locking import delayed, local, lock, locked, push, serial
 from tests.workflow.kit import assert_names, effects, no_effects, reaches, restarted, settings  # noqa: F401
 
 mail = Workers("owned-mail", total=Rule(per_second=0.2))
 mail_limit = Limit("owned-mail", total=Rule(per_second=0.2))
-serial = Workers("owned-serial", each_key=Rule(at_once=1))
-lock = Limit("owned-lock", total=Rule(at_once=1))
 
 
 def now_s():
     return asyncio.get_running_loop().time()
 
 
-async def _work(name, seconds):
-    effects.append(name)
-    try:
-        await asyncio.sleep(seconds)
-    except asyncio.CancelledError:
-        await asyncio.sleep(0.9)
-        effects.append(f"{name} stopped")
-        raise
-
-
-@step(name="owned-local")
-async def local(name: str, seconds: float = 0) -> None:
-    await _work(name, seconds)
-
-
 @step(name="owned-send", on=mail)
 async def send(name: str) -> None:
     effects.append(name)
-
-
-@step(name="owned-push", on=serial)
-async def push(name: str, seconds: float = 10) -> None:
-    await _work(name, seconds)
 
 
 async def _mail(run, through):
@@ -73,13 +52,6 @@ async def newsletter(run: Run, through: str) -> None:
 @workflow(name="owned-password")
 async def password(run: Run, through: str) -> None:
     await _mail(run, through)
-
-
-@workflow(name="owned-locked")
-async def locked(run: Run, seconds: float, on_pool: bool = False) -> None:
-    async with lock(run):
-        await (push.options(key=run.id) if on_pool else local)(run.id, seconds)
-        await local(f"{run.id} leaves")
 
 
 @pytest.mark.parametrize("through", ["pool", "limit"])
@@ -119,14 +91,6 @@ async def test_a_paused_backlog_leaves_room_in_a_limit(actor_system, monkeypatch
     await system.pause(newsletter)
     async with asyncio.timeout(5):
         await system.get(password, "p")("limit")
-
-
-def delayed(function):
-    async def slowly(*arguments):
-        await asyncio.sleep(20)
-        return await function(*arguments)
-
-    return slowly
 
 
 async def test_a_node_that_starts_places_nothing_before_it_knows_the_pauses(actor_system, monkeypatch):

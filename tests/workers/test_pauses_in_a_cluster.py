@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from actorkit import Limit, Rule, Run, step, workflow
-from tests.workflow.per_node.test_pauses_in_a_cluster import on_first_node
+from tests.workflow.kit import on_first_node
 
 lock = Limit("cluster-order", total=Rule(at_once=1))
 began = []

@@ -8,7 +8,7 @@ import pytest
 from actorkit import Worker
 from actorkit.workers import read_pool
 from actorkit.workflow.runner import coordinator
-from tests.workers.test_ownership import delayed, locked, push, serial
+from tests.workers.locking import delayed, locked, push, serial
 from tests.workflow.kit import effects, no_effects, settings  # noqa: F401
 
 

@@ -2,12 +2,15 @@
 
 import asyncio
 import re
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 import msgspec
 import pytest
 
-from actorkit import step
+from actorkit import ActorSystem, step
 from actorkit.testing.systems import ALONE
 from actorkit.workflow.settings import WorkflowSettings
 
@@ -68,3 +71,34 @@ async def restarted(actor_system, system, *entities, down_s=0, **options):
 def assert_names(text: str, *names: str) -> None:
     """Assert that a message contains each of these names, in this order."""
     assert re.search(".*".join(map(re.escape, names)), text, re.DOTALL), f"{text!r} does not name {names}"
+
+
+@asynccontextmanager
+async def two_nodes(path: Path) -> AsyncIterator[list[ActorSystem]]:
+    systems = [ActorSystem(f"sqlite:///{path}/runs.db", name=f"n{number}", shards=8) for number in range(2)]
+    async with AsyncExitStack() as stack, asyncio.timeout(60):
+        for system in systems:
+            await stack.enter_async_context(system)
+        await asyncio.gather(*(system.served() for system in systems))
+        yield systems
+
+
+async def read(run, channel="", seen=None, **options):
+    values = []
+    async for part in run.parts(channel=channel, **options):
+        values[part.offset :] = [part.value]
+        if seen is not None:
+            seen.append(part)
+    return values
+
+
+async def on_first_node(cluster, call):
+    async def run():
+        await cluster.surely(lambda: call(node.system))
+        effects.clear()
+
+    node = cluster.node("node-1")
+    task = cluster.world.loop.start_in(node.process, run(), name="operator")
+    while not task.done():
+        await asyncio.sleep(0.01)
+    task.result()

@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 from actorkit import Rejected, Run, StepFailed, publish, step, workflow
 from actorkit.testing import killed_everywhere, to
 from actorkit.workflow.output import Cursor
-from tests.workflow.kit import Approval, act, reaches, restarted, settings
-from tests.workflow.test_from_outside import two_nodes
+from tests.workflow.kit import Approval, act, reaches, read, restarted, settings, two_nodes
 
 attempts = itertools.count()
 
@@ -29,15 +28,6 @@ async def speak(channel: str, count: int, pause_s: float = 1.0, fails: bool = Fa
         await asyncio.sleep(pause_s)
         raise OSError("cut off")
     return words
-
-
-async def read(run, channel="", seen=None, **options):
-    values = []
-    async for part in run.parts(channel=channel, **options):
-        values[part.offset :] = [part.value]
-        if seen is not None:
-            seen.append(part)
-    return values
 
 
 @workflow(name="channels-debate")

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -12,7 +10,7 @@ from click.testing import CliRunner
 
 from actorkit import ActorSystem, Rejected, Run, publish, step, workflow
 from actorkit.cli.main import main as cli
-from tests.workflow.kit import assert_names
+from tests.workflow.kit import assert_names, two_nodes
 
 interrupted = asyncio.Event()
 
@@ -47,16 +45,6 @@ async def patient(run: Run, seconds: float) -> float:
 @workflow(name="broken")
 async def broken(run: Run, number: int) -> int:
     raise KeyError(number)
-
-
-@asynccontextmanager
-async def two_nodes(path: Path) -> AsyncIterator[list[ActorSystem]]:
-    systems = [ActorSystem(f"sqlite:///{path}/runs.db", name=f"n{number}", shards=8) for number in range(2)]
-    async with AsyncExitStack() as stack, asyncio.timeout(60):
-        for system in systems:
-            await stack.enter_async_context(system)
-        await asyncio.gather(*(system.served() for system in systems))
-        yield systems
 
 
 async def test_a_run_is_awaited_from_every_node_and_is_the_same_run(tmp_path: Path) -> None:

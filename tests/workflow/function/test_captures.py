@@ -16,8 +16,7 @@ from actorkit.workflow.function.step_inputs import fingerprint
 from actorkit.workflow.function.variables import Memory
 from actorkit.workflow.model.outcomes import Request, StepOutcome, decode_outcomes, encode_outcomes
 from actorkit.workflow.storage import transitions
-from tests.workflow.kit import Approval, assert_names, effects, no_effects, reaches
-from tests.workflow.test_channels import read
+from tests.workflow.kit import Approval, assert_names, effects, no_effects, reaches, read
 
 __all__ = ["no_effects"]
 

@@ -6,7 +6,7 @@ import pytest
 
 from actorkit import Retry, step
 from actorkit.workflow.per_node import pauses
-from tests.workflow.kit import effects, no_effects  # noqa: F401
+from tests.workflow.kit import effects, no_effects, on_first_node  # noqa: F401
 
 _IDS = [f"k{number}" for number in range(12)]
 
@@ -25,18 +25,6 @@ async def knocking_cluster(simulated_cluster):
     await asyncio.sleep(1)
     assert cluster.node("node-2").system.runner.under_way
     return cluster
-
-
-async def on_first_node(cluster, call):
-    async def run():
-        await cluster.surely(lambda: call(node.system))
-        effects.clear()
-
-    node = cluster.node("node-1")
-    task = cluster.world.loop.start_in(node.process, run(), name="operator")
-    while not task.done():
-        await asyncio.sleep(0.01)
-    task.result()
 
 
 async def pause_each_run(system):
