@@ -9,19 +9,16 @@ import re
 import socket
 import subprocess
 import sys
-from contextlib import contextmanager, suppress
 from pathlib import Path
 
-import aiohttp
 import pytest
 import yaml
 
+from tests.alerts.compose import NODES, SERVICES, answer, running
 from tests.alerts.prometheus import DEPLOY, RULES, program, promtool, rules
 from tests.support.waiting import until
 
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
-SERVICES = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
-NODES = {name: service for name, service in SERVICES.items() if "hostname" in service}
 OBJECTS = list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
 POD = next(each for each in OBJECTS if each["kind"] == "Deployment")["spec"]["template"]
 CONTAINER = POD["spec"]["containers"][0]
@@ -78,22 +75,6 @@ def test_in_kubernetes_prometheus_finds_every_pod():
     assert service["selector"] == POD["metadata"]["labels"]
     assert {"name": service["ports"][0]["targetPort"], "containerPort": discovery["port"]} in CONTAINER["ports"]
     assert ENVIRONMENTS["kubernetes"]["ACTORKIT_OPERATIONS"] == f"0.0.0.0:{discovery['port']}"
-
-
-@contextmanager
-def running(command, log, **options):
-    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output, **options) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-async def answer(url):
-    """The status and the body; ``None`` while nobody listens."""
-    with suppress(aiohttp.ClientConnectionError):
-        async with aiohttp.ClientSession() as http, http.get(url) as response:
-            return response.status, await response.text()
 
 
 @pytest.mark.slow

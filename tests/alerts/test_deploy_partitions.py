@@ -19,7 +19,7 @@ import yaml
 
 from actorkit import ActorSystem
 from actorkit.console.rendering import url
-from tests.alerts import test_deploy
+from tests.alerts.compose import NODES
 from tests.alerts.prometheus import DEPLOY
 from tests.console.bank import ConAccount
 from tests.console.visitor import Visitor
@@ -35,7 +35,7 @@ USER = "nobody" if os.geteuid() == 0 else None
 def test_the_nodes_are_those_of_the_other_compose_file_and_all_files_exist():
     compose = yaml.safe_load(TEXT)
     services = compose["services"]
-    for name, node in test_deploy.NODES.items():
+    for name, node in NODES.items():
         journal = {"ACTORKIT_JOURNAL": services["setup"]["environment"]["ACTORKIT_JOURNAL"]}
         assert services[name] == node | {"environment": node["environment"] | journal}
     for service in services.values():

@@ -15,8 +15,8 @@ import yaml
 from actorkit import ActorSystem
 from actorkit.cli.worker import worker as worker_command
 from actorkit.operations.members import members_of
+from tests.alerts.compose import answer, running
 from tests.alerts.prometheus import DEPLOY, promtool
-from tests.alerts.test_deploy import answer, running
 from tests.support.waiting import until
 
 FILES = DEPLOY / "workers"

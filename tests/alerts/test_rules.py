@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import json
 import re
+from pathlib import Path
 
-from tests.alerts import test_on_real_time, test_on_virtual_time, test_pools
 from tests.alerts.prometheus import DEPLOY, RULES, promtool, rules
 
 PROJECT = DEPLOY.parent
 
 
 def test_every_alert_has_a_scenario():
-    tests = [*vars(test_on_real_time).items(), *vars(test_on_virtual_time).items(), *vars(test_pools).items()]
-    covered = {alert for name, test in tests if name.startswith("test_") for alert in getattr(test, "alerts", ())}
+    source = "".join(file.read_text() for file in Path(__file__).parent.glob("test_*.py"))
+    scenarios = re.findall(r"^@scenario\(([^)]*)\)", source, re.MULTILINE)
+    covered = {alert for arguments in scenarios for alert in re.findall(r"\w+", arguments)}
     assert {rule["alert"] for rule in rules()} == {f"Actorkit{alert}" for alert in covered}
 
 

@@ -21,10 +21,10 @@ from click.testing import CliRunner
 
 from actorkit.cli.main import main
 from tests.capacity_service.ports import three_free_ports
+from tests.capacity_service.processes import PROJECT, spawn
 
 pytestmark = pytest.mark.slow
 
-PROJECT = Path(__file__).parent.parent.parent
 START_MAX_S = 60
 
 
@@ -34,20 +34,6 @@ class Ended(NamedTuple):
     status: int
     out: str
     err: str
-
-
-async def spawn(*arguments: str, cwd: Path, env: Mapping[str, str] | None = None) -> asyncio.subprocess.Process:
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("ACTORKIT_")}
-    return await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-m",
-        "examples.capacity_service",
-        *arguments,
-        cwd=cwd,
-        env={**inherited, "PYTHONPATH": str(PROJECT), **(env or {})},
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
 
 
 async def run(*arguments: str, cwd: Path, env: Mapping[str, str] | None = None) -> Ended:

@@ -13,8 +13,8 @@ from playwright.async_api import expect
 
 from examples.capacity_service.settings import Address
 from tests.capacity_service.ports import three_free_ports
+from tests.capacity_service.processes import spawn
 from tests.capacity_service.service import serving, settings
-from tests.capacity_service.test_node_process import spawn
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PATIENCE_S, PHONE, chromium, screenshots
 from tests.support.waiting import until
 

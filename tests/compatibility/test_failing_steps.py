@@ -7,10 +7,12 @@ from actorkit.workflow.runner import step_dispatcher
 from actorkit.workflow.storage.listing import RunFilter, newest_runs
 from tests.compatibility import rolling_failures
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_runs import ON_EACH_ENGINE, id_on, status_by
 from tests.compatibility.old_programs import old
 from tests.compatibility.rolling_failures import SETTINGS, SHARDS, rolling_billing
-from tests.compatibility.test_pools import id_on, pytestmark, status_by  # noqa: F401
 from tests.support.waiting import until
+
+pytestmark = ON_EACH_ENGINE
 
 
 async def test_an_old_node_lists_no_mark_and_finishes_the_step_after_a_rollback(tmp_path, url, monkeypatch):

@@ -8,9 +8,11 @@ from actorkit import ActorSystem, Rejected
 from tests.compatibility import forked_orders
 from tests.compatibility.forked_orders import SETTINGS, SHARDS, forked_order
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_runs import ON_EACH_ENGINE, id_on, shown
 from tests.compatibility.old_programs import old
-from tests.compatibility.test_pools import id_on, pytestmark, shown  # noqa: F401
 from tests.support.waiting import until
+
+pytestmark = ON_EACH_ENGINE
 
 
 async def test_a_fork_that_copies_effects_needs_force_beside_an_old_node(tmp_path, url):

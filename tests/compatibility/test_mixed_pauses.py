@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 from functools import partial
-from itertools import count, product
 
 import pytest
 
@@ -12,34 +11,10 @@ from actorkit.limits import read_limit
 from actorkit.workers import read_pool
 from tests.compatibility import paused_queues as app
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_calls import call_old
+from tests.compatibility.mixed_queues import queues_on_both, start_everywhere
 from tests.compatibility.old_programs import old
-from tests.compatibility.test_mixed_transactions import call_old
 from tests.support.waiting import until
-
-KINDS = ["limit", "pool"]
-
-
-def is_on_new(system, stream):
-    return bool(system.region.shard_of(stream).epoch)
-
-
-def queues_on_both(system):
-    """Return the kind and name of a limit and of a pool on each node."""
-    return [
-        (kind, next(name for name in app.NAMES if is_on_new(system, f"actorkit.{kind}/{name}") == new))
-        for kind, new in product(KINDS, [False, True])
-    ]
-
-
-async def start_everywhere(system, workflow, queues):
-    """For each queue, start a run on each node."""
-    runs = []
-    for (kind, name), new in product(queues, [False, True]):
-        ids = (f"{kind}-{name}-{number}" for number in count())
-        run = system.get(workflow, next(id for id in ids if is_on_new(system, f"{workflow.name}/{id}") == new))
-        await run.start(kind, name)
-        runs.append(run)
-    return runs
 
 
 async def waiting_in(system, kind, name):

@@ -11,8 +11,8 @@ from actorkit.workflow.per_node import worker_links
 from actorkit.workflow.per_node.worker_links import WorkerLinks
 from tests.compatibility import paused_queues as app
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_queues import is_on_new, queues_on_both, start_everywhere
 from tests.compatibility.old_programs import old
-from tests.compatibility.test_mixed_pauses import is_on_new, queues_on_both, start_everywhere
 from tests.support.waiting import until
 
 pytestmark = [

@@ -1,7 +1,6 @@
 """Transactions and views between a real node of release 0.3.0 and the working tree, and after a rollback."""
 
 import inspect
-import json
 from functools import partial
 from itertools import count
 
@@ -11,32 +10,13 @@ from msgspec.structs import replace
 from actorkit import ActorSystem, IdempotencyKeyReused, writes
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_calls import call_old, id_on, shows
 from tests.compatibility.old_programs import old
 from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, audit, transfer, viewed
 from tests.support.waiting import until
 
 COINS = 1_500
 """Enough for a snapshot, and for a state so large that a transaction of 0.3.0 does not copy it."""
-
-
-async def call_old(node, function, *arguments):
-    node.stdin.write(json.dumps([function.__name__, *arguments]).encode() + b"\n")
-    while not (line := await node.stdout.readline()).startswith(b"reply "):
-        assert line, node.said
-        node.said += line
-    return json.loads(line.removeprefix(b"reply "))
-
-
-def id_on(system, prefix, *, new):
-    ids = (f"{prefix}{number}" for number in count())
-    return next(id for id in ids if bool(system.region.shard_of(f"shared-till/{id}").epoch) == new)
-
-
-async def shows(read, expected):
-    async def matches():
-        return await read() == expected
-
-    await until(matches, f"the view shows {expected}")
 
 
 @pytest.mark.slow

@@ -11,10 +11,12 @@ from actorkit.limits import read_limit
 from actorkit.workflow.storage import transitions
 from tests.compatibility import owned_steps
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_runs import ON_EACH_ENGINE, shown
 from tests.compatibility.old_programs import old
 from tests.compatibility.owned_steps import lock, mixed_locked, mixed_parent, mixed_push
-from tests.compatibility.test_pools import pytestmark, shown  # noqa: F401
 from tests.support.waiting import until
+
+pytestmark = ON_EACH_ENGINE
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from actorkit.workflow.events import Attempts, Waits
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
-from tests.compatibility.test_wire import describe
+from tests.compatibility.formats import describe
 
 RECORDED = Path(__file__).parent / "pools.json"
 

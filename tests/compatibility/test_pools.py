@@ -1,63 +1,24 @@
 """Pools and progress in a cluster with a real node of release 0.2.0, which has neither."""
 
-import inspect
-import json
-from contextlib import asynccontextmanager
 from itertools import count
 
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import ActorSystem, Worker
+from actorkit import Worker
 from actorkit.workers import read_pool
-from tests.compatibility import rolling_steps
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_runs import ON_EACH_ENGINE, id_on, mixed, shown, status_by
 from tests.compatibility.old_programs import OLD_NODE, old
-from tests.compatibility.rolling_steps import POOL, SETTINGS, SHARDS, rolling, rolling_encode
+from tests.compatibility.rolling_steps import POOL, rolling, rolling_encode
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.timeout(400),
-    pytest.mark.parametrize(
-        "url",
-        [pytest.param("sqlite", marks=pytest.mark.slow), pytest.param("postgres", marks=pytest.mark.long)],
-        indirect=True,
-    ),
-]
+pytestmark = ON_EACH_ENGINE
 
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
     return unpack_release("0.2.0", tmp_path_factory.mktemp("0.2.0"))
-
-
-@asynccontextmanager
-async def mixed(released, url):
-    """Yield the old process and a new system. Each owns one shard."""
-    async with old(released, inspect.getsource(rolling_steps), url) as node:
-        assert node.ready, node.said
-        async with ActorSystem(url, name="new", shards=SHARDS, settings=SETTINGS) as system:
-            await until(lambda: system.region.served_shards)
-            yield node, system
-
-
-def id_on(system, workflow, *, new):
-    return next(str(n) for n in count() if bool(system.region.shard_of(f"{workflow.name}/{n}").epoch) == new)
-
-
-async def status_by(node, id):
-    node.stdin.write(f"{id}\n".encode())
-    while not (line := await node.stdout.readline()).startswith(b"status "):
-        assert line, node.said
-        node.said += line
-    return json.loads(line.removeprefix(b"status "))
-
-
-async def shown(run, field):
-    async def value():
-        return getattr(await run.status(), field)
-
-    return await until(value, field)
 
 
 async def test_pools_wait_for_an_old_node_continue_its_runs_and_then_keep_it_out(released, url, monkeypatch):

@@ -10,9 +10,9 @@ from actorkit import ActorSystem
 from actorkit._postgres.succession import EPOCH_STEP
 from tests.compatibility import shared_tills
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_calls import call_old, id_on, shows
 from tests.compatibility.old_programs import old
 from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, transfer, viewed
-from tests.compatibility.test_mixed_transactions import call_old, id_on, shows
 from tests.support.postgres import running_server
 from tests.support.waiting import block_until, until
 

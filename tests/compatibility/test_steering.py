@@ -7,10 +7,18 @@ import pytest
 
 from actorkit import CallError, Request, RunEnded
 from actorkit.errors import ConfigurationError
+from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_runs import ON_EACH_ENGINE, id_on, mixed, shown, status_by
 from tests.compatibility.old_programs import OLD_NODE, old
 from tests.compatibility.rolling_steps import rolling
-from tests.compatibility.test_pools import id_on, mixed, pytestmark, released, shown, status_by  # noqa: F401
 from tests.support.waiting import until
+
+pytestmark = ON_EACH_ENGINE
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    return unpack_release("0.2.0", tmp_path_factory.mktemp("0.2.0"))
 
 
 @dataclass
@@ -18,7 +26,7 @@ class Ping(Request[None]):
     pass
 
 
-async def test_steering_fails_clearly_beside_an_old_node_and_then_keeps_it_out(released, url):  # noqa: F811
+async def test_steering_fails_clearly_beside_an_old_node_and_then_keeps_it_out(released, url):
     async with mixed(released, url) as (node, system):
         new_id = id_on(system, rolling, new=True)
         on_old, on_new = system.get(rolling, id_on(system, rolling, new=False)), system.get(rolling, new_id)

@@ -14,31 +14,13 @@ from msgspec import inspect
 
 from actorkit import ActorSystem, Member
 from actorkit.remoting import PROTOCOL_VERSIONS, handshake
+from tests.compatibility.formats import describe
 from tests.compatibility.history import released_file
 
 RECORDED = Path(__file__).parent / "wire"
 OLDEST, NEWEST = PROTOCOL_VERSIONS
 RELEASED = {"0.2.0": (1, 2), "0.3.0": (1, 2, 3), "0.4.0": (1, 2, 3, 4)}
 """The protocol versions that a release speaks."""
-
-
-def describe(info, found):
-    """Names a type, and adds the fields of each record within it to ``found``."""
-    if isinstance(info, inspect.StructType):
-        name = info.tag or info.cls.__name__
-        found[name] = [
-            f"{field.name}: {describe(field.type, found)}{'' if field.required else ' = default'}"
-            for field in info.fields
-        ]
-        return name
-    if isinstance(info, inspect.EnumType):
-        return f"enum{[member.value for member in info.cls]}"
-    if isinstance(info, inspect.LiteralType):
-        return f"literal{sorted(info.values)}"
-    parts = [getattr(info, name) for name in ("key_type", "value_type", "item_type", "type") if hasattr(info, name)]
-    parts += getattr(info, "item_types", ()) + getattr(info, "types", ())
-    inner = ", ".join(describe(part, found) for part in parts)
-    return type(info).__name__.removesuffix("Type").lower() + (f"[{inner}]" if inner else "")
 
 
 async def messages():

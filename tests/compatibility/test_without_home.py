@@ -15,8 +15,8 @@ from actorkit.journal.postgres.members import PostgresMembers
 from actorkit.workflow.storage.pause_list import PAUSE_LIST
 from tests.compatibility import ticking_runs as app
 from tests.compatibility.history import unpack_release
+from tests.compatibility.mixed_calls import call_old
 from tests.compatibility.old_programs import old
-from tests.compatibility.test_mixed_transactions import call_old
 from tests.support.partitions import journal_in_schemas
 from tests.support.waiting import until
 

@@ -8,7 +8,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.console.rendering import url
-from tests.alerts.test_deploy import answer
+from tests.alerts.compose import answer
 from tests.cli.kit import command
 from tests.console.bank import SCHEDULES, ConAccount, con_queue
 from tests.console.kit import PROJECT, process

@@ -14,7 +14,7 @@ from actorkit.ids import shard_of
 from actorkit.testing.simulation import SimulatedStore, stream
 from actorkit.testing.simulation.search import attempt
 from actorkit.testing.simulation.store import connect
-from tests.simulation import steering, test_pool_swarm
+from tests.simulation import pool_swarm, steering
 from tests.simulation.accounts import Account, AccountModel
 from tests.simulation.partition_switches import PARTITION_SWITCHES, PartitionSwitch
 from tests.simulation.partition_trials import BANK, SERVER_KINDS, SIMULATIONS
@@ -51,7 +51,7 @@ def test_nothing_is_found_if_notes_are_swept_at_once(workload: str, monkeypatch,
 @pytest.mark.slow
 def test_requests_pauses_and_workers_survive_failing_partitions(sim_seed: int) -> None:
     steering.Trial(sim_seed, partitions=3).run()
-    test_pool_swarm.world_of("all", sim_seed, partitions=3).play(test_pool_swarm.workload)
+    pool_swarm.world_of("all", sim_seed, partitions=3).play(pool_swarm.workload)
 
 
 @pytest.mark.long

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from actorkit.testing.simulation.search import attempt
-from actorkit.testing.simulation.trial import Case, Finding, Trial
+from actorkit.testing.simulation.trial import Case
+from tests.simulation.findings import findings_of
 from tests.simulation.trials import CAPACITY, Load
 from tests.support.tiers import slow_after
 
@@ -18,10 +18,6 @@ PROJECT = Path(__file__).parent.parent.parent
 REGRESSIONS = sorted((Path(__file__).parent / "regressions").glob("*.json"))
 TESTS, SEEDS_EACH = 20, 10
 """Twice 200 seeds, in pieces of a few seconds, which pytest-xdist spreads over the cores."""
-
-
-def findings_of(trial: Trial[Load]) -> list[Finding]:
-    return list(attempt(CAPACITY, trial, limit_s=0).findings)
 
 
 def assert_nothing_found(seeds: range) -> None:

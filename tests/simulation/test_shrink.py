@@ -12,8 +12,8 @@ from actorkit.testing.simulation.faults import Fault, FaultPlan
 from actorkit.testing.simulation.search import attempt, shrunk
 from actorkit.testing.simulation.shrink import shrink
 from actorkit.testing.simulation.trial import Case, Result, Trial
+from tests.simulation.findings import findings_of
 from tests.simulation.switches import SWITCHES
-from tests.simulation.test_seeds import findings_of
 from tests.simulation.toy import TOY, Asked
 from tests.simulation.trials import CapacitySimulation, Load
 

@@ -1,0 +1,11 @@
+"""Runs one trial of the capacity workload."""
+
+from __future__ import annotations
+
+from actorkit.testing.simulation.search import attempt
+from actorkit.testing.simulation.trial import Finding, Trial
+from tests.simulation.trials import CAPACITY, Load
+
+
+def findings_of(trial: Trial[Load]) -> list[Finding]:
+    return list(attempt(CAPACITY, trial, limit_s=0).findings)
