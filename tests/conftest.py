@@ -27,6 +27,21 @@ settings.register_profile("pinned", _PATIENT, derandomize=True)
 settings.register_profile("fresh", _PATIENT, derandomize=False)
 settings.load_profile("pinned")
 
+# pytest explains a failed assertion only in test files and in the modules that are named here.
+pytest.register_assert_rewrite(
+    "tests.archive.kit",
+    "tests.archive.model",
+    "tests.compatibility.mixed_calls",
+    "tests.compatibility.mixed_runs",
+    "tests.costs.growth",
+    "tests.journal.postgres.failures",
+    "tests.journal.sqlite.append_processes",
+    "tests.journal.sqlite.work",
+    "tests.limits.jobs",
+    "tests.retention.shop",
+    "tests.transactions.purses",
+)
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--compiled", action="store_true", help="expect the compiled form, and leave out the `pure` tests")
