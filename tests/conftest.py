@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 from actorkit import logs
 from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
+from tests.support.leases import long_lease
 from tests.support.postgres import PostgresServer, running_server
 from tests.support.selection import Selection
 
@@ -129,6 +130,9 @@ def _is_main_thread() -> bool:
 
 @pytest.hookimpl(wrapper=True)  # not a fixture, because it must surround the fixtures of wider scopes too
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """A node's program consists of the entity classes that the test's file imports or defines."""
-    with classes_of(item.path):
+    """A node's program consists of the entity classes that the test's file imports or defines.
+
+    Its lease is long, unless the test is marked ``short_lease``.
+    """
+    with classes_of(item.path), long_lease(item):
         return (yield)

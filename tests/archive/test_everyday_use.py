@@ -135,6 +135,7 @@ async def test_a_copy_has_every_record_and_needs_no_archive(url, cold, tmp_path)
     await copy.close()
 
 
+@pytest.mark.short_lease
 async def test_backups_from_before_and_after_archiving_both_restore(tmp_path, cold):
     file, url = tmp_path / "journal.db", f"sqlite:///{tmp_path}/journal.db"
     await fill_last_year(url)

@@ -123,6 +123,7 @@ async def write_what_is_lost(system):
 KEPT = {"same": 1, "changed": 1, "deleted": 1}
 
 
+@pytest.mark.short_lease
 async def test_views_follow_a_journal_that_goes_back_under_a_running_node():
     inner = MemoryJournal()
     journal = ScriptedJournal(inner)
@@ -141,6 +142,7 @@ async def test_views_follow_a_journal_that_goes_back_under_a_running_node():
 
 @pytest.mark.verifies("P6")
 @pytest.mark.slow
+@pytest.mark.short_lease
 async def test_the_views_of_two_nodes_follow_a_standby_that_lagged():
     with tempfile.TemporaryDirectory(prefix="ak-") as one, tempfile.TemporaryDirectory(prefix="ak-") as other:
         servers = [PostgresServer(Path(one))]

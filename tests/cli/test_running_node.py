@@ -109,6 +109,7 @@ async def test_the_history_of_an_entity_is_shown_with_the_state_after_each_event
     assert (await command("history", "letter-box/bob", "--at", "noon", "--journal", url)).exit_code == 2
 
 
+@pytest.mark.short_lease
 async def test_a_backup_has_what_was_answered_and_is_put_back(tmp_path: Path) -> None:
     url, backup = f"sqlite:///{tmp_path}/boxes.db", tmp_path / "backup.db"
     async with ActorSystem(url) as system:
@@ -135,6 +136,7 @@ async def test_a_backup_has_what_was_answered_and_is_put_back(tmp_path: Path) ->
     assert "cannot be read as a journal" in (await command("journal", "restore", url, str(tmp_path / "text"))).output
 
 
+@pytest.mark.short_lease
 async def test_a_journal_that_was_in_use_is_put_back_with_its_newest_part(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/boxes.db"
     killed = tmp_path / "killed"

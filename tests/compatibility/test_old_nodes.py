@@ -237,6 +237,7 @@ async def test_a_locked_out_node_that_is_still_listed_does_not_hold_up_another_p
 
 
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+@pytest.mark.short_lease
 async def test_a_node_whose_store_lacks_promises_is_treated_like_an_old_node(url, quick_polls):
     async with opened(url) as store:
         async with ActorSystem(Wrapper(journal_from_url(url)), name="wrapped") as system:

@@ -16,6 +16,8 @@ from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, trans
 from tests.support.postgres import running_server
 from tests.support.waiting import block_until, until
 
+pytestmark = pytest.mark.short_lease
+
 
 def is_recorded(server):
     query = "SELECT value = (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint FROM actorkit.meta"

@@ -20,7 +20,7 @@ from tests.compatibility.old_programs import old
 from tests.support.partitions import journal_in_schemas
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300), pytest.mark.short_lease]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from tests.console.bank import HOSTILE, ConAccount, con_buggy, con_divide, con_o
 from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, fill, open_page, process, reaches, screenshots
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.short_lease]
 
 SHOWN = printable(HOSTILE)
 ACCOUNT, ORDER, BUGGY = (f"{type}/{HOSTILE}" for type in ("con-account", "con_order", "con_buggy"))

@@ -327,6 +327,7 @@ async def test_a_rejected_call_to_a_workflow_without_runs_is_no_entity(tmp_path)
 
 
 @pytest.mark.slow
+@pytest.mark.short_lease
 async def test_a_node_that_does_not_answer_needs_attention(tmp_path, monkeypatch):
     fetch = ClusterActivity._fetch
 

@@ -1,11 +1,15 @@
-"""A test's nodes do not see the entity classes and workflows of other test files."""
+"""A test's nodes depend neither on the entity classes of other test files nor on the machine's speed."""
 
 import gc
 
-from actorkit import PersistentActor, Run, workflow
+import pytest
+
+from actorkit import ActorSystem, PersistentActor, Run, SystemSettings, workflow
 from actorkit._util import program
+from actorkit.cluster import ClusterSettings
 from tests.support import entity_classes
 from tests.support.entity_classes import module_of
+from tests.support.leases import PATIENT
 
 
 @workflow(name="lint-isolated")
@@ -28,3 +32,20 @@ def test_the_collected_classes_do_not_make_every_test_collect_garbage(monkeypatc
     monkeypatch.setattr(gc, "freeze", lambda: None)
     entity_classes._collect_leftovers()
     assert entity_classes._is_steady()
+
+
+async def test_a_node_on_real_time_has_a_long_lease():
+    async with ActorSystem() as system:
+        assert system.clustering.cluster.settings == PATIENT
+
+
+@pytest.mark.short_lease
+async def test_a_test_of_failure_detection_keeps_the_default_lease():
+    async with ActorSystem() as system:
+        assert system.clustering.cluster.settings == ClusterSettings()
+
+
+async def test_a_node_keeps_the_lease_that_its_test_sets():
+    own = ClusterSettings(lease_s=90)
+    async with ActorSystem(settings=SystemSettings(cluster=own)) as system:
+        assert system.clustering.cluster.settings == own

@@ -13,7 +13,7 @@ from actorkit import ActorkitError, ActorSystem
 from tests.node.purses import Purse
 from tests.support.postgres import PostgresServer
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 PURSES = 20
 

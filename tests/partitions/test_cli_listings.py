@@ -18,7 +18,7 @@ from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import running_server
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 LISTINGS = [
     "shards",

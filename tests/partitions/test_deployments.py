@@ -29,7 +29,7 @@ from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import running_server
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 
 async def pay_across(journal):

@@ -22,6 +22,8 @@ from tests.support.waiting import until
 from tests.transactions import purses
 from tests.wallet.nodes import node
 
+pytestmark = pytest.mark.short_lease
+
 
 @pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.long), pytest.param(1, marks=pytest.mark.slow)])
 async def test_a_loss_that_no_counter_shows_is_refused_by_all_once_its_writer_returns(postgres, monkeypatch, number):

@@ -12,6 +12,8 @@ from tests.replication.pair import running_pair, sql
 from tests.support.postgres import running_server
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.short_lease
+
 
 async def confirm_nothing(self, *, current=False):
     pass

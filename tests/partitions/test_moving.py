@@ -26,7 +26,7 @@ from tests.partitions.life_cycle import (
 from tests.replication.pair import running_pair, sql
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 
 async def test_a_partition_leaves_a_shared_server_while_a_node_works():

@@ -21,7 +21,7 @@ from tests.support.partitions import create_journal
 from tests.support.postgres import running_server
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), pytest.mark.short_lease]
 
 VERSIONS = range(14, 19)
 ACCESS = """

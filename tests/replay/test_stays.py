@@ -77,6 +77,7 @@ def test_atomic_does_not_go_with_pools_by_arrival() -> None:
 @pytest.mark.slow
 @pytest.mark.verifies("P24")
 @pytest.mark.skipif(os.name != "posix", reason="platform: needs kill -9")
+@pytest.mark.short_lease
 async def test_real_stays_that_compete_for_nights_are_whole_when_a_node_is_killed(tmp_path: Path) -> None:
     """Unlike in a replay, overlapping stays are in flight together, and half of them list their nights backwards."""
     week = [

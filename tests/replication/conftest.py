@@ -3,6 +3,9 @@ from __future__ import annotations
 import pytest
 
 from tests.replication.pair import running_pair
+from tests.support.selection import folder_marks
+
+pytest_itemcollected = folder_marks(pytest.mark.short_lease)
 
 
 @pytest.fixture(scope="package")

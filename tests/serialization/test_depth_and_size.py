@@ -199,6 +199,7 @@ class JumpingClock(SystemClock):
         return super().lease_s() + JumpingClock.ahead_s
 
 
+@pytest.mark.short_lease
 async def test_a_command_that_outlasts_the_lease_on_its_way_to_the_limit_reports_the_limit(tmp_path: Path) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/garden.db", shards=1, clock=JumpingClock()) as system:
         nursery = system.get(SlowNursery, "n")

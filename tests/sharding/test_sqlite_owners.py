@@ -15,6 +15,8 @@ from tests.persistence.actors import Account, Broke
 from tests.persistence.kit import Nodes
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.short_lease
+
 
 async def system(nodes: Nodes, file: Path, **changes: object) -> ActorSystem:
     how = {"shards": 2, "deadline_default_s": 20.0, "append_timeout_s": 10.0, **changes}

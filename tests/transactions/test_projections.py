@@ -306,6 +306,7 @@ async def test_a_share_that_release_0_2_0_has_passed_alone_is_not_repeated(scrib
 @pytest.mark.timeout(300)
 @pytest.mark.verifies("P24", "P18")
 @pytest.mark.parametrize("url", ["postgresql"], indirect=True)
+@pytest.mark.short_lease
 async def test_the_sum_is_exact_while_nodes_that_write_and_project_are_killed(url, tmp_path):
     nodes = []
 

@@ -128,6 +128,7 @@ async def test_two_standbys_that_were_both_promoted_are_refused(own_postgres):
                 await journal.status()
 
 
+@pytest.mark.short_lease
 async def test_a_node_that_may_no_longer_log_in_says_why_and_recovers(postgres):
     role, fatal = postgres.new_schema(), []
     url = postgres.url.replace("user=postgres", f"user={role}") + f"&schema={role}"

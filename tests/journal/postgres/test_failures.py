@@ -306,6 +306,7 @@ async def test_silently_dropped_connections_are_replaced(postgres):
 
 
 @pytest.mark.long
+@pytest.mark.short_lease
 async def test_commands_and_tables_resume_after_connections_were_silently_dropped(postgres):
     async def put():
         with suppress(CallError):

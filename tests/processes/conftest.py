@@ -1,0 +1,5 @@
+import pytest
+
+from tests.support.selection import folder_marks
+
+pytest_itemcollected = folder_marks(pytest.mark.short_lease)
