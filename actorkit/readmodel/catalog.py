@@ -347,6 +347,9 @@ class Catalog:
         if shard.claim is None:
             # Keep the oldest claim. Under constant writes the replica might never reach the newest one.
             shard.claim = _Claim(state.version, fresh_s, now_s)
+        elif shard.replica.document is None and fresh_s > shard.claim.fresh_s:
+            # A whole document is as new as its sender's, however long it has waited behind those of other shards.
+            shard.claim = _Claim(state.version, fresh_s, shard.claim.reported_s)
         return shard.replica.document is None or shard.claim.reported_s <= now_s - patience_s
 
     def vouch(self, state: DocumentVersion, voucher: Voucher) -> bool:

@@ -60,6 +60,18 @@ def test_an_age_holds_once_what_it_was_said_of_has_arrived() -> None:
     assert catalog.age_s(0, 12.0) == 2.5
 
 
+def test_a_copy_that_has_waited_behind_others_is_as_young_as_its_last_report() -> None:
+    catalog = Catalog(1, owned_since=lambda shard: 0)
+    update = update_of(6)
+    from_owner = DocumentVersion(0, 6, update.rotation, update.last, 0)
+    from_slow_peer = DocumentVersion(0, 6, update.rotation, update.last, 9_000)
+    catalog.note_peer_version(from_owner, 10.0, 10.0, 2.0)
+    catalog.note_peer_version(from_owner, 35.0, 35.0, 2.0)
+    catalog.note_peer_version(from_slow_peer, 35.25, 35.25, 2.0)
+    catalog.take(update)
+    assert catalog.age_s(0, 35.5) == 0.5
+
+
 def test_what_is_on_its_way_is_asked_for_only_when_it_is_late() -> None:
     catalog = Catalog(1, owned_since=lambda shard: 0)
     update = update_of(6)
