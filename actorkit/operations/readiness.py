@@ -3,7 +3,7 @@
 A node is ready once it has joined the cluster, has served its shards, and has loaded its views. A failed partition
 other than home must not make all nodes unready, so it is *excused*: nobody waits for its shards or its views.
 
-Asking changes neither of these two facts: ``LeaseKeeper`` notes that it has served, and a stall excuses a partition.
+Asking changes nothing. ``LeaseKeeper`` notes that it has served, and a stall excuses a partition.
 """
 
 from __future__ import annotations

@@ -11,12 +11,11 @@ the state if it can (``kept_state.py``), and otherwise recovers it from the jour
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 from msgspec.structs import replace
@@ -46,6 +45,9 @@ from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
 from actorkit.persistence.undo.log import UndoLog
+
+if TYPE_CHECKING:
+    import asyncio
 
 _CALLS_AT_ONCE: Final = 100
 """The number of waiting calls that one entity handles before other work gets a turn of the loop."""

@@ -95,6 +95,7 @@ class ReadModel:
         """Limits the tokens in doubt, which any client can send, to one read of the journal at a time."""
         self._started = False
         self._was_ready = False
+        """True once the views were ready at a tick. The node then stays ready during replays of single entities."""
         self._is_reloading = False
         self._readers = PerPartition(
             store, lambda number: JournalReader(store, self._types, self, partition=number, settings=persistence)
@@ -277,7 +278,6 @@ class ReadModel:
         reason = self._why_not_loaded()
         if reason is None and not self._was_ready and self._missing.needs_replays:
             reason = self._progress("its read model is replaying entities whose values it lacks")
-        self._was_ready = self._was_ready or reason is None
         return reason
 
     def _why_not_loaded(self) -> str | None:
@@ -370,6 +370,9 @@ class ReadModel:
             if not self._is_reading(shard):
                 for stream in streams:
                     self._catching_up.of_shard(shard).read_entity(stream, in_group=True)
+        # This follows ``to_replay``, which forgets the entities that have been replayed.
+        if not self._was_ready:
+            self._was_ready = self.not_ready is None
         if catalog.followed:
             for following in self._following:
                 following.wake()

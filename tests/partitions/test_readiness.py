@@ -143,9 +143,10 @@ async def test_a_partition_is_excused_although_nobody_has_asked_during_its_outag
     assert system.ready is None
 
 
-async def test_asking_excuses_no_partition_and_notes_no_shards_as_served(start):
+async def test_asking_whether_a_node_is_ready_changes_nothing(start):
     def state():
-        return system.region.leases.has_served, set(system.read_model.excused), set(system._parts.readiness._excused)
+        excused = set(system.read_model.excused), set(system._parts.readiness._excused)
+        return system.region.leases.has_served, system.read_model._was_ready, *excused
 
     journal, databases = journal_of()
     await (await start(journal)).stop()
@@ -160,7 +161,7 @@ async def test_asking_excuses_no_partition_and_notes_no_shards_as_served(start):
             await asyncio.sleep(0.01)
     assert None in answers
     assert len(answers) > 1
-    assert state() == (True, {1}, set())
+    assert state() == (True, True, {1}, set())
 
 
 async def test_a_view_that_has_loaded_the_partition_keeps_answering(start):
