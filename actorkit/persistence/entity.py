@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import structlog
 from msgspec.structs import replace
@@ -45,9 +45,6 @@ from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
 from actorkit.persistence.undo.log import UndoLog
-
-if TYPE_CHECKING:
-    import asyncio
 
 _CALLS_AT_ONCE: Final = 100
 """The number of waiting calls that one entity handles before other work gets a turn of the loop."""
@@ -622,7 +619,7 @@ class Entity:
         return calls
 
 
-def _retrieve_exception(future: asyncio.Future[Any]) -> None:
+def _retrieve_exception(future: Any) -> None:
     """Keep asyncio from logging that the future's exception was never retrieved."""
     if not future.cancelled():
         future.exception()
