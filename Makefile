@@ -112,7 +112,7 @@ $(ON_EACH_PYTHON): test-python-%: $(ENVIRONMENTS)/%/.ready
 
 # The oldest Python has the lowest dependency versions. Its tests of entities use msgspec, structlog and uvloop.
 test-dependencies: $(ENVIRONMENTS)/$(OLDEST)/.ready
-	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long and not locked_versions' -k 'not slow or even_if_slow' \
+	PYTHONHASHSEED=0 $(<D)/bin/python $(PYTEST) -m 'not long and not locked_versions and (not slow or even_if_slow)' \
 		--junitxml=$(ENVIRONMENTS)/dependencies.xml --marked=dependency $(WITH_REPEATS) $(PYTEST_ARGS)
 
 test-pythons:
@@ -143,7 +143,7 @@ COMPILED_TESTS ?= --marked=compiled $(WITH_REPEATS)
 test-compiled: $(COMPILED)/.ready
 	cp -R bench deploy docs examples tests *.md LICENSE pyproject.toml $(COMPILED)/tree
 	cd $(COMPILED)/tree && PYTHONPATH="$$PWD" PYTHONHASHSEED=0 $(abspath $(BIN))/python $(PYTEST) --compiled \
-		-m 'not long' -k 'not slow or even_if_slow' \
+		-m 'not long and (not slow or even_if_slow)' \
 		--junitxml=$(abspath $(ENVIRONMENTS))/compiled.xml $(COMPILED_TESTS) $(PYTEST_ARGS)
 
 costs: $(VENV)/.ready-to-develop
