@@ -44,7 +44,7 @@ COUNTS_MAX = {
     "actorkit/retention": 13,
     "actorkit/schedules": 76,
     "actorkit/serialization": 132,
-    "actorkit/sharding": 23,
+    "actorkit/sharding": 22,
     "actorkit/sql": 19,
     "actorkit/testing": 278,
     "actorkit/transactions": 40,
