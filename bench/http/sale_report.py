@@ -160,7 +160,9 @@ def _overload_table(results: Results) -> list[str]:
         during = _within(requests["due_s"], (began_s, ended_s))
         row.append(_percentiles_ms(latencies_s[during & (requests["status"] == 429)]))
         row.append(f"{(during & is_unanswered).sum() / max(during.sum(), 1):.1%}")
-        abnormal = (is_failed | (latencies_s > NORMAL_S)) & _within(requests["due_s"], (ended_s, phase_ended_s))
+        # A request of the phase's last second may be slow because of the next phase.
+        afterwards = _within(requests["due_s"], (ended_s, phase_ended_s - NORMAL_S))
+        abnormal = afterwards & (is_failed | (latencies_s > NORMAL_S))
         row.append(f"{np.max(requests['due_s'][abnormal], initial=ended_s) - ended_s:.1f} s")
         rows.append(row)
     return [f"| {' | '.join(row)} |" for row in rows]
