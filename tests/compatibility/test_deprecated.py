@@ -389,6 +389,7 @@ async def test_a_context_leads_to_its_runtime(actor_system):
 
 
 @pytest.mark.parametrize("cls", [*REMOVED_MEMBERS, Rejected, History])
+@pytest.mark.short_lease  # The long lease replaces ActorSystem.start.
 def test_a_class_has_only_methods_that_its_source_shows(cls):
     source = inspect.getsource(cls)
     for name, member in vars(cls).items():

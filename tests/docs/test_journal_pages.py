@@ -112,6 +112,7 @@ async def test_a_dump_of_the_schema_is_a_backup(databases: list[Database]) -> No
         assert await system.get(HeldPool, "a").reserve(1) == 4
 
 
+@pytest.mark.short_lease  # The copy lists a member whose lease must expire.
 async def test_a_vacuumed_copy_of_the_file_is_a_backup(tmp_path: Path) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/pools.db") as system:
         await system.get(HeldPool, "a").reserve(3)
