@@ -36,6 +36,7 @@ def released(tmp_path_factory):
 
 
 @pytest.mark.slow
+@pytest.mark.short_lease
 async def test_a_feature_waits_for_old_nodes_to_stop_and_then_locks_them_out(released, url):
     async with old(released, OLD_NODE, url) as node, opened(url) as store:
         assert node.ready, node.said

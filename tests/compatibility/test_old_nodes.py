@@ -24,7 +24,10 @@ from tests.processes.freezing import freeze
 from tests.replication.pair import running_pair, sql
 from tests.support.waiting import PATIENCE_S, until
 
-pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: suspends nodes by SIGSTOP")
+pytestmark = [
+    pytest.mark.short_lease,
+    pytest.mark.skipif(os.name != "posix", reason="platform: suspends nodes by SIGSTOP"),
+]
 
 COMPLAINT = b"upgrade this node"
 VERSIONS = [pytest.param("0.1.1", marks=pytest.mark.long), pytest.param("0.2.0", marks=pytest.mark.slow)]
@@ -237,7 +240,6 @@ async def test_a_locked_out_node_that_is_still_listed_does_not_hold_up_another_p
 
 
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
-@pytest.mark.short_lease
 async def test_a_node_whose_store_lacks_promises_is_treated_like_an_old_node(url, quick_polls):
     async with opened(url) as store:
         async with ActorSystem(Wrapper(journal_from_url(url)), name="wrapped") as system:

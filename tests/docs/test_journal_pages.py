@@ -102,6 +102,7 @@ async def test_each_role_can_do_its_part_and_the_posted_command_is_carried_out(
 
 
 @pytest.mark.slow
+@pytest.mark.short_lease  # The dump lists a member whose lease must expire.
 async def test_a_dump_of_the_schema_is_a_backup(databases: list[Database]) -> None:
     async with ActorSystem(databases[0].url()) as system:
         await system.get(HeldPool, "a").reserve(3)
