@@ -371,7 +371,8 @@ class ReadModel:
                 for stream in streams:
                     self._catching_up.of_shard(shard).read_entity(stream, in_group=True)
         # This follows ``to_replay``, which forgets the entities that have been replayed.
-        if not self._was_ready:
+        # A node that lacks a document is not ready, and that is much cheaper to find out.
+        if not self._was_ready and not catalog.uncovered:
             self._was_ready = self.not_ready is None
         if catalog.followed:
             for following in self._following:
