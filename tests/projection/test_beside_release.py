@@ -85,7 +85,8 @@ async def old_process(version, directory, journal, url, *arguments):
     try:
         yield caught_up
     finally:
-        old.kill()
+        if old.returncode is None:
+            old.kill()
         await old.wait()
 
 
