@@ -63,9 +63,9 @@ help:
 	@echo 'make run          start the capacity service: $(NODES) nodes, HTTP from port $(BASE_HTTP) on, on the journal $(JOURNAL)'
 	@echo 'make check        run ruff, mypy, pyright, import-linter and the check of the released API'
 	@echo 'make docs         build the manual into build/docs/html; a warning or a broken link fails it'
-	@echo 'make test         run the fast tests (PYTEST_ARGS="-k gate" selects some)'
-	@echo 'make test-core    run the fast tests of the core: entities, the cluster, the read model and the journal'
-	@echo 'make test-slow    run the slow tests: real processes, PostgreSQL, browsers, sweeps'
+	@echo 'make test         run the fast tests: each feature and guarantee, in a few minutes (PYTEST_ARGS="-k gate" selects some)'
+	@echo 'make test-core    run the fast and thorough tests of the core: entities, the cluster, the read model and the journal'
+	@echo 'make test-slow    run the thorough and slow tests: edge cases, real processes, PostgreSQL, browsers, sweeps'
 	@echo 'make test-pythons test on Python $(OLDEST) to $(NEWEST), and with the lowest dependency versions (one: test-python-$(NEWEST))'
 	@echo 'make test-compiled run the tests of the compiled modules on the compiled form'
 	@echo 'make wheel        build a compiled wheel into $(WHEEL_DIR); needs a C compiler (WHEEL_PYTHON names the interpreter)'
@@ -76,8 +76,8 @@ help:
 	@echo 'make test-repeats run test-pythons and test-compiled with the repeats that CI leaves out'
 	@echo 'make test-system  compare the whole system with its model, on each database (SYSTEM_MINUTES=$(SYSTEM_MINUTES))'
 	@echo 'make nemesis      kill, pause and partition real nodes under load, then check the history (MINUTES=$(MINUTES))'
-	@echo 'make test-newest  run the fast and slow tests with the newest dependency versions'
-	@echo 'make test-lowest  run the fast and slow tests with the lowest versions that pyproject.toml allows'
+	@echo 'make test-newest  run all but the long tests with the newest dependency versions'
+	@echo 'make test-lowest  run all but the long tests with the lowest versions that pyproject.toml allows'
 	@echo 'make coverage     report line and branch coverage per package'
 	@echo 'make simulate     search simulation seeds on all cores (SEEDS=$(SEEDS); SIMULATE_ARGS="--first 7" sets the first)'
 	@echo 'make bench        measure each figure against its baseline (BENCH_ARGS="latency recovery" selects some)'
@@ -93,14 +93,14 @@ run: $(VENV)/.ready-to-run
 	@exec $(BIN)/python -m examples.capacity_service cluster --nodes $(NODES) --base-http $(BASE_HTTP) --journal '$(JOURNAL)'
 
 # CONTRIBUTING.md describes the three tiers. PYTHONHASHSEED fixes the iteration order of sets.
-test: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' $(PYTEST_ARGS)
+test: $(VENV)/.ready-to-test
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) --fast $(PYTEST_ARGS)
 
 test-core: $(VENV)/.ready-to-develop
 	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m 'not slow and not long' --marked=core $(PYTEST_ARGS)
 
 test-slow: $(VENV)/.ready-to-develop
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m 'slow and not long' $(PYTEST_ARGS)
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -n $(SLOW_WORKERS) --timeout 240 -m '(thorough or slow) and not long' $(PYTEST_ARGS)
 
 # pyproject.toml describes the markers that --marked selects.
 test-python-$(OLDEST): MORE := --marked=oldest_python
@@ -257,11 +257,17 @@ $(VENV)/.ready-to-run: pyproject.toml $(LOCK) | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[postgres]'
 	@touch $@
 
+# The tests import a fraction of the installed modules, so compiling all of them would take longer than it saves.
+$(VENV)/.ready-to-test: pyproject.toml $(LOCK) | $(BIN)/python
+	$(if $(UV),$(UV) pip install --quiet --python $(BIN)/python --constraint $(LOCK) -e '.[test-fast]' ||) \
+		$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint $(LOCK) -e '.[test-fast]'
+	@touch $(VENV)/.ready-to-run $@
+
 $(VENV)/.ready-to-develop: pyproject.toml $(LOCK) tests/support/typescript/package-lock.json | $(BIN)/python
 	$(if $(UV),$(UV) pip install --quiet --compile-bytecode --python $(BIN)/python --constraint $(LOCK) -e '.[dev]' ||) \
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
 	$(BIN)/python -m tests.support.programs
-	@touch $(VENV)/.ready-to-run $@
+	@touch $(VENV)/.ready-to-run $(VENV)/.ready-to-test $@
 
 $(ENVIRONMENTS)/%/.ready: pyproject.toml $(LOCK) | $(VENV)/.ready-to-develop
 	$(BIN)/python -m tests.support.environments $* $(@D) $(LOCK) $(if $(filter $(OLDEST),$*),--lowest)

@@ -19,7 +19,7 @@ from tests.support.entity_classes import classes_of
 from tests.support.hangs import Hangs
 from tests.support.leases import long_lease
 from tests.support.postgres import PostgresServer, running_server
-from tests.support.selection import Selection
+from tests.support.selection import FastTier, Selection
 
 # No time limits: the duration of an example depends on the machine's load. No example database: it would make a run
 # depend on earlier runs.
@@ -46,6 +46,7 @@ pytest.register_assert_rewrite(
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--compiled", action="store_true", help="expect the compiled form, and leave out the `pure` tests")
+    parser.addoption("--fast", action="store_true", help="collect only the tests of `make test`")
     parser.addoption("--marked", action="append", metavar="MARKER", help="collect only the tests with such a marker")
     parser.addoption("--repeats", action="store_true", help="let --marked count the markers with repeat=True")
 
@@ -53,6 +54,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.pluginmanager.hasplugin("timeout"):
         config.pluginmanager.register(Hangs())
+    if config.getoption("fast"):
+        config.pluginmanager.register(FastTier())
     if config.getoption("marked"):
         config.pluginmanager.register(Selection(config.getoption("marked"), repeats=config.getoption("repeats")))
 

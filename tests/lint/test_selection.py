@@ -1,9 +1,9 @@
-"""``--marked`` imports only the files that can hold a marked test."""
+"""``--marked`` and ``--fast`` import only the files that can hold one of their tests."""
 
 import pytest
 
 from tests.support import selection
-from tests.support.selection import Selection
+from tests.support.selection import FastTier, Selection, is_in_a_later_tier
 
 FILES = {
     "folder/conftest.py": "pytest_itemcollected = folder_marks(pytest.mark.red)",
@@ -34,3 +34,31 @@ def test_unmarked_files_and_folders_are_not_collected(tmp_path, monkeypatch, rep
     assert is_ignored("mixed/test_other_marker.py")
     assert is_ignored("mixed/test_repeat.py") is not repeats
     assert is_ignored("unmarked")
+
+
+@pytest.mark.parametrize(
+    ("text", "is_later"),
+    [
+        ("pytestmark = pytest.mark.thorough", True),
+        ("pytestmark = [pytest.mark.timeout(9), pytest.mark.long]", True),
+        ("pytestmark = [\n    pytest.mark.timeout(9),\n    pytest.mark.slow,\n]", True),
+        ('pytestmark = pytest.mark.long_cases("sqlite*")', False),
+        ("pytestmark = pytest.mark.pure\n\n\n@pytest.mark.slow\ndef test_one(): ...", False),
+        ("class TestOne:\n    pytestmark = pytest.mark.slow", False),
+        ("", False),
+    ],
+)
+def test_only_the_files_own_pytestmark_moves_it_to_a_later_tier(tmp_path, text, is_later):
+    file = tmp_path / "test_one.py"
+    file.write_text(text)
+    assert is_in_a_later_tier(file) is is_later
+
+
+def test_a_folder_is_collected_only_if_it_has_a_fast_file(tmp_path):
+    (tmp_path / "test_later.py").write_text("pytestmark = pytest.mark.thorough")
+    assert FastTier().pytest_ignore_collect(tmp_path) is True
+
+    (tmp_path / "test_fast.py").write_text("")
+    assert FastTier().pytest_ignore_collect(tmp_path) is None
+    assert FastTier().pytest_ignore_collect(tmp_path / "test_fast.py") is None
+    assert FastTier().pytest_ignore_collect(tmp_path / "test_later.py") is True

@@ -11,7 +11,7 @@ from packaging.requirements import Requirement
 def lowest() -> list[str]:
     project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
     optional = project["optional-dependencies"]
-    extras = [line for extra in optional.keys() - {"dev", "test"} for line in optional[extra]]
+    extras = [line for extra in optional.keys() - {"dev", "test", "test-fast"} for line in optional[extra]]
     pins = set()
     for requirement in map(Requirement, [*project["dependencies"], *extras]):
         if requirement.name == project["name"]:  # one extra that includes another

@@ -9,8 +9,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-from rattler import Channel, Subdir, VirtualPackage, install, solve
-
 __all__ = ["directory_of", "node_environment"]
 
 _VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "redis-server": "8.*", "etcd": ">=3.4", "seaweedfs": ">=4"}
@@ -42,6 +40,9 @@ def _install_typescript() -> None:
 
 
 async def _install(program: str, directory: Path, version: str = "") -> None:
+    # Every test run imports this module, and `make test` does not install rattler.
+    from rattler import Channel, Subdir, VirtualPackage, install, solve
+
     packages = await solve(
         [Channel("conda-forge")],
         [f"{program} {version or _VERSIONS[program]}"],

@@ -1,8 +1,9 @@
-"""The options ``--marked`` and ``--repeats``, with which the Makefile's targets choose their tests.
+"""The options ``--fast``, ``--marked`` and ``--repeats``, with which the Makefile's targets choose their tests.
 
-Unlike ``-m``, ``--marked`` leaves out a file before pytest imports it. Importing all files takes 20 seconds, and some
-need packages that only the development environment has. So the marker must be spelled out as ``pytest.mark.NAME`` in
-the test's file, or in the ``conftest.py`` of a folder above it.
+Unlike ``-m``, these options leave out a file before pytest imports it. Importing all files takes 20 seconds, and some
+need packages that only the development environment has. So a marker must be spelled out as ``pytest.mark.NAME``. For
+``--marked`` it stands in the test's file, or in the ``conftest.py`` of a folder above it. For ``--fast`` it stands in
+the file's ``pytestmark``.
 """
 
 from __future__ import annotations
@@ -13,7 +14,13 @@ from pathlib import Path
 
 import pytest
 
+LATER_TIERS = ("thorough", "slow", "long")
+"""The markers that take a test out of ``make test``."""
+
 _TESTS = Path(__file__).parents[1]
+# The statement's first line, and the indented lines that continue it.
+_PYTESTMARK = re.compile(r"^pytestmark = .*(?:\n .*)*", re.MULTILINE)
+_LATER_TIER = re.compile(rf"pytest\.mark\.({'|'.join(LATER_TIERS)})\b")
 
 
 def folder_marks(*marks: pytest.MarkDecorator) -> Callable[[pytest.Item], None]:
@@ -24,6 +31,34 @@ def folder_marks(*marks: pytest.MarkDecorator) -> Callable[[pytest.Item], None]:
             item.add_marker(mark)
 
     return add_marks
+
+
+def is_in_a_later_tier(test_file: Path) -> bool:
+    """Tell from a file's text whether its ``pytestmark`` takes all its tests out of ``make test``."""
+    statement = _PYTESTMARK.search(test_file.read_text(encoding="utf-8"))
+    return statement is not None and _LATER_TIER.search(statement[0]) is not None
+
+
+class FastTier:
+    """A plugin that keeps the tests of ``make test``."""
+
+    def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
+        if collection_path.is_dir():
+            files = list(collection_path.rglob("test_*.py"))
+        elif collection_path.match("test_*.py"):
+            files = [collection_path]
+        else:
+            return None
+        if all(map(is_in_a_later_tier, files)):
+            return True
+        return None  # False would overrule --ignore.
+
+    def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
+        config.hook.pytest_deselected(items=[item for item in items if not self._selects(item)])
+        items[:] = filter(self._selects, items)
+
+    def _selects(self, item: pytest.Item) -> bool:
+        return not any(mark.name in LATER_TIERS for mark in item.iter_markers())
 
 
 class Selection:

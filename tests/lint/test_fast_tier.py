@@ -1,0 +1,75 @@
+"""``make test`` touches every feature and every guarantee, although most tests run in later tiers."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.selection import LATER_TIERS, is_in_a_later_tier
+
+TESTS = Path(__file__).parents[1]
+GUARANTEES = TESTS.parent / "docs" / "explanation" / "guarantees.md"
+LATER_MARKS = {f"pytest.mark.{tier}" for tier in LATER_TIERS}
+
+GUARANTEES_LEFT_OUT = {"P17": "only PostgreSQL has the SQL inbox"}
+FOLDERS_LEFT_OUT = {
+    "chat": "needs a browser",
+    "compare": "tests the benchmarks",
+    "compiled": "is written for `make test-compiled`",
+    "report": "tests the benchmarks",
+    "system": "repeats the features in combination",
+    "thumbnails": "an example that needs Pillow",
+    "ticket_shop": "an example that needs FastAPI",
+    "typing": "needs the type checkers",
+}
+
+
+def fast_tests(file: Path) -> Iterator[str]:
+    """Yield the decorators of each test function in the file that ``make test`` runs, as text."""
+    if is_in_a_later_tier(file):
+        return
+    for node in ast.parse(file.read_text(encoding="utf-8")).body:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_"):
+            decorators = [ast.unparse(decorator) for decorator in node.decorator_list]
+            if LATER_MARKS.isdisjoint(decorators):
+                yield "\n".join(decorators)
+
+
+def has_fast_test(folder: Path) -> bool:
+    for file in folder.rglob("test_*.py"):
+        if list(fast_tests(file)):
+            return True
+    return False
+
+
+def test_every_guarantee_has_a_fast_test() -> None:
+    missing = set(re.findall(r"^\| (P\d+) \|", GUARANTEES.read_text(encoding="utf-8"), re.MULTILINE))
+    for file in sorted(TESTS.rglob("test_*.py")):
+        # Parsing every file would take seconds.
+        if missing.isdisjoint(re.findall(r'"(P\d+)"', file.read_text(encoding="utf-8"))):
+            continue
+        for decorators in fast_tests(file):
+            for claims in re.findall(r"pytest\.mark\.verifies\((.*)\)", decorators):
+                missing -= set(re.findall(r"'(P\d+)'", claims))
+    assert missing == GUARANTEES_LEFT_OUT.keys()
+
+
+def test_every_folder_has_a_fast_test() -> None:
+    folders = {file.parent for file in TESTS.rglob("test_*.py")}
+    missing = {folder.relative_to(TESTS).as_posix() for folder in folders if not has_fast_test(folder)}
+    assert missing == FOLDERS_LEFT_OUT.keys()
+
+
+@pytest.mark.thorough
+def test_no_test_falls_between_the_tiers() -> None:
+    """``--fast`` reads a file's text. If that only looked like a marker, no tier would run the file."""
+    for file in filter(is_in_a_later_tier, TESTS.rglob("test_*.py")):
+        marks = []
+        for node in ast.parse(file.read_text(encoding="utf-8")).body:
+            if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "pytestmark":
+                marks = getattr(node.value, "elts", [node.value])
+        assert not LATER_MARKS.isdisjoint(map(ast.unparse, marks)), file
