@@ -14,6 +14,8 @@ from actorkit.errors import ActorkitError, HandlerFailed, OutcomeUnknown, Overlo
 
 from .conftest import EvenRandomness
 
+pytestmark = pytest.mark.thorough
+
 
 class Do(NamedTuple):
     sender: int

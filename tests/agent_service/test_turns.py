@@ -66,6 +66,7 @@ async def test_a_tenant_has_five_requests_at_once_and_delays_no_other(start):
     assert (sorted(rounds), other) == ([1] * 5 + [2] * 2, 1)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("decision", [Decision(approved=False), None])
 async def test_a_refund_that_is_denied_or_ignored_is_not_paid(start, tmp_path, decision):
     system = await start()

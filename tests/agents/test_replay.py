@@ -32,6 +32,8 @@ from tests.agents.kit import agent_of, model
 from tests.agents.replaying import Cart, Notes, Replay, calling, deployed, replayed
 from tests.workflow.kit import Approval, effects, no_effects, reaches, read
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 

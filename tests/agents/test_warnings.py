@@ -11,6 +11,8 @@ from tests.agents.kit import agent_of, model
 from tests.agents.replaying import Cart, Replay, calling
 from tests.workflow.kit import assert_names, effects, no_effects, reaches
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 

@@ -27,6 +27,8 @@ from tests.partitions.operated import id_in
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import block_until, until
 
+pytestmark = pytest.mark.thorough
+
 FOLDER = DEPLOY / "partitions"
 TEXT = (FOLDER / "compose.yaml").read_text()
 USER = "nobody" if os.geteuid() == 0 else None

@@ -50,6 +50,7 @@ def test_a_worker_has_an_init_process_and_more_time_to_stop_than_its_steps():
     assert POD["terminationGracePeriodSeconds"] >= OPTIONS["grace_s"] + 30
 
 
+@pytest.mark.thorough
 def test_the_autoscaler_asks_for_a_slot_for_each_step(tmp_path):
     assert SCALING["scaleTargetRef"]["name"] == WORKERS["metadata"]["name"]
     assert TRIGGER["threshold"] == str(OPTIONS["slots"])

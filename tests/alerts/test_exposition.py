@@ -20,6 +20,8 @@ from tests.alerts.app import AlertShelf, AlertTill
 from tests.alerts.prometheus import promtool, samples_of
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 ODD = 'a "quoted" \\ back\\nslash, {brace}\nand ü ☃'
 
 

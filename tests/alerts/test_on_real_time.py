@@ -22,6 +22,8 @@ from tests.replication.kit import cli
 from tests.replication.pair import running_pair
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 PATIENT = SystemSettings(cluster=ClusterSettings(lease_s=120))
 """A pause of a busy machine must not look like an unreachable journal."""
 

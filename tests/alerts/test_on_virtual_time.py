@@ -19,6 +19,8 @@ from actorkit.testing.systems import ALONE
 from tests.alerts.app import AlertShelf, AlertTill, alert_order, scenario
 from tests.partitions.operated import SHARDS, id_in, journal_of
 
+pytestmark = pytest.mark.thorough
+
 RETRYING = replace(ALONE, sharding=replace(ALONE.sharding, due_poll_s=10.0))
 CALM = SystemSettings(
     cluster=ClusterSettings(lease_s=15.0, announce_s=5.0), readmodel=ReadModelSettings(round_s=1.0, position_s=60.0)

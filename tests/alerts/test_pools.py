@@ -12,6 +12,8 @@ from actorkit.workflow.settings import WorkflowSettings
 from tests.alerts.app import scenario
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @step(on=Workers("alert-pool"), timeout_s=3600)
 async def alert_render(minutes: int) -> None:
@@ -23,7 +25,6 @@ def figures(system):
     return {each.name.removeprefix("actorkit_pool_"): each.value for each in samples if "pool" in each.labels}
 
 
-@pytest.mark.slow
 @scenario("StepsUnserved", "PoolBacklogOld")
 async def test_a_pool_has_no_workers_and_then_too_few(prometheus, actor_system):
     workflows, sharding = WorkflowSettings(pools="workers"), replace(ALONE.sharding, due_poll_s=10.0)
@@ -48,7 +49,6 @@ async def test_a_pool_has_no_workers_and_then_too_few(prometheus, actor_system):
             prometheus.stayed()
 
 
-@pytest.mark.slow
 async def test_workers_that_are_scraped_raise_no_alert(prometheus, tmp_path):
     """Workers are clients, and so have no connection to each other."""
     journal = f"sqlite:///{tmp_path}/journal.db"

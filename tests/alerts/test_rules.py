@@ -6,6 +6,8 @@ import json
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.alerts.prometheus import DEPLOY, RULES, promtool, rules
 
 PROJECT = DEPLOY.parent
@@ -24,6 +26,7 @@ def test_the_manual_lists_every_alert():
     assert listed == [(rule["alert"], rule["labels"]["severity"]) for rule in rules()]
 
 
+@pytest.mark.thorough
 def test_the_rules_and_their_templates_are_valid():
     promtool("check", "rules", "--lint-fatal", RULES)
 
@@ -36,6 +39,7 @@ def test_the_log_events_that_alerts_name_exist():
     assert [event for event in named if f'"{event}"' not in source] == []
 
 
+@pytest.mark.thorough
 def test_the_dashboards_queries_parse(tmp_path):
     dashboard = json.loads((DEPLOY / "monitoring" / "grafana-dashboard.json").read_text())
     panels = [each for panel in dashboard["panels"] for each in (panel, *panel.get("panels", ()))]

@@ -37,6 +37,8 @@ from tests.archive.model import STREAMS, Killed, append_some, compare, dying
 from tests.compatibility.history import unpack_release
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 START = datetime(2020, 1, 1, tzinfo=UTC)
 AT_ONCE = {"keep_replaced": timedelta(0)}
 

@@ -135,6 +135,7 @@ async def test_a_copy_has_every_record_and_needs_no_archive(url, cold, tmp_path)
     await copy.close()
 
 
+@pytest.mark.thorough
 @pytest.mark.short_lease
 async def test_backups_from_before_and_after_archiving_both_restore(tmp_path, cold):
     file, url = tmp_path / "journal.db", f"sqlite:///{tmp_path}/journal.db"
@@ -336,6 +337,7 @@ async def test_a_resent_command_is_not_looked_for_in_the_archive(tmp_path, cold)
         assert (await again, await new) == (56, 57)
 
 
+@pytest.mark.thorough
 async def test_reading_all_shards_in_turn_does_not_load_a_segment_for_each_page(tmp_path, cold, monkeypatch):
     """An ordered projection reads like this. The cache holds less than one of the eight segments."""
     store = SqliteJournal(tmp_path / "j.db", settings=SqliteSettings(archive=ArchiveSettings(cache_max_bytes=390_000)))

@@ -12,6 +12,8 @@ from actorkit.persistence.settings import PersistenceSettings
 from tests.archive.kit import SHARDS, ArchiveJar, archive_until, in_database, opened
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 async def fill(system, numbers):
     jar = system.get(ArchiveJar, "a")

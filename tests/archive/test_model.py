@@ -13,8 +13,9 @@ from tests.archive.kit import SHARDS, archive_until, in_database
 from tests.archive.model import STREAMS, Killed, append_some, compare, dying
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.verifies("P22")
 @pytest.mark.parametrize("seed", slow_after(0, range(4), long_after=1))
 async def test_reads_equal_those_of_a_journal_in_memory(store, cold, seed, small_segments, monkeypatch):

@@ -12,6 +12,8 @@ from actorkit.errors import ConfigurationError, JournalCorrupt, JournalUnavailab
 from actorkit.journal.archive.files import ArchiveFiles
 from actorkit.journal.settings import ArchiveSettings
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def s3(monkeypatch):

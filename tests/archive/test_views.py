@@ -16,6 +16,8 @@ from tests.persistence.kit import ScriptedJournal, settings
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 UNLUCKY = set()
 
 

@@ -57,6 +57,7 @@ async def test_a_change_changes_the_given_members_and_null_removes_an_attribute(
     assert (pool["labels"], pool["starts_at"], pool["ends_at"], pool["version"]) == ({}, None, None, 3)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "again",
     [{}, {"capacity": 3}, {"starts_at": "2026-03-01T08:00:00.000Z"}, {"labels": {"a": "b"}}, {"ends_at": None}],
@@ -84,6 +85,7 @@ async def test_a_pool_may_shrink_below_what_is_reserved(service: Client) -> None
     assert (refused.problem, refused.body["remaining"]) == ("insufficient-capacity", 0)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("pool_id", ["a", "...", "a" * 128, "A.b_c:d-e", "-", ".a"])
 async def test_ids_of_pools(service: Client, pool_id: str) -> None:
     await service.pool(pool_id)
@@ -92,6 +94,7 @@ async def test_ids_of_pools(service: Client, pool_id: str) -> None:
     assert (await service.get(f"/rpc/reservations/{reservation_id}")).body["pool_id"] == pool_id
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("pool_id", [".", "..", "%2E", "a" * 129, "a~b", "a%20b", "a%2Fb", "%C3%A9", "%FF", "a%0A"])
 async def test_what_is_no_id_of_a_pool(service: Client, pool_id: str) -> None:
     assert (await service.get(f"/rpc/pools/{pool_id}")).problem == "invalid-request"
@@ -202,6 +205,7 @@ async def test_a_release_without_a_quantity_is_of_all_that_is_left(service: Clie
     assert (await service.release(reservation_id)).body["released"] == 5
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("reservation_id", ["p~nothing", "p~~0af3", "nowhere~x", "p~.", "p~" + "~" * 129])
 async def test_an_unknown_reservation_is_404(service: Client, reservation_id: str) -> None:
     await service.pool("p")
@@ -209,6 +213,7 @@ async def test_an_unknown_reservation_is_404(service: Client, reservation_id: st
     assert (await service.get(f"/rpc/reservations/{reservation_id}")).problem == "reservation-not-found"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("reservation_id", ["p", "p~", "~x", "..~x", "p~" + "x" * 130, "p~%20", "p~%C3%A9", "p%2F~x"])
 async def test_a_malformed_reservation_id_is_400(service: Client, reservation_id: str) -> None:
     assert (await service.get(f"/rpc/reservations/{reservation_id}")).problem == "invalid-request"
@@ -241,6 +246,7 @@ async def test_the_past_by_time(service: Client) -> None:
     assert (await service.get("/rpc/pools/p?at_time=0001-01-01T00:00:00Z")).problem == "pool-not-found"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("query", "problem"),
     [
@@ -325,6 +331,7 @@ async def test_availability_reports_any_age_as_a_whole_number(
     assert reply.body["as_of"]["oldest_source_ms"] == age_ms
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("filters", "found"),
     [
@@ -383,6 +390,7 @@ async def test_a_refused_write_has_a_token_too(service: Client) -> None:
     assert (await service.post("availability", {}, token=unknown.token)).status == 200
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("token", ["x", "", "é", "A" * 1025, "a b"])
 async def test_a_malformed_token_is_400(service: Client, token: str) -> None:
     if token == "é":

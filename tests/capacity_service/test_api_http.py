@@ -21,6 +21,8 @@ from examples.capacity_service.node import Node
 from tests.capacity_service.service import DOCUMENT, Client, serving, settings
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 JSON = {"Content-Type": "application/json"}
 CALLS = ("pools", "reserve", "release", "availability")
 

@@ -10,6 +10,8 @@ import pytest
 
 from tests.capacity_service.service import Client, serving, settings
 
+pytestmark = pytest.mark.thorough
+
 
 async def test_a_key_makes_a_write_act_once(service: Client) -> None:
     first = await service.post("pools", {"pool_id": "p", "capacity": 10}, key="k")

@@ -97,6 +97,7 @@ async def test_what_does_not_match_any_more_has_gone(tmp_path: Path) -> None:
         assert list(stream.pools) == ["c"]
 
 
+@pytest.mark.thorough
 async def test_a_client_that_comes_back_goes_on_where_it_was(tmp_path: Path) -> None:
     async with serving(settings(tmp_path)) as client, aiohttp.ClientSession() as session:
         await client.pool("a", 5)

@@ -338,6 +338,7 @@ AnyHistory.TestCase.settings = settings(max_examples=60, stateful_step_count=30,
 TestAnyHistory = AnyHistory.TestCase
 
 
+@pytest.mark.thorough
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.integers(1, 5), st.booleans()), max_size=60), st.integers(0, 9))
 def test_never_more_is_granted_than_there_is(steps: list[tuple[str, int, bool]], capacity: int) -> None:
     state = pool(capacity)

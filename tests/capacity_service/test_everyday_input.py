@@ -12,6 +12,8 @@ from examples.capacity_service.files import FILE_MAX_BYTES, read_text
 from examples.capacity_service.requests import parse_query
 from tests.capacity_service.service import Client, serving, settings
 
+pytestmark = pytest.mark.thorough
+
 MARKED = pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 JSON = {"Content-Type": "application/json"}
 

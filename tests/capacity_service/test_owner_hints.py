@@ -20,6 +20,8 @@ from examples.capacity_service.replay_client import ServiceClient
 from tests.capacity_service.service import Client, serving, settings
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 async def test_every_answer_about_one_pool_names_its_owner(service: Client) -> None:
     created = await service.pool(capacity=1)

@@ -9,6 +9,8 @@ from examples.capacity_service import page
 from examples.capacity_service.page_access import page_pass
 from tests.capacity_service.service import serving, settings
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def session():

@@ -22,6 +22,8 @@ from examples.capacity_service.times import TIME_WORDS, from_us, parse_time, to_
 from examples.capacity_service.tokens import Token, TokenError, decode_token, encode_token
 from examples.capacity_service.views import Filter
 
+pytestmark = pytest.mark.thorough
+
 ALPHABET = "ABCXYZabcxyz0189._:-"
 pool_ids = st.text(ALPHABET, min_size=1, max_size=128).filter(lambda text: text not in (".", ".."))
 parts = st.text(ALPHABET + "~", min_size=1, max_size=129)

@@ -14,6 +14,8 @@ from examples.capacity_service.requests import ITEMS_MAX
 from examples.capacity_service.tokens import Token, decode_writes, encode_writes
 from tests.capacity_service.service import Client, Reply, serving, settings
 
+pytestmark = pytest.mark.thorough
+
 
 async def reserve_all(service: Client, key: str | None = None, **quantities: int) -> Reply:
     items = [{"pool_id": pool_id, "quantity": quantity} for pool_id, quantity in quantities.items()]

@@ -24,6 +24,8 @@ from actorkit.testing.checkers.attempts import Effect, effects_of
 from actorkit.testing.checkers.search import search
 from tests.checkers.models import Counter, KeyedCounter, Register, Shelf, brute_force, mutated, right_history
 
+pytestmark = pytest.mark.thorough
+
 MODELS: list[Model[Any]] = [Register(), Counter(), Shelf()]
 seeds = st.integers(0, 1 << 32)
 

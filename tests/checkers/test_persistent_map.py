@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 
 from actorkit.testing.checkers.persistent_map import PersistentMap
 
+pytestmark = pytest.mark.thorough
+
 Step = tuple[int, int, int | None]
 
 

@@ -153,6 +153,7 @@ _actorkit_main.main()
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("command", "status"), [("worker", 0), ("top", 143)])
 def test_process_1_handles_sigterm_after_the_imports(tmp_path: Path, command: str, status: int) -> None:
     ended = finished([sys.executable, "-c", SIGNALLED_AS_PROCESS_1, command], tmp_path)

@@ -5,6 +5,8 @@ import pytest
 from tests.cli.processes import ACTORKIT, started
 from tests.support.waiting import block_until
 
+pytestmark = pytest.mark.slow
+
 FEED = """
 import asyncio, functools, pathlib
 from actorkit import Run, workflow
@@ -21,7 +23,6 @@ in_europe = functools.partial(consume, name="europe")
 """
 
 
-@pytest.mark.slow
 def test_functions_of_one_name_run_as_tasks_with_names_of_their_own(tmp_path):
     for module in ("orders", "payments"):
         (tmp_path / f"{module}.py").write_text(FEED)

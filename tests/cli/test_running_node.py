@@ -53,6 +53,7 @@ async def test_members_and_shards_are_found_through_the_journal(tmp_path: Path) 
     assert json.loads((await command("members", "--json", "--journal", url)).stdout)["members"] == []
 
 
+@pytest.mark.thorough
 async def test_a_node_that_cannot_be_drained_is_named_with_what_to_do(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/boxes.db"
     async with ActorSystem(url, name="n1") as system:
@@ -61,6 +62,7 @@ async def test_a_node_that_cannot_be_drained_is_named_with_what_to_do(tmp_path: 
         assert "--operations" in (await command("drain", "n1", "--journal", url)).output
 
 
+@pytest.mark.thorough
 async def test_top_shows_what_nodes_do(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "200")
     url = f"sqlite:///{tmp_path}/boxes.db"
@@ -136,6 +138,7 @@ async def test_a_backup_has_what_was_answered_and_is_put_back(tmp_path: Path) ->
     assert "cannot be read as a journal" in (await command("journal", "restore", url, str(tmp_path / "text"))).output
 
 
+@pytest.mark.thorough
 @pytest.mark.short_lease
 async def test_a_journal_that_was_in_use_is_put_back_with_its_newest_part(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/boxes.db"
@@ -168,6 +171,7 @@ async def test_passwords_are_not_shown(tmp_path: Path) -> None:
     assert "secret" not in refused.output
 
 
+@pytest.mark.thorough
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="platform: there is no /dev/full")
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_a_full_disk_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unbuffered: str) -> None:
@@ -304,6 +308,7 @@ async def test_ids_and_reasons_are_shown_as_they_are(tmp_path: Path, monkeypatch
         assert "take(what='[/x]')" in listed.output
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 async def test_a_journal_is_made_and_checked(engine: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     url = f"sqlite:///{tmp_path}/new.db"

@@ -21,6 +21,8 @@ from actorkit.queries.changes import changes
 from tests.cli.kit import command as actorkit
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 HOSTILE = "a\x1b[2J\nb\x9b\u202e"
 ESCAPED = r"a\x1b[2J\nb\x9b\u202e"
 

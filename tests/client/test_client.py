@@ -116,6 +116,7 @@ def test_a_run_continues_after_a_timeout_and_can_be_streamed(client):
     assert client(run("Ann")) == "Hello Ann"
 
 
+@pytest.mark.thorough
 def test_a_stream_times_out_and_frees_its_subscription(client):
     with pytest.raises(TimeoutError):
         next(client.events(ClientCard, "quiet", timeout_s=0.5))
@@ -141,6 +142,7 @@ def test_a_client_owns_nothing_keeps_no_read_model_and_ignores_other_clients(url
         assert client.run(lambda system: system.read_model.replicator.catalog.uncovered) == 4
 
 
+@pytest.mark.thorough
 def test_an_idle_client_disconnects_and_its_references_stay_valid(url, node):
     with Client(url, idle_s=0.2) as client:
         card = client.get(ClientCard, "c")
@@ -179,6 +181,7 @@ def test_a_stream_that_closing_cuts_short_does_not_look_complete(client):
         assert isinstance(following.exception(60), ConnectionError)
 
 
+@pytest.mark.thorough
 def test_without_a_node_the_error_says_so(tmp_path):
     with Client(f"sqlite:///{tmp_path}/journal.db") as client, pytest.raises(Unavailable, match="owns"):
         client(client.get(ClientCard, "c").count.options(deadline_s=1)())

@@ -7,6 +7,8 @@ import pytest
 
 from actorkit import ActorSystem, Client, OutcomeUnknown, Request, Run, workflow
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Add(Request[int]):
@@ -37,7 +39,6 @@ def steer(url):
         return client(run.status()).attributes
 
 
-@pytest.mark.slow
 async def test_a_client_steers_a_run(tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     async with ActorSystem(url):

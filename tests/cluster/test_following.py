@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from actorkit import ActorSystem
 from actorkit.testing.simulation import NodeSettings, World
 from tests.cluster.worlds import Tally, formed, run_until
+
+pytestmark = pytest.mark.thorough
 
 
 def test_a_node_tells_its_program_who_is_there_whenever_that_changes() -> None:

@@ -30,6 +30,7 @@ def test_who_dies_is_gone_within_the_time_of_a_lease_and_nobody_else(seed: int) 
     assert not village.villagers["c"].excluded
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("away_s", [1.0, 2.0, 5.0, 20.0])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nobody_is_blamed_because_the_store_was_away(seed: int, away_s: float) -> None:
@@ -75,6 +76,7 @@ def test_of_two_that_do_not_reach_each_other_the_younger_goes() -> None:
     assert [bool(village.villagers[name].excluded) for name in "abc"] == [False, True, False]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_where_no_two_reach_each_other_the_eldest_goes_on(seed: int) -> None:
     village = Village(seed, "a")

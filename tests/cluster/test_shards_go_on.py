@@ -62,6 +62,7 @@ def test_after_a_node_has_left_all_shards_serve_within_half_a_second(seed: int) 
     world(seed).run(story)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_one_that_reaches_only_the_store_gives_way_within_6_s_and_comes_back(seed: int) -> None:
     async def story(world: World) -> None:
@@ -79,6 +80,7 @@ def test_one_that_reaches_only_the_store_gives_way_within_6_s_and_comes_back(see
     world(seed).run(story)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("away_s", [2.0, 5.0, 20.0])
 def test_nobody_is_excluded_because_the_store_was_away(away_s: float) -> None:
     async def story(world: World) -> None:
@@ -94,6 +96,7 @@ def test_nobody_is_excluded_because_the_store_was_away(away_s: float) -> None:
     world(1).run(story)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_one_that_has_stood_still_forgets_and_joins_again_within_its_process(seed: int) -> None:
     async def story(world: World) -> None:

@@ -8,6 +8,8 @@ import pytest
 from bench.compare.driver import Driver
 from bench.compare.schedule import DONE, FAILED, ClosedLoop, OpenLoop, missing, percentile
 
+pytestmark = pytest.mark.thorough
+
 
 class Server:
     """A link to a server that handles one request at a time, and none between the two times of `stall`."""

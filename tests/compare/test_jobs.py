@@ -16,6 +16,8 @@ from bench.compare.page import write_page
 from bench.compare.processes import RunningProgram
 from bench.compare.programs.job_queue import PIPE
 
+pytestmark = pytest.mark.thorough
+
 FAULTY_QUEUE = """
 from contextlib import asynccontextmanager
 from bench.compare.programs.harness import serve

@@ -10,6 +10,8 @@ from bench.compare.environments import ROOT
 from bench.compare.figures import has_lower_latency
 from bench.compare.page import METHOD_PAGE, PAGE, REPORT_PAGE, write_page
 
+pytestmark = pytest.mark.thorough
+
 DIVISION = re.compile(r"([\d,.]+) ÷ ([\d,.]+) = \*\*([\d.]+)\*\*")
 LIGHT_PLAN = {"light_rounds": 3, "light_round_s": 2.5}
 

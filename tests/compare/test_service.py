@@ -26,6 +26,8 @@ from bench.compare.service.loads import LOADS, POOLS_PER_REGION, Ledger, request
 from bench.compare.service.measuring import COSTS, SIDES, Plan
 from examples.capacity_service.answers import AvailabilityAnswer, ReserveAnswer
 
+pytestmark = pytest.mark.thorough
+
 
 def post(port, route, body, key=None):
     headers = {} if key is None else {"Idempotency-Key": key}

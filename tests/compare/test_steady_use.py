@@ -23,6 +23,8 @@ from bench.compare.schedule import ENTITIES
 from bench.compare.service.measuring import Plan as ServicePlan
 from bench.compare.subject import Rounds, Subject, running
 
+pytestmark = pytest.mark.thorough
+
 
 def test_the_warm_up_exceeds_the_default_limits():
     assert PersistenceSettings().snapshot_every_events * ENTITIES < WARM_COMMANDS

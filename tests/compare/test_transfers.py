@@ -11,6 +11,8 @@ from bench.compare.processes import RunningProgram
 from bench.compare.programs.bank import ALL, FEES, OPENING_CENTS
 from bench.compare.transfers import FEE_BY_LOAD, PROCESSES, WAYS
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("module", [way.module for way in WAYS])

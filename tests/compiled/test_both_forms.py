@@ -45,6 +45,8 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing import given
 from tests.compatibility.inventory import PUBLIC_MODULES
 
+pytestmark = pytest.mark.thorough
+
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
 COMPILED = [
     ".".join(Path(path).with_suffix("").parts)

@@ -13,7 +13,7 @@ from actorkit.workers import entity, read_pool
 from actorkit.workflow.settings import WorkflowSettings
 from tests.costs.counting import counted_calls, counting_journal
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.thorough, pytest.mark.pure]
 
 pool = Workers("counted-pool")
 SLOTS = 10

@@ -13,6 +13,8 @@ from actorkit.testing.simulation.store import StoreConnection
 from tests.partitions.operated import Database, journal_of
 from tests.partitions.outages import Tally, begun, ids_in, outage
 
+pytestmark = pytest.mark.thorough
+
 IDLE_S = 60
 
 

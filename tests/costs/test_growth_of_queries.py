@@ -15,6 +15,8 @@ from actorkit.readmodel import after, at_least, before, between, one_of, totals
 from actorkit.readmodel.lww_map import LwwMap
 from tests.costs.counting import counted_calls
 
+pytestmark = pytest.mark.thorough
+
 N = 1_000
 LIMIT = 20
 GROWTH_MAX = 1.5

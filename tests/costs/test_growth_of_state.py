@@ -15,6 +15,8 @@ from actorkit.persistence.snapshots import restore_state
 from actorkit.testing import ActorSystems
 from tests.costs.counting import counted_calls, counting_journal, stored_bytes
 
+pytestmark = pytest.mark.thorough
+
 N = 600
 TIMES = 10
 

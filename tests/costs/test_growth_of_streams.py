@@ -2,10 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from actorkit.http import Allow
 from tests.costs.counting import counted_calls
 from tests.http.shop import Cart, shop_api
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.thorough
 
 
 async def calls_per_stream(system, count):

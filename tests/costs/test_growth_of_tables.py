@@ -9,6 +9,8 @@ from actorkit.projection.settings import ProjectionSettings
 from tests.costs.counting import counted_calls
 from tests.projection.carts import Added, Cart, Filled, Line, Lines, Reduced, Removed, change
 
+pytestmark = pytest.mark.thorough
+
 
 async def cost(path, children, events):
     """Returns the library's calls and SQLite's instructions for the events of a cart with so many children."""

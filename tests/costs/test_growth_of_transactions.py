@@ -8,6 +8,8 @@ from actorkit.testing import ActorSystems
 from tests.costs.counting import stored_bytes
 from tests.transactions.bank import TooLittle, Wallet
 
+pytestmark = pytest.mark.thorough
+
 
 def bytes_per_entity(width, *, is_rejected):
     """Return the bytes of each record and of each promise."""

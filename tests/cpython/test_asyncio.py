@@ -227,6 +227,7 @@ def test_wait_for_begins_its_step_one_turn_later_before_python_3_12():
     assert played(body()) == (["echo#1", "echo#2"] if sys.version_info >= (3, 12) else ["echo#2", "echo#1"])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("is_in_a_cycle", "cleanup"), [(False, "echo#2"), (True, "echo#3")])
 def test_a_dropped_generator_is_closed_at_once_unless_the_collector_finds_it(is_in_a_cycle, cleanup):
     cleanups = []

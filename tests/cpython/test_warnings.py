@@ -4,6 +4,10 @@ import os
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.thorough
+
 PROGRAM = """
 import asyncio, gc
 from actorkit import ActorSystem, Run, logs, step, workflow

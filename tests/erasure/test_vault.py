@@ -248,6 +248,7 @@ def test_an_unusable_url_is_refused_before_connecting(url, erasures):
     assert "hunter2" not in str(caught.value)
 
 
+@pytest.mark.thorough
 @settings(max_examples=15, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(["seal", "erase", "back up", "restore", "reopen"]), st.sampled_from("ab"))))
 def test_nothing_erased_ever_opens_and_nothing_else_ever_seems_erased(steps):

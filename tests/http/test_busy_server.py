@@ -19,6 +19,9 @@ from actorkit.persistence.settings import PersistenceSettings
 from tests.persistence.actors import Account
 from tests.support.waiting import block_until, until
 
+pytestmark = pytest.mark.thorough
+
+
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="platform: only Linux tells the wait in a socket")
 
 

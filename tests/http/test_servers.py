@@ -17,6 +17,8 @@ from tests.http.servers import client_of, ids, next_page, stream, uvicorn_of, wi
 from tests.http.shop import Cart, shop_api
 from tests.support.waiting import PATIENCE_S
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.slow
 async def test_an_asgi_server_starts_and_stops_the_system_behind_a_proxy():

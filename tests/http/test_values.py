@@ -22,6 +22,8 @@ from actorkit.http import Allow, Api
 from tests.http.servers import ids, problem
 from tests.http.shop import Cart, Items, Put
 
+pytestmark = pytest.mark.thorough
+
 
 class Rights(enum.Flag):
     READ = 1

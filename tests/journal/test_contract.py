@@ -22,6 +22,7 @@ pytest.mark.verifies("P14")(JournalSpec.test_no_row_no_append)
 pytest.mark.verifies("a restart under the same name")(JournalSpec.test_acquiring_ones_own_shard_raises_the_epoch)
 
 
+@pytest.mark.thorough
 class TestMemoryJournal(JournalSpec, RemovalSpec):
     @pytest.fixture
     def make(self) -> MakeStore:

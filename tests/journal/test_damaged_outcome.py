@@ -10,6 +10,8 @@ from actorkit.errors import OutcomeUnknown
 from actorkit.journal.tools.survey import survey
 from tests.node.purses import Purse
 
+pytestmark = pytest.mark.thorough
+
 
 async def test_a_damaged_outcome_fails_one_call_and_is_reported(tmp_path):
     url, fatal = f"sqlite:///{tmp_path}/journal.db", []

@@ -25,6 +25,8 @@ from actorkit.testing.forwarding import ForwardingStore
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 REQUIRED = {"log", "recent", "outbox", "runs", "snapshots", "leases", "members", "schemas"}
 MEMORY = REQUIRED | {"scan", "bulk", "key_pages", "removals", "removed_ids", "promises", "run_attributes", "fences"}
 DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser", "row_deletion"}

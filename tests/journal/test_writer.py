@@ -443,6 +443,7 @@ async def test_two_batches_that_fail_at_once_are_both_told_although_the_next_goe
     assert [type(outcome) for outcome in told] == [AppendUncertain] * 10 + [Conflict] * 5
 
 
+@pytest.mark.thorough
 async def test_an_unanswered_batch_does_not_hold_up_the_one_that_was_sent_after_it(begun: BegunJournal) -> None:
     writer = GroupCommit(begun, settings=WriterSettings(append_timeout_s=1.0))
     first, second = list[Outcome](), list[Outcome]()

@@ -141,6 +141,7 @@ async def test_an_outage_saves_up_no_more_than_the_burst(actor_system):
     assert [round(time - usage.times[2]) for time in usage.times[2:]] == [0, 0, 10, 20]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("how", ["cancel", "terminate"])
 @pytest.mark.parametrize("whom", [0, 1])
 async def test_an_ended_run_frees_its_permit_or_its_place(actor_system, how, whom):

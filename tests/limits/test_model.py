@@ -33,6 +33,8 @@ from tests.limits.kit import NAME, declare, faults, fresh_usage, gpu, lim_use, u
 from tests.support.tiers import slow_after
 from tests.workflow.kit import restarted
 
+pytestmark = pytest.mark.thorough
+
 
 @dataclass
 class Request:

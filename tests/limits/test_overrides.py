@@ -78,6 +78,7 @@ async def lim_backs_off(run: Run) -> None:
             await lim_call_provider(attempt == 0)
 
 
+@pytest.mark.thorough
 async def test_a_hundred_reports_of_one_429_stop_the_limit_once(actor_system):
     """https://github.com/OptimalBits/bull/issues/2403: the job that sees the 429 should stop the queue."""
     system, time = await actor_system(), asyncio.get_running_loop().time
@@ -269,6 +270,7 @@ async def compare(actor_system, operations):
         await check()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("examples", [5, pytest.param(150, marks=pytest.mark.long)])
 def test_overrides_match_a_model(examples, monkeypatch):
     monkeypatch.setattr(limit_entity, "_CHECKPOINT_EVENTS", 5)

@@ -16,6 +16,8 @@ from tests.retention.conftest import journal  # noqa: F401
 from tests.retention.kit import MovableClock, faults_of
 from tests.workflow.kit import restarted
 
+pytestmark = pytest.mark.thorough
+
 DAY = 86_400
 
 

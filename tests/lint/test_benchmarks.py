@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 BENCH = Path(__file__).parents[2] / "bench"
 
 
-@pytest.mark.slow
 def test_the_benchmarks_import_only_names_that_exist():
     imported = {
         (node.module, alias.name)

@@ -4,6 +4,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.thorough
+
 TOTALS = Path(__file__).parents[2] / ".ci" / "totals.py"
 REPORT = """<testsuites><testsuite tests="3" time="9">
 <testcase classname="tests.journal.test_contract.TestSqlite" name="test_a" time="5"/>

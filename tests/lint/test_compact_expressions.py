@@ -18,6 +18,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.thorough
+
 COUNTS_MAX = {
     "actorkit": 54,
     "actorkit/_compat": 10,

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -20,30 +19,31 @@ FOLDERS_LEFT_OUT = {
     "chat": "needs a browser",
     "compare": "tests the benchmarks",
     "compiled": "is written for `make test-compiled`",
+    "costs": "measures the features that other folders test",
     "report": "tests the benchmarks",
     "system": "repeats the features in combination",
     "thumbnails": "an example that needs Pillow",
     "ticket_shop": "an example that needs FastAPI",
     "typing": "needs the type checkers",
+    "workflow/model": "compares the workflows with a model",
 }
 
 
-def fast_tests(file: Path) -> Iterator[str]:
-    """Yield the decorators of each test function in the file that ``make test`` runs, as text."""
+def fast_tests(file: Path) -> list[str]:
+    """Return the decorators of each test function in the file that ``make test`` runs, as text."""
     if is_in_a_later_tier(file):
-        return
+        return []
+    found = []
     for node in ast.parse(file.read_text(encoding="utf-8")).body:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_"):
             decorators = [ast.unparse(decorator) for decorator in node.decorator_list]
             if LATER_MARKS.isdisjoint(decorators):
-                yield "\n".join(decorators)
+                found.append("\n".join(decorators))
+    return found
 
 
 def has_fast_test(folder: Path) -> bool:
-    for file in folder.rglob("test_*.py"):
-        if list(fast_tests(file)):
-            return True
-    return False
+    return any(fast_tests(file) for file in folder.rglob("test_*.py"))
 
 
 def test_every_guarantee_has_a_fast_test() -> None:

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 CONFTEST = """
 from tests.support.hangs import Hangs
 
@@ -39,7 +41,6 @@ def test_goes_on():
 """
 
 
-@pytest.mark.slow
 def test_a_hanging_test_is_ended_and_shows_where_it_waits(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_them.py").write_text(TESTS)

@@ -4,8 +4,11 @@ import tomllib
 from importlib import metadata
 from pathlib import Path
 
+import pytest
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
+
+pytestmark = pytest.mark.thorough
 
 PROJECT = Path(__file__).parents[2]
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.thorough
+
 PACKAGE = Path(__file__).parents[2] / "actorkit"
 MAY_PROBE = {"journal/parts.py", "testing/forwarding.py"}
 """The interceptor asks ``parts_of`` by the name of a part."""

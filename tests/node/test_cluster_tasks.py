@@ -18,6 +18,8 @@ from tests.docs.pages import save_files
 from tests.support.redis_server import redis_server
 from tests.support.waiting import block_until, until
 
+pytestmark = pytest.mark.thorough
+
 MALFORMED = [
     {"cents": 1},
     {"wallet": "w0", "cents": "many"},

@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.thorough
+
 PROGRAM = """
 import asyncio, os
 from actorkit import ActorSystem

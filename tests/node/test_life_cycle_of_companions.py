@@ -10,6 +10,8 @@ from actorkit.errors import ConfigurationError, VaultError
 from actorkit.projection import Projections
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 RENDERS = []
 
 

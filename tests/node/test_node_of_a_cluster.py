@@ -15,6 +15,8 @@ from actorkit.journal.protocols import Append, AppendResult
 from tests.node.purses import Purse, two
 from tests.persistence.actors import AccountState, Put
 
+pytestmark = pytest.mark.thorough
+
 
 async def owners(system: ActorSystem) -> set[str]:
     return {status.owner.partition("#")[0] for status in await system.shards()}

@@ -65,6 +65,7 @@ WAYS: dict[str, Way] = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P10")
 @pytest.mark.parametrize("way", WAYS)
 async def test_another_loop_in_another_thread_is_refused_before_anything_is_done(system: ActorSystem, way: str) -> None:

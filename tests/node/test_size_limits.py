@@ -21,6 +21,8 @@ from actorkit.wire.frames import WireSettings
 from tests.node.purses import two
 from tests.persistence.actors import AccountState, Noted
 
+pytestmark = pytest.mark.thorough
+
 LARGE = 400_000
 TOO_LARGE = CONTENT_MAX_BYTES + 1
 HEAD = b"\xdb...."

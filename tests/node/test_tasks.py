@@ -15,7 +15,7 @@ from actorkit.journal.records import StandbyState
 from actorkit.testing.forwarding import ForwardingStore
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.usefixtures("actor_system")  # for virtual time
+pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("actor_system")]  # the fixture gives virtual time
 
 
 @pytest.fixture

@@ -9,6 +9,8 @@ from actorkit.errors import ConfigurationError
 from actorkit.workers import Worker
 from tests.cli.processes import finished, write_shop
 
+pytestmark = pytest.mark.thorough
+
 WITHOUT_POSIX = """
 import asyncio, concurrent.futures.thread, os, random, sys, uuid
 sys.modules["fcntl"] = sys.modules["resource"] = None

@@ -15,6 +15,8 @@ from actorkit.operations import guard, history
 from tests.operations.notes import Note, ask, node
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 MIB = 1 << 20
 
 

@@ -13,6 +13,8 @@ from actorkit.operations import port
 from tests.console.kit import process
 from tests.operations.notes import PRIVATE, Note, ask, node
 
+pytestmark = pytest.mark.thorough
+
 OPEN = {"/health/live", "/health/ready", "/console/sign-in"}
 PAGES = [(route.method, f"/console{route.path}") for route in ROUTES] + [("GET", "/console/no-such-page")]
 STRANGERS = {

@@ -6,6 +6,8 @@ from hypothesis import strategies as st
 
 from actorkit._util.histogram import Histogram
 
+pytestmark = pytest.mark.thorough
+
 
 @given(st.lists(st.integers(-1, 40).map(lambda quarters: quarters / 4)))
 def test_a_batch_is_counted_like_its_single_durations(durations_s):

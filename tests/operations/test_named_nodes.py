@@ -21,6 +21,8 @@ from tests.compatibility.history import PROJECT, unpack_release
 from tests.operations.notes import ask, node
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def drains(monkeypatch):

@@ -94,6 +94,7 @@ async def test_the_port_is_for_its_own_machine_and_for_those_with_the_token(tmp_
                 assert (response.status, response.headers["WWW-Authenticate"]) == (401, "Bearer")
 
 
+@pytest.mark.thorough
 async def test_beyond_this_machine_only_health_is_open(tmp_path: Path) -> None:
     system = ActorSystem(f"sqlite:///{tmp_path}/trees.db", operations="0.0.0.0:0")
     async with system:

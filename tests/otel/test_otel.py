@@ -151,6 +151,7 @@ async def test_a_late_transaction_of_a_run_starts_one_linked_trace(spans, node):
     assert list(map(spans.path, spans.named("OtelTill.pay"))) == [["transaction", "OtelTill.pay"]] * 2
 
 
+@pytest.mark.thorough
 @pytest.mark.locked_versions
 async def test_a_fastapi_request_is_one_trace_across_nodes_messages_steps_and_projections(spans, tmp_path):
     # `make test-dependencies` runs the other tests, with an opentelemetry-api that is too old for the instrumentation.

@@ -13,6 +13,8 @@ import pytest
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, query, workflow
 from actorkit.errors import DeclarationError, PendingCallMismatch
 
+pytestmark = pytest.mark.thorough
+
 HOUR = timedelta(hours=1)
 
 

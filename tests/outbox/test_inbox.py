@@ -19,6 +19,8 @@ from actorkit.persistence.records import decode_outcome, decode_stored_call
 from tests.outbox.fruit import Fruit
 from tests.support.postgres import PostgresServer
 
+pytestmark = pytest.mark.thorough
+
 
 class Noted(Event):
     what: str

@@ -275,6 +275,7 @@ async def test_a_command_that_was_sent_again_while_the_first_is_on_its_way_acts_
     assert await asyncio.gather(*calls) == [5] * 3
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("behind", [0, 5, 30])
 async def test_a_command_that_was_sent_again_after_a_restart_and_a_snapshot_acts_once(
     nodes: Nodes, behind: int
@@ -398,6 +399,7 @@ async def test_events_say_who_caused_them(nodes: Nodes) -> None:
     assert (metadata.correlation, metadata.causation) == ("c1", "c1")
 
 
+@pytest.mark.thorough
 async def test_a_command_that_is_sent_again_late_is_found_behind_many_newer_events(nodes: Nodes) -> None:
     system = await nodes.start(recovery_page_events=10)
     account = system.get(Account, "a")
@@ -451,6 +453,7 @@ async def test_calls_that_end_while_they_are_looked_up_are_not_kept(
     await asyncio.gather(*calls, return_exceptions=True)
 
 
+@pytest.mark.thorough
 async def test_a_key_is_text(nodes: Nodes) -> None:
     key: Any = b"k"
     with pytest.raises(TypeError, match=r"idempotency key.*bytes"):

@@ -11,6 +11,8 @@ from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.persistence.kit import sent, turns
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 class Added(Event, name="waits.Added"):
     count: int

@@ -10,6 +10,9 @@ from hypothesis import strategies as st
 from actorkit import ActorSystem, HandlerFailed, PersistentActor, command
 from tests.persistence.actors import Account, AccountState, Broke, Put
 
+pytestmark = pytest.mark.thorough
+
+
 caller = ContextVar("caller", default="nobody")
 
 

@@ -53,6 +53,7 @@ async def test_a_handler_has_one_context(nodes: Nodes) -> None:
     assert await system.get(ContextProbe, "a").has_one_context()
 
 
+@pytest.mark.thorough
 async def test_the_internal_members_of_earlier_releases_work_and_warn(nodes: Nodes) -> None:
     system = await nodes.start()
     with pytest.warns(DeprecationWarning, match=r"0\.3\.0") as caught:

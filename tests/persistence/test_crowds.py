@@ -16,6 +16,8 @@ from tests.persistence.actors import Account, AccountState, Put
 from tests.persistence.kit import Nodes, ScriptedJournal
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 class Sender(PersistentActor[AccountState, Put], name="crowds.sender"):
     @command

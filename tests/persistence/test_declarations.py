@@ -33,6 +33,8 @@ from actorkit.testing import given
 from tests.persistence.actors import Account
 from tests.persistence.kit import Nodes, ScriptedJournal
 
+pytestmark = pytest.mark.thorough
+
 
 class Opened(Event, name="door.opened"):
     by: str

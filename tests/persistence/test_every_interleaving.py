@@ -23,6 +23,8 @@ from tests.persistence.kit import (
     turns,
 )
 
+pytestmark = pytest.mark.slow
+
 CALLS: dict[str, Callable[[Any, int], Any]] = {
     "put": lambda account, n: account.put(1 << n),
     "keyed put": lambda account, n: account.put.options(idempotency_key=f"{n}")(1 << n),
@@ -79,7 +81,6 @@ async def all_at_once(account: Any, names: tuple[str, ...], meanwhile: Callable[
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.slow
 async def test_calls_end_as_if_one_came_after_the_other_whatever_becomes_of_their_appends(
     nodes: Nodes, fault: Step | None
 ) -> None:
@@ -99,7 +100,6 @@ async def test_calls_end_as_if_one_came_after_the_other_whatever_becomes_of_thei
 
 @pytest.mark.parametrize("lost_after_turns", [0, 1, 2, 3, 5, 8])
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.slow
 async def test_calls_act_once_and_in_order_also_where_their_shard_is_lost_meanwhile(
     nodes: Nodes, fault: Step | None, lost_after_turns: int
 ) -> None:

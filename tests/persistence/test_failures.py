@@ -28,6 +28,8 @@ from tests.persistence.actors import Account, Broke
 from tests.persistence.kit import Nodes, lost_for_lack_of_space, lost_in_doubt, outcome, start, turns
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 class Went(Event, name="tests.went"):
     step: str

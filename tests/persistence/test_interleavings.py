@@ -22,6 +22,8 @@ from tests.persistence.interleaving import (
 from tests.persistence.kit import Nodes, lost_in_doubt, outcome, sent, start, turns
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.verifies("P5", "a pause longer than the lease")
 async def test_a_query_behind_an_append_does_not_miss_what_another_owner_wrote_meanwhile(nodes: Nodes) -> None:

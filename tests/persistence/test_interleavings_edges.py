@@ -28,6 +28,8 @@ from tests.persistence.actors import Account, AccountState, Noted, Put, Taken
 from tests.persistence.kit import Nodes, outcome, sent, start, turns
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 class Full(Rejected, code="interleavings.full"):
     """No more of them."""

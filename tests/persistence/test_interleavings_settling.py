@@ -27,6 +27,8 @@ from tests.persistence.kit import (
 from tests.persistence.reaching import Caller, heard
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.verifies("a bug in actorkit itself, inside an entity")
 @pytest.mark.parametrize("when", ["before its append is sent", "while its append is held up", "after it was stored"])

@@ -32,6 +32,8 @@ from tests.persistence.kit import (
 )
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 async def stored_notes(journal: ScriptedJournal, id: str) -> list[str]:
     from actorkit.persistence.declaration import EntityType

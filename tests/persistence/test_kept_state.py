@@ -30,6 +30,8 @@ from actorkit.transactions.holds import Holds
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 UNPUBLISHABLE = 999
 
 

@@ -21,6 +21,8 @@ from tests.persistence.kit import sent, start, stored_in_doubt
 from tests.persistence.many_keys import SlowJournal, put, put_all
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 HOUR_US = 3_600_000_000
 
 

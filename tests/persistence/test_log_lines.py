@@ -17,6 +17,8 @@ from actorkit.ids import Trace
 from tests.persistence.actors import AccountState, Put
 from tests.persistence.kit import Nodes, sent, turns
 
+pytestmark = pytest.mark.thorough
+
 
 class Talkative(PersistentActor[AccountState, Put], name="logs.talkative"):
     @command

@@ -16,6 +16,8 @@ from tests.persistence.kit import lost_for_lack_of_space, outcome, sent, start, 
 from tests.persistence.many_keys import SlowJournal, put, put_all
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize("entities", [1, 200])
 async def test_keyed_commands_share_reads_and_commits_also_after_a_restart(nodes, entities):

@@ -2,9 +2,12 @@
 
 from datetime import timedelta
 
+import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, State, applies, command
+
+pytestmark = pytest.mark.thorough
 
 
 class Rang(Event):

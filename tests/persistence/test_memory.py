@@ -21,6 +21,8 @@ from tests.persistence.interleaving import pause, two
 from tests.persistence.kit import Nodes, lost_in_doubt, outcome, start, stored_without_answer, turns
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture(autouse=True)
 def _nobody_collects() -> Iterator[None]:

@@ -27,6 +27,9 @@ from actorkit.workflow.storage.environment import RunRow
 from tests.persistence.actors import Account
 from tests.persistence.reaching import Step, Steps
 
+pytestmark = pytest.mark.thorough
+
+
 # ----------------------------------------------------------------------------------------------------------------- gate
 
 

@@ -23,6 +23,8 @@ from tests.persistence.kit import (
     late,
 )
 
+pytestmark = pytest.mark.thorough
+
 SEEDS = range(int(os.environ.get("ACTORKIT_SEEDS", "20")))
 IDS = [f"a{number}" for number in range(5)]
 

@@ -32,6 +32,8 @@ from tests.persistence.faults import FAULTS, a_shard_is_fenced, partly_stored
 from tests.persistence.interleaving import pause
 from tests.persistence.kit import Nodes, ScriptedJournal, late
 
+pytestmark = pytest.mark.thorough
+
 SEEDS = range(int(os.environ.get("ACTORKIT_SEEDS", "20")))
 IDS = [f"w{number}" for number in range(5)]
 CENTS = 1_000

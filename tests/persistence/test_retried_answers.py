@@ -9,6 +9,8 @@ from actorkit.journal.records import Refused
 from actorkit.persistence.output_gate import land
 from tests.persistence.actors import Account, Broke
 
+pytestmark = pytest.mark.thorough
+
 
 async def test_a_late_result_of_the_first_append_does_not_reach_the_second(nodes):
     journal, is_resent, may_store = nodes.journal(), asyncio.Event(), asyncio.Event()

@@ -120,6 +120,7 @@ async def test_events_messages_and_reminders_of_one_command_are_one_append(nodes
     await done
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P3")
 @pytest.mark.parametrize("how", ["its key", "its command id"])
 @pytest.mark.parametrize("what", ["message", "reminder"])
@@ -185,6 +186,7 @@ async def test_a_call_that_was_made_and_not_used_fails_the_turn_and_says_so(
     assert await system.get(Account, "a").balance() == 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("does", "error"),
     [
@@ -218,6 +220,7 @@ async def test_what_cannot_be_sent_fails_the_command_with_the_reason(
     assert error in str(failed.__cause__)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "does",
     [
@@ -258,6 +261,7 @@ async def test_messages_of_one_sender_to_one_receiver_are_handled_in_order_howev
     assert await system.get(Account, "next").notes() == [note for note, how in messages if how == "pass on"]
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P14")
 @pytest.mark.parametrize("how", ["refuse", "refuse after emit"])
 @pytest.mark.parametrize("at", [0, 2, 4])
@@ -281,6 +285,7 @@ async def test_a_message_that_is_refused_is_listed_and_the_others_go_on_at_once(
     assert len(await received(system, 4)) == 4
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("a message or reminder cannot be handled")
 @pytest.mark.parametrize("at", [0, 2, 4])
 async def test_a_message_that_cannot_be_handled_holds_up_its_lane_only_and_order_is_kept(nodes: Nodes, at: int) -> None:
@@ -379,6 +384,7 @@ async def test_a_reminder_of_the_same_name_moves_it_and_forgetting_takes_it_back
     assert await sender.steps() == ["b 5", "a 20"]
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P14")
 @pytest.mark.parametrize("down_s", [0, 3600, 40 * 24 * 3600])
 async def test_a_reminder_comes_once_whatever_was_down_when_it_was_due(nodes: Nodes, down_s: float) -> None:

@@ -19,6 +19,8 @@ from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.models import loaded
 from actorkit.serialization.values import find_alteration
 
+pytestmark = pytest.mark.thorough
+
 
 class Packed(Struct, array_like=True, tag=True):
     numbers: list[int]

@@ -234,6 +234,7 @@ class Holder(PersistentActor[Failing, Counted], name="tests.holder"):
         return type(self.state.held).__name__
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P7")
 @pytest.mark.parametrize(
     ("word", "held"), [("deep", "list"), ("surrogate", "str"), ("circle", "list"), ("unequal", "Unequal")]

@@ -26,6 +26,8 @@ from actorkit.testing import ActorSystems
 from tests.persistence.kit import outcome
 from tests.persistence.tidying import tidy
 
+pytestmark = pytest.mark.thorough
+
 
 class Changed(Event, name="tests.undo-changed"):
     how: int

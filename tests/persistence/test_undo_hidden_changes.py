@@ -14,6 +14,8 @@ from actorkit.persistence.undo.purity import changes_implicitly, may_change
 from examples.capacity_service.domain import PoolState
 from examples.capacity_service.entity import Pool
 
+pytestmark = pytest.mark.thorough
+
 
 class Noted(Event, name="tests.hidden-noted"):
     number: int

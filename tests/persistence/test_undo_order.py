@@ -15,6 +15,8 @@ from actorkit.testing import ActorSystems
 from examples.capacity_service.entity import Pool
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 SIZE = 600
 
 

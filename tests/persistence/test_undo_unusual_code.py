@@ -10,6 +10,8 @@ import pytest
 from actorkit import State, field
 from actorkit.persistence.undo.log import UndoLog
 
+pytestmark = pytest.mark.thorough
+
 
 class Size(StrEnum):
     LARGE = "large"

@@ -13,6 +13,8 @@ from actorkit.limits import Limit, Rule
 from actorkit.persistence.records import StoredCall, StoredReminder, decode_stored_call, decode_stored_reminder
 from tests.workflow.kit import restarted
 
+pytestmark = pytest.mark.thorough
+
 DAY_S, MONTH_S = 86_400, 30 * 86_400
 DELAY = timedelta(minutes=10)
 

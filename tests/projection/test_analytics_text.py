@@ -9,8 +9,9 @@ from examples.capacity_service.analytics import run
 from examples.capacity_service.domain import PoolChange
 from examples.capacity_service.entity import Pool
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 async def test_nul_and_glob_characters_are_text_and_a_dead_letter_is_an_error(tmp_path, monkeypatch):
     journal = f"sqlite:///{tmp_path}/j.db"
     arguments = journal, f"sqlite:///{tmp_path}/t.db"

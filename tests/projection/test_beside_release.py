@@ -17,6 +17,8 @@ from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import run, table
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.slow
+
 PATIENT = SystemSettings(
     cluster=ClusterSettings(lease_s=600, patience_s=600), persistence=PersistenceSettings(deadline_default_s=60)
 )
@@ -91,7 +93,6 @@ async def old_process(version, directory, journal, url, *arguments):
 
 
 @pytest.mark.long_cases("sqlite-0.2.0", "postgresql-0.1.1")
-@pytest.mark.slow
 @pytest.mark.parametrize("version", ["0.1.1", "0.2.0"])
 async def test_both_releases_keep_a_table_with_a_literal_column_right(tmp_path, url, version):
     journal, items = f"sqlite:///{tmp_path}/j.db", table(indexes=["n"], status=(Literal["open", "paid"], "paid"))
@@ -114,7 +115,6 @@ class Items(Table, version=2, entity=Box):
 
 
 @pytest.mark.long_cases("postgresql")
-@pytest.mark.slow
 async def test_a_version_with_child_rows_applies_the_deletions_that_0_3_0_has_passed(tmp_path, url):
     journal = f"sqlite:///{tmp_path}/j.db"
     rows = "SELECT id, what FROM items ORDER BY id, what"
@@ -130,7 +130,6 @@ async def test_a_version_with_child_rows_applies_the_deletions_that_0_3_0_has_pa
         assert await run(system, url, Items, "SELECT id, n FROM items_1 ORDER BY id") == [("a", 1), ("b", 1)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 async def test_a_new_version_is_complete_beside_a_node_of_0_3_0_and_is_shown_when_that_has_gone(tmp_path, url):
     journal, items = f"sqlite:///{tmp_path}/j.db", table(version=2)

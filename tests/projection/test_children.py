@@ -126,6 +126,7 @@ async def assert_equals_model(system, tables, model):
     assert await differences(system, tables) == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", slow_after(1, range(12), long_after=2))
 async def test_generated_events_give_the_rows_of_the_model_in_batches_of_any_size(system, url, table_rows, seed):
     rng = random.Random(seed)
@@ -181,6 +182,7 @@ async def test_each_event_counts_once_whichever_statement_is_the_last(system, ur
         await assert_equals_model(system, tables, model)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("failing", [Filled([Line("egg", 1), Line("tea", 1)]), Reduced(-1)], ids=["each", "all"])
 async def test_an_event_that_fails_for_one_child_changes_none_until_it_is_retried(system, url, failing):
     await change(system, "a", Added("egg", 1), Added("ham", 1), Added("jam", 1), Added("tea", 1))
@@ -284,6 +286,7 @@ def with_keys(**keys):
     return type(Table)("Keyed", (Table,), body)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "tables",
     [
@@ -342,6 +345,7 @@ class Seats(Table):
         self.mail = self.mail or event.mail
 
 
+@pytest.mark.thorough
 async def test_an_erasure_makes_the_sealed_column_of_one_child_unreadable(url, tmp_path):
     async with ActorSystem("memory://", entities=[Party]) as system, Vault(f"sqlite:///{tmp_path}/keys.db") as vault:
         for seat, name in [(1, "ann"), (2, "bob"), (1, "cyd")]:
@@ -388,6 +392,7 @@ KEYS = {
 }
 
 
+@pytest.mark.thorough
 async def test_keys_of_each_type_find_their_rows(system, url):
     declared = [keyed_by(*each, name=f"by_{name}") for name, each in KEYS.items()]
     cart = "".join(map(chr, random.Random(0).sample(range(0x20000, 0x2A000), 256)))  # the longest id
@@ -412,6 +417,7 @@ async def test_a_deleted_entity_leaves_the_old_version_too(system, url):
     assert await run(system, url, second, "SELECT cart, sku FROM lines_1") == [("b", "a")]
 
 
+@pytest.mark.thorough
 async def test_verify_names_each_wrong_child_once_and_a_rebuild_repairs_them(system, url):
     await change(system, "a", Filled([Line(sku, 1) for sku in "uvwxyz"]))
     damage = ["DELETE FROM lines_1 WHERE sku = 'u'", "UPDATE lines_1 SET units = 5 WHERE sku = 'x'"]

@@ -21,6 +21,8 @@ from actorkit.projection.row_store import RowStore
 from tests.projection.boxes import Box, Put
 from tests.projection.kit import table
 
+pytestmark = pytest.mark.thorough
+
 Color = Enum("Color", {"RED": "red", "BLUE": "blue"})
 Size = StrEnum("Size", ["small", "large"])
 Rank = IntEnum("Rank", {"NONE": 0, "HIGH": 2**40})

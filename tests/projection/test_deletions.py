@@ -14,6 +14,8 @@ from tests.projection.boxes import ask
 from tests.retention.kit import MovableClock, Notebook, Noted
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 ONE_BY_ONE = ProjectionSettings(events_max=1)
 
 

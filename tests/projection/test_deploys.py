@@ -33,6 +33,8 @@ from actorkit.queries.projections import list_projections, set_paused
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.thorough
+
 SHARDS = 8
 IDS = [next(f"p{n}" for n in range(999) if shard_of(f"projected.pool/p{n}", SHARDS) == s) for s in range(SHARDS)]
 """One entity of each shard."""

@@ -10,6 +10,8 @@ from actorkit.projection import Cause, Projection, Projections, ProjectionSettin
 from tests.projection.boxes import Box, Other, Put, ask, is_soon
 from tests.projection.kit import cli
 
+pytestmark = pytest.mark.thorough
+
 
 class Stock(Table):
     box: str = key()

@@ -16,6 +16,8 @@ from actorkit.projection.verifying import verify_table
 from tests.projection.boxes import Box, ask
 from tests.projection.kit import cli, run, table
 
+pytestmark = pytest.mark.thorough
+
 
 async def write(path, *numbers):
     async with ActorSystem(f"sqlite:///{path}", shards=1) as system:

@@ -24,6 +24,8 @@ from tests.retention.loops import OrderedSearch
 from tests.retention.shop import Shop, chore, opened
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def shop(tmp_path):

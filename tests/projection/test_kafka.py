@@ -13,7 +13,7 @@ from tests.processes.ports import free_port
 from tests.projection.boxes import Box, Other, Put
 from tests.projection.kit import cli
 
-pytestmark = pytest.mark.dependency("aiokafka")
+pytestmark = [pytest.mark.long, pytest.mark.dependency("aiokafka")]
 
 POM = """<project><modelVersion>4.0.0</modelVersion><groupId>t</groupId><artifactId>t</artifactId><version>1</version>
 <dependencies><dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId>
@@ -29,7 +29,6 @@ class Boxes(KafkaSink, topic="boxes", events=[Other]):
 SINK = None
 
 
-@pytest.mark.long
 @pytest.mark.timeout(600)
 async def test_a_topic_survives_a_killed_broker_and_a_lost_one_is_refilled(tmp_path, monkeypatch):
     port, controller, java = free_port(), free_port(), ["java", "-XX:TieredStopAtLevel=1", "-cp", "lib/*"]

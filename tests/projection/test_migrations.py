@@ -16,6 +16,8 @@ from actorkit.projection.kept import CURSOR, LETTER, OWN, SCHEMA, STATE
 from actorkit.projection.migrations import SCHEMA_VERSION, migrate
 from tests.projection.boxes import Sum
 
+pytestmark = pytest.mark.thorough
+
 VERSION_1 = """
 CREATE TABLE actorkit_projection (name TEXT NOT NULL, version INTEGER NOT NULL, tables JSON NOT NULL,
     events JSON NOT NULL, journal TEXT NOT NULL, state TEXT NOT NULL, shown BOOLEAN NOT NULL,

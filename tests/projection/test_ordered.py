@@ -93,6 +93,7 @@ REMOVED = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("step", REMOVED)
 async def test_each_step_is_needed(simulated_cluster, monkeypatch, step):
     for patch in REMOVED[step]:

@@ -14,10 +14,11 @@ import pytest
 
 from tests.docs.pages import text_of
 
+pytestmark = pytest.mark.slow
+
 PAGE = text_of("how-to/sql-tables.md") + text_of("how-to/operate-projections.md")
 
 
-@pytest.mark.slow
 def test_the_program_fills_the_table_and_what_it_has_is_right(tmp_path: Path) -> None:
     for name, program in re.findall(r"^```python\n# (\S+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL):
         (tmp_path / name).write_text(program)
@@ -37,7 +38,6 @@ def test_the_program_fills_the_table_and_what_it_has_is_right(tmp_path: Path) ->
     assert "2 entities compared, 0 rows differ" in done.stdout
 
 
-@pytest.mark.slow
 def test_the_page_has_a_projection_of_several_entities_and_one_that_tells(tmp_path: Path) -> None:
     [program] = re.findall(r"^```python\n# sales.py\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
     (tmp_path / "sales.py").write_text(program)

@@ -84,6 +84,7 @@ async def test_a_table_may_have_a_row_for_each_version(tmp_path: Path, url: str)
         ]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("harm", "wrong"),
     [
@@ -153,6 +154,7 @@ async def test_others_are_told_at_least_once_in_order_and_from_now_on(tmp_path: 
         assert again.told == [("sold.order/new/1", 7)]
 
 
+@pytest.mark.thorough
 async def test_projections_may_run_apart_from_the_nodes(tmp_path: Path, url: str) -> None:
     journal = f"sqlite:///{tmp_path}/sales.db"
     async with ActorSystem(journal) as system, Projections(journal, url, [History]) as reports:

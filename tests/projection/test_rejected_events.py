@@ -16,6 +16,8 @@ from tests.projection.kit import cli, run, table
 from tests.projection.trail import Trail, call_in_turn
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 class Inserts(Projection, name="items"):
     rows = sa.Table("items", sa.MetaData(), sa.Column("id", sa.Text), sa.Column("n", sa.Integer))

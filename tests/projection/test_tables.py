@@ -42,6 +42,7 @@ async def test_a_table_has_what_was_decided_and_one_can_wait_for_ones_own(tmp_pa
         assert (b["held"], b["name"], b["changed"]) == (0, "B", None)
 
 
+@pytest.mark.thorough
 async def test_each_event_counts_once_although_several_fill_the_table_and_are_stopped(tmp_path: Path, url: str) -> None:
     journal = f"sqlite:///{tmp_path}/pools.db"
     pools, each = [f"p-{number}" for number in range(20)], 15
@@ -94,6 +95,7 @@ async def test_an_event_that_cannot_be_taken_holds_up_its_entity_alone(tmp_path:
         )
 
 
+@pytest.mark.thorough
 async def test_nodes_that_start_together_make_the_tables_together(tmp_path: Path, url: str) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/pools.db") as system:
         nodes = [Projections(system, url, [Occupancy]) for _ in range(4)]
@@ -104,6 +106,7 @@ async def test_nodes_that_start_together_make_the_tables_together(tmp_path: Path
         await asyncio.gather(*(node.__aexit__(None, None, None) for node in nodes))
 
 
+@pytest.mark.thorough
 async def test_what_waited_behind_an_event_counts_once_although_several_nodes_hear_of_it(
     tmp_path: Path, url: str
 ) -> None:
@@ -153,6 +156,7 @@ class Odd(Table, name="odd"):
                 pass
 
 
+@pytest.mark.thorough
 async def test_a_value_that_the_database_refuses_holds_up_its_entity_alone(tmp_path: Path, url: str) -> None:
     async with (
         ActorSystem(f"sqlite:///{tmp_path}/pools.db") as system,
@@ -166,6 +170,7 @@ async def test_a_value_that_the_database_refuses_holds_up_its_entity_alone(tmp_p
         assert [(row["pool"], row["held"]) for row in await rows(reports, "odd")] == [("p-6", 6)]
 
 
+@pytest.mark.thorough
 async def test_a_new_version_is_filled_beside_the_old_one_and_then_takes_its_place(tmp_path: Path, url: str) -> None:
     async with ActorSystem(f"sqlite:///{tmp_path}/pools.db") as system:
         async with Projections(system, url, [Occupancy]) as reports:
@@ -214,6 +219,7 @@ def test_wrong_tables_are_refused() -> None:
         Projections(ActorSystem("memory://"), "mysql://x", [Occupancy])
 
 
+@pytest.mark.thorough
 async def test_the_command_line_shows_retries_and_verifies(tmp_path: Path, url: str) -> None:
     journal = f"sqlite:///{tmp_path}/pools.db"
 

@@ -29,6 +29,8 @@ from actorkit.projection.verifying import verify_table
 from tests.projection.boxes import SWITCH, Box, Other, Put, Sum, ask, is_soon
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 class Color(Enum):
     RED = "red"

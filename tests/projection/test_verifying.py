@@ -16,6 +16,8 @@ from actorkit.projection.kept import LETTER
 from actorkit.projection.verifying import verify_table
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 class Rung(Event, name="till.rung"):
     units: int

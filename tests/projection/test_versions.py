@@ -13,6 +13,9 @@ from tests.projection.boxes import Box, Put, ask
 from tests.projection.kit import cli, run
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
+
 on_postgres = pytest.mark.parametrize("url", [pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True)
 
 

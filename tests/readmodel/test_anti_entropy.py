@@ -17,6 +17,8 @@ from actorkit.readmodel.value_versions import value_version_of, versioned
 from tests.readmodel.village import GENERATION, Node, Village
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 
 def started(village: Village) -> Village:
     """Each node owns its part of the shards, and all have heard of each other."""

@@ -89,6 +89,7 @@ WORDS = st.sampled_from(["a", "b", "ab", ""])
 ROOMS = st.builds(Room, st.none() | st.lists(WORDS, max_size=4), st.none() | st.dictionaries(WORDS, st.none() | WORDS))
 
 
+@pytest.mark.thorough
 @given(
     st.lists(st.tuples(st.sampled_from("klmno"), st.none() | ROOMS), max_size=30),
     st.fixed_dictionaries({}, optional={"tags": WORDS, "labels": st.dictionaries(WORDS, WORDS, max_size=2)}),
@@ -106,6 +107,7 @@ def test_find_and_changes_equal_a_scan_and_removed_entries_leave_nothing(history
     assert values.indexes._by_field["labels"]._keys == {}
 
 
+@pytest.mark.thorough
 def test_every_query_plan_equals_a_scan_on_a_view_with_deep_trees(monkeypatch, sim_seed):
     monkeypatch.setattr(ordered, "_CHUNK_MAX", 4)
     monkeypatch.setattr(ordered, "_NODE_MAX", 4)

@@ -22,6 +22,8 @@ from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.documents import Update
 from actorkit.readmodel.value_versions import sequence_of, value_version_in, value_version_of, versioned
 
+pytestmark = pytest.mark.thorough
+
 SHARD = 0
 KEYS = [f"Pool/availability/{n}" for n in range(4)]
 

@@ -29,6 +29,8 @@ from tests.readmodel.shop import (
 )
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 
 async def restart_all(cluster):
     names = [node.name for node in running(cluster)]

@@ -181,6 +181,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.thorough
 @given(steps)
 def test_copies_fed_by_anyone_with_any_overlap_are_what_their_writer_was(taken: list[tuple[str, Any]]) -> None:
     written = Written({"0": value(1)}, position=1)

@@ -8,6 +8,8 @@ import pytest
 
 from actorkit.readmodel.catching_up import CatchingUp, Goal
 
+pytestmark = pytest.mark.thorough
+
 PAGES = 100
 
 

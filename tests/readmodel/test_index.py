@@ -22,6 +22,8 @@ from actorkit.readmodel.view import View
 from tests.persistence.actors import AccountState, Put
 from tests.readmodel.conditions import meets
 
+pytestmark = pytest.mark.thorough
+
 NOON = datetime(2026, 5, 1, 12, tzinfo=UTC)
 NAIVE = NOON.replace(tzinfo=None)
 

@@ -203,6 +203,7 @@ async def test_a_waiting_task_that_nobody_holds_is_not_collected() -> None:
     blog.values.close()
 
 
+@pytest.mark.thorough
 async def test_expensive_queries_take_a_bounded_share_and_do_not_hold_up_a_cheap_one(computed: list[Any]) -> None:
     blog = Posts({str(n): Post(score=n, start=n, tags=("old",) if n < 1_000 else ()) for n in range(4_000)})
     old = blog.view.select(tags="old", score=at_least(0))

@@ -7,6 +7,8 @@ import pytest
 from actorkit.readmodel import ordered
 from actorkit.readmodel.ordered import Pairs, SortedKeys, keys_in_order
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize("width", [2, 3, 8])
 @pytest.mark.parametrize("distinct_values", [1, 6, 1000])

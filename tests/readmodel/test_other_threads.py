@@ -9,7 +9,7 @@ import pytest
 from actorkit.readmodel.documents import NOTHING, Copy, Document
 from actorkit.readmodel.value_versions import value_version_of, versioned
 
-pytestmark = pytest.mark.dependency("pycrdt")
+pytestmark = [pytest.mark.thorough, pytest.mark.dependency("pycrdt")]
 
 
 def test_a_copy_can_be_freed_on_another_thread(monkeypatch):

@@ -21,6 +21,8 @@ from tests.readmodel.shop import Item, every, now, on, running, settled, start, 
 from tests.readmodel.vans import inside, put, vans, view_of
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 
 def shown(node, presence=vans):
     return {key: entry.value for key, entry in view_of(node, presence).items().items()}

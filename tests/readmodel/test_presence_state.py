@@ -15,6 +15,8 @@ from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.wire.frames import WireSettings
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 SKEW_US = {"a": 0, "b": 10**9, "c": -(10**9)}
 KEYS = ["x", "y", "z"]
 

@@ -286,6 +286,7 @@ async def reads_under_faults(clusters, *, swarm_s=0.0, partitions=1):
     return reads
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P6")
 @pytest.mark.parametrize("seed", slow_after(1, range(30), long_after=3))
 def test_no_read_is_stale_under_kills_and_hand_offs(seed):
@@ -347,6 +348,7 @@ async def fill_together(run: Run, ids: list[str]) -> None:
     await run.atomically(*(run.get(Item, id).stock(1) for id in ids), deadline_s=3)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("before", [["a", "b"], ["a"]], ids=["unconfirmed", "repeated"])
 async def test_the_transaction_of_a_run_is_shown_although_one_entity_stalls(simulated_cluster, before):
     cluster = await simulated_cluster(Item, nodes=3)
@@ -362,6 +364,7 @@ async def test_the_transaction_of_a_run_is_shown_although_one_entity_stalls(simu
     assert sum(each.transactions for each in counters) == 2
 
 
+@pytest.mark.thorough
 async def test_a_run_that_waits_for_one_entity_ends_although_the_others_are_deleted_meanwhile(simulated_cluster):
     cluster = await simulated_cluster(Item, nodes=3)
     await settled(cluster)

@@ -12,6 +12,8 @@ from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.replica import Replica
 from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_of, versioned
 
+pytestmark = pytest.mark.thorough
+
 KEYS = [f"item/units/{number}" for number in range(5)]
 
 

@@ -22,6 +22,8 @@ from actorkit.readmodel.settings import ReadModelSettings
 from tests.persistence.actors import AccountState, Put
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 _SHARDS = 4
 _SETTINGS = ReadModelSettings(position_s=0.2)
 

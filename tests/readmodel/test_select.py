@@ -463,6 +463,7 @@ def blog_after(history: list[tuple[str, Post | None]]) -> Posts:
     return blog
 
 
+@pytest.mark.thorough
 @settings(max_examples=25)
 @given(histories, st.lists(st.tuples(conditions, orders, st.integers(1, 7)), min_size=10, max_size=10))
 def test_pages_counts_and_sums_equal_brute_force(history: Any, queries: Any) -> None:
@@ -486,6 +487,7 @@ def check_totals(query: Query[Post], found: dict[str, Post]) -> None:
         assert query.sum("likes", by=field) == {group: exact(members) for group, members in groups.items()}
 
 
+@pytest.mark.thorough
 @settings(max_examples=15)
 @given(histories, st.lists(conditions, min_size=4, max_size=4), st.lists(changes, min_size=8, max_size=8))
 def test_kept_counts_and_sums_equal_brute_force(history: Any, queries: Any, rounds: Any) -> None:
@@ -497,6 +499,7 @@ def test_kept_counts_and_sums_equal_brute_force(history: Any, queries: Any, roun
             check_totals(selected(blog, wanted), matching(blog, wanted))
 
 
+@pytest.mark.thorough
 @settings(max_examples=12)
 @given(histories, st.lists(changes, min_size=6, max_size=6))
 def test_the_order_of_a_term_follows_changes(history: Any, rounds: Any) -> None:
@@ -510,6 +513,7 @@ def test_the_order_of_a_term_follows_changes(history: Any, rounds: Any) -> None:
                 assert all_ids(selected(blog, [wanted]), order_by, 2) == [id for id, _ in expected]
 
 
+@pytest.mark.thorough
 @settings(max_examples=20)
 @given(histories, conditions, orders, st.integers(1, 4), st.lists(changes, min_size=8, max_size=8))
 def test_a_cursor_keeps_its_place_while_entries_change(

@@ -28,6 +28,8 @@ from tests.readmodel.shop import (
     stop,
 )
 
+pytestmark = pytest.mark.thorough
+
 
 def slow_reads_of(node, may_read):
     """A fill that takes a while on one node, as it does with many entities."""

@@ -23,6 +23,8 @@ from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, encode_rejection
 from actorkit.testing import ActorSystems
 
+pytestmark = pytest.mark.thorough
+
 
 class Booked(Event, name="releases.booked"):
     day: date

@@ -17,6 +17,8 @@ from actorkit.testing.simulation.transport import TcpSettings
 from tests.remoting.nodes import SECRET, Note, Talker
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 NAMES = ("a", "b", "c")
 CHAOS_S = 30.0
 SMALL = RemotingSettings(outbox_max_messages=50)

@@ -23,6 +23,8 @@ from tests.remoting.nodes import SECRET, Note
 from tests.remoting.sockets import SocketNode, knocking, started
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 IMPATIENT = RemotingSettings(handshake_timeout_s=1.0)
 
 

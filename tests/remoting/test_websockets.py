@@ -37,6 +37,7 @@ async def test_messages_arrive_in_order_in_both_directions(secret: str | None) -
     assert isinstance(b.told[-1], Disconnected)
 
 
+@pytest.mark.thorough
 async def test_large_messages_and_many_of_them_arrive() -> None:
     a, b = SocketNode("a"), SocketNode("b")
     async with started(a, b):
@@ -63,6 +64,7 @@ async def test_simultaneous_connections_of_many_nodes_leave_one_for_each_pair() 
         assert all(isinstance(event, Connected) for node in nodes for event in node.told)
 
 
+@pytest.mark.thorough
 async def test_nobody_there_is_told_and_sending_is_refused_until_the_next_attempt() -> None:
     # So long that a busy machine does not let the wait pass before anybody looks.
     patient = RemotingSettings(heartbeat_s=0.05, backoff_min_s=2.0, backoff_max_s=2.0)
@@ -136,6 +138,7 @@ class Proxy:
         await self.server.wait_closed()
 
 
+@pytest.mark.thorough
 async def test_a_half_open_connection_is_noticed_by_both_and_made_again() -> None:
     port = free_port()
     proxy = Proxy(f"127.0.0.1:{port}")
@@ -242,6 +245,7 @@ def _certificates(directory: Path, authority: str) -> dict[str, Path]:
     return {"certificate": directory / "node.crt", "key": directory / "node.key", "authority": directory / "ca.crt"}
 
 
+@pytest.mark.thorough
 async def test_mutual_tls_lets_in_whom_the_authority_has_signed_and_nobody_else(tmp_path: Path) -> None:
     (tmp_path / "ours").mkdir()
     (tmp_path / "theirs").mkdir()

@@ -27,6 +27,7 @@ def booking(number: int, *, lead_days: int = 3, nights: int = 2, released: date 
     return Booking(number, "city", date(2016, 5, 10), lead_days, nights, released)
 
 
+@pytest.mark.thorough
 def test_the_shipped_data_is_the_whole_data_set() -> None:
     bookings = real_bookings()
     assert len(bookings) == 119_390

@@ -21,6 +21,8 @@ from examples.capacity_service.replay_client import GaveUp, ServiceClient
 from examples.capacity_service.replay_driver import Driver
 from tests.replay.fake_service import FakeService
 
+pytestmark = pytest.mark.thorough
+
 ARRIVAL = date(2016, 5, 10)
 
 

@@ -22,6 +22,8 @@ from tests.processes.nodes import processes
 from tests.replay.real_bookings import real_bookings
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 STAYS = [
     Command(1, 1, "reserve", "b"),
     *(Command(2, 2, "reserve", pool) for pool in "abc"),

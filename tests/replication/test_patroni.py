@@ -16,6 +16,8 @@ from tests.replication.patroni import running_cluster
 from tests.support.waiting import until
 from tests.wallet.nodes import node
 
+pytestmark = pytest.mark.long
+
 WALLETS = [f"w{number}" for number in range(10)]
 DEPOSIT = 10_000
 CLIENTS = 8
@@ -74,7 +76,6 @@ async def replaced(cluster, leader):
     await until(another, within_s=PATIENCE_S)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1200)
 async def test_no_acknowledged_transfer_is_lost_when_the_leader_is_killed_frozen_or_switched():
     with running_cluster() as cluster:

@@ -12,8 +12,9 @@ from tests.replication.pair import running_pair, sql
 from tests.retention.kit import faults_of
 from tests.transactions.purses import Purse, balances, node
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize("commit", ["replicated", "lost"])
 async def test_a_verdict_from_the_old_primary_stores_no_half_on_the_new_one(commit):
     has_verdict, is_promoted = asyncio.Event(), asyncio.Event()

@@ -12,6 +12,8 @@ from tests.readmodel.shop import IDS, Item
 from tests.replication.pair import running_pair, sql
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 async def shown(node, token, id):
     view = node.view(Item.units)
@@ -25,7 +27,6 @@ async def shown(node, token, id):
     return view.get(id).value
 
 
-@pytest.mark.slow
 async def test_every_node_shows_a_write_after_the_promotion_instead_of_a_lost_higher_version():
     ids = IDS[:6]
     with running_pair() as pair:

@@ -13,6 +13,8 @@ from bench.report.driver import WrongResultError, time_run
 from bench.report.experiments import Sizes, measure
 from bench.report.section import section
 
+pytestmark = pytest.mark.thorough
+
 TINY = Sizes(
     bank_events=250,
     intervals=(100, 0),

@@ -28,6 +28,8 @@ from tests.replication.kit import cli
 from tests.retention.drafts import Draft, Drafted, Lines, later, node, now
 from tests.retention.kit import MovableClock, Notebook, faults_of
 
+pytestmark = pytest.mark.thorough
+
 REFERENCE = Path(__file__).parents[2] / "docs/reference/journals.md"
 SNAPSHOTTING = SystemSettings(persistence=PersistenceSettings(snapshot_every_events=2))
 

@@ -189,6 +189,7 @@ async def test_recovery_starts_at_the_deletion_and_ignores_unreadable_events_bef
     assert system.counters.events_replayed == 2
 
 
+@pytest.mark.thorough
 async def test_every_node_forgets_the_published_value(simulated_cluster):
     cluster = await simulated_cluster(Notebook, nodes=3)
     for name in "abcdef":

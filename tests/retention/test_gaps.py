@@ -20,7 +20,7 @@ from tests.retention.loops import OrderedSearch, Tick, loop
 from tests.retention.shop import Shop, chore, opened
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 
 
 @pytest.fixture

@@ -27,6 +27,8 @@ from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.workflow.storage.entity import HANDLERS
 from tests.retention.kit import MovableClock, faults_of
 
+pytestmark = pytest.mark.thorough
+
 KEEP = timedelta(hours=1)
 DAY = 24 * 3600
 BUSY = "SELECT 1 FROM owed WHERE lane = 1 OR at_us <= ? UNION ALL SELECT 1 FROM run WHERE phase = 'running'"

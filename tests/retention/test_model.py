@@ -36,6 +36,9 @@ from tests.retention.loops import KEEP, KEEP_HOURS, KEYS_HOURS, OrderedSearch, T
 from tests.retention.site import Site
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
+
 ids = st.sampled_from("ab")
 deaths = st.none() | st.tuples(st.integers(0, 3), st.booleans())
 
@@ -256,7 +259,6 @@ def server(engine, request, monkeypatch):
     return request.getfixturevalue("postgres") if engine == "postgresql" else None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
 def test_an_archived_run_expires_returns_with_a_backup_and_runs_again(server):
     machine = Machine(server)

@@ -28,7 +28,7 @@ from tests.retention.drafts import later, node, now
 from tests.retention.kit import MovableClock, Notebook, faults_of
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 
 
 @workflow(name="packing.order", keep=timedelta(days=1))

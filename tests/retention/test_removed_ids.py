@@ -11,6 +11,8 @@ from actorkit.journal.reading import removed_ids
 from actorkit.journal.reading.removed_ids import count_removals, removal_counts
 from actorkit.journal.records import IdPage
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def store(journal):

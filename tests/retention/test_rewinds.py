@@ -9,6 +9,8 @@ from tests.retention.drafts import Draft, later, node
 from tests.retention.kit import MovableClock
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 @dataclass
 class Publish:

@@ -168,6 +168,7 @@ async def test_a_removed_id_gets_new_step_keys_even_after_keep_was_taken_away(ac
     assert len(set(STEP_KEYS)) == 2
 
 
+@pytest.mark.thorough
 async def test_steady_work_reaches_a_steady_size(actor_system):
     system = await actor_system(Notebook)
     await system.get(ticker, "t").start(0, 10_000, 4 * HOUR)
@@ -182,6 +183,7 @@ async def test_steady_work_reaches_a_steady_size(actor_system):
     assert await faults_of(system.store) == []
 
 
+@pytest.mark.thorough
 async def test_a_run_goes_on_and_can_be_read_after_its_earlier_histories_are_removed(actor_system):
     system = await actor_system(Notebook)
     await system.get(ticker, "t").start(0, 100)
@@ -228,6 +230,7 @@ async def test_a_history_of_many_records_is_removed_in_pieces_that_survive_inter
     assert await runs_in(system, ticker) == []
 
 
+@pytest.mark.thorough
 async def test_a_callers_key_outlasts_a_short_keep(actor_system):
     system = await actor_system(Notebook)
     run = system.get(inbox, "i")
@@ -242,6 +245,7 @@ async def test_a_callers_key_outlasts_a_short_keep(actor_system):
     assert await runs_in(system, inbox) == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("how", "result"), [("starts", 1), ("looping", 100)])
 async def test_a_child_is_kept_while_the_parent_that_started_it_runs(actor_system, how, result):
     system = await actor_system(Notebook)
@@ -255,6 +259,7 @@ async def test_a_child_is_kept_while_the_parent_that_started_it_runs(actor_syste
     assert await runs_in(system, order) + await runs_in(system, ticker) == []
 
 
+@pytest.mark.thorough
 async def test_a_child_is_kept_while_a_parent_that_waits_for_it_is_held(actor_system):
     system = await actor_system(Notebook)
     await system.get(order, "child").start("by somebody else", DAY)

@@ -296,6 +296,7 @@ async def test_a_resume_token_from_before_a_restore_gets_the_parts_that_replaced
 
 
 class TestOnDisk:
+    @pytest.mark.thorough
     @pytest.mark.verifies("P23")
     @pytest.mark.parametrize("journal", ["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True)
     async def test_a_copy_gives_the_keys_and_ids_of_the_original(self, journal, tmp_path):

@@ -10,8 +10,9 @@ from tests.compatibility.old_programs import OLD_NODE, old
 from tests.retention.deleting import OFTEN
 from tests.retention.kit import Notebook, faults_of
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 async def test_deletion_waits_for_the_upgrade_of_the_tables_and_needs_no_new_grant(postgres, tmp_path):
     role = postgres.new_schema()
     url = f"{postgres.url}&schema={role}"

@@ -58,6 +58,7 @@ def expected_ticks(minutes, hours, zone, after, until):
             yield at
 
 
+@pytest.mark.thorough
 @settings(max_examples=30, deadline=None)
 @example(("Australia/Lord_Howe", "2027-04-04"), None, {0}, -511, 1)
 @given(

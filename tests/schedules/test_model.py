@@ -17,6 +17,8 @@ from tests.schedules.logs import SchedLog, lines_once_there_are, sched_logged
 from tests.support.tiers import slow_after
 from tests.workflow.kit import restarted
 
+pytestmark = pytest.mark.thorough
+
 
 class Model:
     """Times are minutes since midnight. Operations happen at half past a minute, and a trigger is that fraction."""

@@ -13,6 +13,8 @@ from actorkit.schedules import declared
 from actorkit.testing import SimulatedClusters
 from tests.schedules.logs import SchedLog, lines_once_there_are, sched_logged
 
+pytestmark = pytest.mark.thorough
+
 
 @workflow
 async def sched_idle(run: Run, tick: datetime, name: str) -> None:

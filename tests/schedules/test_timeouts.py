@@ -12,6 +12,8 @@ from actorkit.schedules import read_schedule
 from tests.schedules.jobs import HOUR, _clean, broken, hourly, log, sched_job, starts  # noqa: F401
 from tests.workflow.kit import reaches, restarted
 
+pytestmark = pytest.mark.thorough
+
 
 def cancelled():
     return [tick for what, tick in log if what == "cancelled"]

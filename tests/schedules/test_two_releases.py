@@ -19,6 +19,8 @@ from tests.schedules import released_node
 from tests.schedules.released_node import sched_released, schedules
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def old_node(release, url, *names):
@@ -48,7 +50,6 @@ async def only_these_run(system, *names):
             await asyncio.sleep(0.1)
 
 
-@pytest.mark.slow
 async def test_schedules_and_a_limit_go_through_an_upgrade_and_a_rollback(tmp_path, monkeypatch):
     release, url = unpack_release("0.2.0", tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
     system = ActorSystem(url, schedules=schedules("kept", "added"))
@@ -69,7 +70,6 @@ async def test_schedules_and_a_limit_go_through_an_upgrade_and_a_rollback(tmp_pa
         await only_these_run(system, "kept", "dropped")
 
 
-@pytest.mark.slow
 async def test_overrides_and_time_limits_wait_until_0_2_0_has_gone(tmp_path):
     release, url = unpack_release("0.2.0", tmp_path / "old"), f"sqlite:///{tmp_path}/journal.db"
     timed = Cron("@yearly", timeout_s=60).runs(sched_released, "timed")

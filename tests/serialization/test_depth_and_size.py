@@ -18,6 +18,8 @@ from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.problems import Problem
 from actorkit.serialization.encoding import DEPTH_MAX
 
+pytestmark = pytest.mark.thorough
+
 
 class Link(msgspec.Struct):
     inner: Link | None = None

@@ -241,6 +241,7 @@ def shop(monkeypatch: pytest.MonkeyPatch) -> Any:
     return made
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("old", "new"),
     [

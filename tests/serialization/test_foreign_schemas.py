@@ -11,6 +11,8 @@ from structlog.testing import capture_logs
 
 from actorkit.serialization.schemas import encode_schema, incompatibilities, schema_of
 
+pytestmark = pytest.mark.thorough
+
 
 def schema(declared):
     return schema_of(msgspec.defstruct("Listed", [("shop", create_model("Shop", offers=(declared, ...)))]))

@@ -346,6 +346,7 @@ class Everything(BaseModel):
     lines: dict[str, Line] = {}
 
 
+@pytest.mark.thorough
 @given(
     st.builds(
         lambda fields: Everything(**fields),
@@ -558,6 +559,7 @@ def test_snapshots_are_discarded_when_a_model_in_the_state_changes():
     assert len({digest(a=(int, 0)), digest(a=(int, 1)), digest(b=(int, 0))}) == 3
 
 
+@pytest.mark.thorough
 def test_actorkit_does_not_import_pydantic():
     code = "import sys, actorkit, actorkit.testing; sys.exit('pydantic' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], timeout=100).returncode == 0

@@ -21,6 +21,8 @@ from actorkit.errors import DeclarationError
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.schemas import Incompatibility, encode_schema, format_schema, incompatibilities, schema_of
 
+pytestmark = pytest.mark.thorough
+
 
 class Colour(enum.Enum):
     RED = "red"

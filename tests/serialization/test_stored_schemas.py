@@ -39,6 +39,8 @@ from actorkit.journal.sqlite import SqliteJournal
 from actorkit.persistence.known_schemas import MODULE
 from actorkit.testing.contract.kit import some_append, take_shards
 
+pytestmark = pytest.mark.thorough
+
 
 class Paid(Event, name="paid"):
     cents: int = 0

@@ -19,6 +19,8 @@ from actorkit.persistence.events import EventCodec
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.models import loaded_from_json, shown
 
+pytestmark = pytest.mark.thorough
+
 
 class Item(BaseModel):
     id: UUID = UUID(int=7)

@@ -132,6 +132,7 @@ def typed_values(draw: Callable[..., Any]) -> tuple[Any, Any]:
     return declared, draw(values)
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P16")
 @given(typed=typed_values())
 @example(typed=(datetime, datetime(2026, 6, 18, 0, 30, tzinfo=BERLIN)))
@@ -295,6 +296,7 @@ NAMES = st.sets(st.text(), max_size=5)
 PRICES = st.dictionaries(st.text(), st.decimals(allow_nan=False, allow_infinity=False), max_size=5)
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P16")
 @given(seats=NAMES, prices=PRICES, name=st.text(), more=st.randoms())
 def test_equal_calls_are_equal_whatever_the_order_the_zeros_and_the_release(
@@ -310,6 +312,7 @@ def test_equal_calls_are_equal_whatever_the_order_the_zeros_and_the_release(
     assert later.digest(later.bind((LaterGuest(name, "a@b"), frozenset(seats), prices), {})) != digest
 
 
+@pytest.mark.thorough
 @given(one=typed_values(), other=st.data())
 def test_other_arguments_are_another_call(one: tuple[Any, Any], other: Any) -> None:
     declared, value = one

@@ -1,10 +1,13 @@
 """The backlog of a busy node, and the estimate of a call's wait, under generated inputs."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit.sharding.backlog import Backlog
 from actorkit.sharding.transit import Transit
+
+pytestmark = pytest.mark.thorough
 
 SLOTS = st.lists(st.tuples(st.integers(0, 60), st.floats(0.005, 2.0), st.integers(1, 30)), max_size=60)
 

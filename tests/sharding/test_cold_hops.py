@@ -8,6 +8,8 @@ from actorkit import atomically
 from actorkit.persistence.activation import Activator
 from tests.transactions.bank import Wallet
 
+pytestmark = pytest.mark.thorough
+
 
 async def test_the_entities_of_a_transaction_on_one_node_share_one_read(simulated_cluster, monkeypatch):
     cluster = await simulated_cluster(Wallet, nodes=1)

@@ -9,6 +9,8 @@ import pytest
 
 from actorkit.sharding.in_flight import InFlight
 
+pytestmark = pytest.mark.thorough
+
 SECONDS = 120
 
 

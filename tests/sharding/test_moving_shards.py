@@ -16,6 +16,8 @@ from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.cluster_model import Call, Model
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 ENTITIES = 16
 LEASE_AND_MORE_S = 12.0
 """Enough for leases to run out, for broken connections to be noticed, and for everybody to find everybody."""

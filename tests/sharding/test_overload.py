@@ -13,6 +13,8 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.simulation import spend_cpu
 from tests.sharding.slow_world import PEAK, Quote, ids_owned_by, names, offer, on, run
 
+pytestmark = pytest.mark.thorough
+
 PATIENT = SystemSettings(cluster=ClusterSettings(lease_s=60), remoting=RemotingSettings(idle_timeout_s=60))
 
 

@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from actorkit.sharding.placement import LOAD_SLACK, place
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 NAMES = st.text(min_size=1, max_size=12)
 MEMBERS = st.lists(NAMES, unique=True, min_size=1, max_size=20)
 PARTITIONS = st.one_of(st.just(1), st.integers(2, 64))

@@ -10,6 +10,8 @@ from actorkit import ActorSystem, atomically
 from actorkit.persistence.entity import Entity
 from tests.persistence.actors import Account
 
+pytestmark = pytest.mark.thorough
+
 OPERATIONS = ["put", "key", "read", "burst", "transaction", "fail", "passivate", "finish"]
 
 

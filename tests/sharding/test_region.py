@@ -146,6 +146,7 @@ async def test_entities_in_memory_are_bounded_at_twice_the_limit_and_the_rest_is
     assert system.region.entities <= 201, "one call was enough for all that were too many to leave"
 
 
+@pytest.mark.thorough
 async def test_entities_leave_by_themselves_when_there_were_too_many(nodes: Nodes) -> None:
     journal = nodes.journal()
     system = await nodes.start(journal, entities_max=100, passivate_after_s=1000, deadline_default_s=60)
@@ -219,6 +220,7 @@ async def test_calls_of_other_nodes_go_on_only_where_nobody_else_has_owned_the_s
     assert await system.get(Account, "a").notes() == (["0"] if others else ["0", "1", "2", "3"])
 
 
+@pytest.mark.thorough
 async def test_calls_that_are_all_sent_again_are_looked_up_together(nodes: Nodes) -> None:
     """As when a node is lost that had a thousand commands of one entity: the store is not asked a thousand times."""
     journal = nodes.journal()

@@ -15,7 +15,7 @@ from tests.persistence.actors import Account, Broke
 from tests.persistence.kit import Nodes
 from tests.support.waiting import spin_until
 
-pytestmark = pytest.mark.short_lease
+pytestmark = [pytest.mark.thorough, pytest.mark.short_lease]
 
 
 async def system(nodes: Nodes, file: Path, **changes: object) -> ActorSystem:

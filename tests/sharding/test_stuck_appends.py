@@ -18,6 +18,8 @@ from actorkit.sharding.settings import ShardingSettings
 from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from tests.node.purses import Purse
 
+pytestmark = pytest.mark.thorough
+
 DRAIN_S = 0.3
 
 

@@ -138,6 +138,7 @@ async def test_after_a_pause_without_a_take_over_answers_are_confirmed_by_the_st
     assert len(journal.appends) == 1
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P5")
 async def test_answers_are_not_given_while_the_store_cannot_confirm_them(nodes: Nodes) -> None:
     journal = nodes.journal()
@@ -214,6 +215,7 @@ async def test_queries_and_commands_of_one_sender_keep_their_order_over_a_take_o
     assert await asyncio.gather(*calls) == [11, 111, 111, 112]
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P1")
 @pytest.mark.parametrize("seed", range(4))
 async def test_the_owner_changes_to_and_fro_and_nothing_is_lost_or_doubled(nodes: Nodes, seed: int) -> None:

@@ -9,6 +9,8 @@ from actorkit import OutcomeUnknown, Overloaded, Unavailable, atomically
 from actorkit.persistence.activation import Activator
 from tests.transactions.bank import Wallet
 
+pytestmark = pytest.mark.thorough
+
 DEADLINES_S = [0.03, 0.1, 0.25, 1.0, 5.0]
 
 

@@ -12,6 +12,8 @@ from actorkit.remoting.handshake import Since
 from actorkit.sharding.settings import ShardingSettings
 from tests.sharding.slow_world import EVENT_S, Diary, ids_owned_by, names, offer, on, run
 
+pytestmark = pytest.mark.thorough
+
 EVENTS = 3_000
 RECOVERY_S = EVENTS * EVENT_S
 # No snapshot is usable, as after a release that changes an @applies method.

@@ -9,6 +9,8 @@ import pytest
 from actorkit.sql import CREATE_STATEMENTS
 from tests.support.waiting import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 AUTOGENERATE = """
 import sys
 from alembic.autogenerate import compare_metadata
@@ -26,7 +28,6 @@ print("actorkit" in sys.modules)
 """
 
 
-@pytest.mark.slow
 def test_autogenerate_leaves_the_table_unless_the_models_declare_it():
     command = [sys.executable, "-c", AUTOGENERATE, *CREATE_STATEMENTS, "CREATE TABLE carts (id INT)"]
     done = subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, text=True, timeout=PATIENCE_S)

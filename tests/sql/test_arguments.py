@@ -15,6 +15,8 @@ from tests.sql.kit import Shop, db, held, raises, the_shop
 from tests.support.waiting import until
 from tests.workflow.tills import Till
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.verifies("P26")
 @pytest.mark.parametrize(("remedy", "payments"), [(0, [30, 99]), (1, [30])], ids=["run-again", "accept"])

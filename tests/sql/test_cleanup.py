@@ -8,6 +8,8 @@ from actorkit.sql import base
 from tests.sql.kit import STEPS, Later, held
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 async def sweep(shop, store, day):
     """Run a step on this day, wait for the sweep that it starts, and return the ids of the runs that have rows."""

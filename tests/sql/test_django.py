@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import asyncio, json, os, sys
 import django
@@ -63,7 +65,6 @@ assert "sqlalchemy" not in sys.modules
 """
 
 
-@pytest.mark.slow
 @pytest.mark.verifies("P26")
 @pytest.mark.parametrize("backend", ["sqlite3", "postgresql"])
 def test_a_step_takes_effect_once(backend, postgres, role, tmp_path):

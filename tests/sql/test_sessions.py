@@ -11,6 +11,8 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from actorkit import ActorSystem, Rejected, inject, step
 from tests.sql.kit import Payment, async_db, async_engine, db, engine, held, raises, the_shop
 
+pytestmark = pytest.mark.thorough
+
 
 class ShopSession(Session):
     pass

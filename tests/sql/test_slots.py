@@ -10,6 +10,8 @@ from actorkit import Worker, Workers, dependency, inject, step
 from actorkit.sql import Transaction
 from tests.sql.kit import Payment
 
+pytestmark = pytest.mark.slow
+
 
 @dependency
 def engine() -> Engine:
@@ -26,7 +28,6 @@ def sql_dies(cents: int, session: Session = inject(db)) -> int:
     return cents
 
 
-@pytest.mark.slow
 @pytest.mark.verifies("P26")
 async def test_the_only_attempt_dies_after_its_commit(blocking, monkeypatch):
     monkeypatch.setenv("SHOP_URL", blocking.url)

@@ -131,6 +131,7 @@ async def test_a_shared_connection_is_refused(blocking):
         assert "StaticPool" in await held(run)
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P26")
 @pytest.mark.parametrize("kind", ["single", "holding", "final"])
 @pytest.mark.parametrize("commits", [True, False])
@@ -173,6 +174,7 @@ async def sql_slow(session: AsyncSession = inject(async_db), shop: Shop = inject
     return cents
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_async", [True])
 async def test_an_attempt_that_swallows_its_timeout_does_not_commit(shop):
     async with shop.system() as system:
@@ -309,6 +311,7 @@ async def test_a_commit_that_fails_leaves_nothing_for_the_next_attempt(shop):
     assert (shop.payments, shop.calls) == ([5], 2)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", ["single", "pooled"])
 async def test_the_last_attempt_stays_undecided_through_an_outage_and_a_restart(blocking, tmp_path, kind):
     journal, url = f"sqlite:///{tmp_path}/journal.db", blocking.url

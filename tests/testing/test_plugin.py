@@ -8,6 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
+pytestmark = pytest.mark.thorough
+
+
 pytest_plugins = ["pytester"]
 
 POOL = """

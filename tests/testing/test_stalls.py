@@ -10,6 +10,8 @@ from actorkit import Event, PersistentActor, Run, RunCancelled, State, applies, 
 from actorkit.errors import SimulationStuck
 from actorkit.testing import ActorSystems, SimulatedClusters, killed_everywhere, lives, to
 
+pytestmark = pytest.mark.thorough
+
 DAY_S = 24 * 3600
 failures_left = [0]
 

@@ -34,6 +34,7 @@ async def test_hours_pass_at_once_and_reminders_come_due(actor_system: ActorSyst
     assert system.region.entities == 0
 
 
+@pytest.mark.thorough
 async def test_a_test_can_skip_a_year(actor_system: ActorSystems) -> None:
     hall = (await actor_system(Hall)).get(Hall, "h")
     await hall.add(seats=["a"])

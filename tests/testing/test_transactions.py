@@ -40,6 +40,7 @@ def has(*cents):
     return check
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P24")
 def test_a_transaction_takes_effect_once_wherever_the_process_dies():
     async def check(system):
@@ -54,6 +55,7 @@ def test_a_transaction_takes_effect_once_wherever_the_process_dies():
     assert {"Till/bob had stored Booked", "Till/ann had stored Booked, Booked"} <= set(stored[1:])
 
 
+@pytest.mark.thorough
 def test_so_do_its_compensation_and_its_rejection():
     with faked(is_in_stock, by=sold_out):
         deaths = killed_everywhere(to(sale, "s").start(30), check=has(99, 100, 100, 101), outage_s=3600)
@@ -67,6 +69,7 @@ def test_so_do_its_compensation_and_its_rejection():
     killed_everywhere(to(sale, "s").start(101), check=check)
 
 
+@pytest.mark.thorough
 def test_the_test_itself_can_use_transactions():
     async def prepare(system):
         await system.atomically(system.get(Till, "bob").take(10), system.get(Till, "ann").put(10))

@@ -39,6 +39,7 @@ def test_a_workflow_is_killed_at_each_boundary_and_its_functions_are_told_apart(
     )
 
 
+@pytest.mark.thorough
 def test_also_while_it_is_undone() -> None:
     async def nothing_has_moved(system: ActorSystem) -> None:
         assert await system.get(Purse, "ann").cents() == (100, 0)
@@ -49,6 +50,7 @@ def test_also_while_it_is_undone() -> None:
     assert any("tests.purse/ann had stored tests.purse-settled" in boundary for boundary in deaths.boundaries)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("is_given", "left"), [(True, 99), (False, 100)])
 def test_the_world_around_it_sends_signals_and_a_month_passes_at_once(is_given: bool, left: int) -> None:
     async def decide(system: ActorSystem) -> None:
@@ -79,6 +81,7 @@ def test_a_check_that_fails_says_after_which_death() -> None:
     assert [entry.frame.code.name for entry in broken.traceback][-1] == "check"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("start", "why"),
     [
@@ -94,6 +97,7 @@ def test_a_run_that_does_not_end_says_why(start: Callable[[], Any], why: str) ->
         killed_everywhere(start())
 
 
+@pytest.mark.thorough
 def test_a_step_that_fails_again_and_again_ends_the_test() -> None:
     async def fail(cents: int) -> str:
         raise ConnectionError("nobody is there")
@@ -134,10 +138,12 @@ def line_of(text: str) -> str:
     return f"transfers.py:{number}  "
 
 
+@pytest.mark.thorough
 def test_a_body_that_depends_on_its_history_alone_is_replayed_in_other_processes() -> None:
     replayed_everywhere(to(transfer, "t").start("ann", "bob", 30))
 
 
+@pytest.mark.thorough
 def test_a_body_that_depends_on_hashes_is_found_with_the_line() -> None:
     with pytest.raises(AssertionError) as found:
         replayed_everywhere(to(transfers.ordered_by_hash, "t").start())

@@ -21,6 +21,8 @@ from examples.thumbnails.web import application
 from tests.console.kit import chromium, screenshots
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.thorough
+
 PROJECT = Path(__file__).parents[2]
 SERVICE = "examples.thumbnails --port 0"
 WORKER = "_actorkit_main worker examples.thumbnails.jobs --serve images --slots 1 --journal sqlite:///thumbnails.db"

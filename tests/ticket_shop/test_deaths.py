@@ -14,6 +14,8 @@ from actorkit.testing.lives import Part
 from examples.ticket_shop.domain import APPROVAL_MAX_S, PRICE_CENTS, Approval, Basket, Seat, charge, purchase, refund
 from examples.ticket_shop.domain import send_tickets as send
 
+pytestmark = pytest.mark.thorough
+
 FEW, MANY = Basket("ann", ["A1", "A2"]), Basket("ann", ["A1", "A2", "A3", "A4", "A5"])
 
 

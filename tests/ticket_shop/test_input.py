@@ -15,6 +15,8 @@ from aiohttp.test_utils import TestServer
 from examples.ticket_shop.domain import HALL
 from tests.ticket_shop.shops import shop_here
 
+pytestmark = pytest.mark.thorough
+
 CHROMIUM = shutil.which("chromium")
 JSON = {"content-type": "application/json"}
 

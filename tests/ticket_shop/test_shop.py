@@ -24,6 +24,8 @@ from examples.ticket_shop.domain import APPROVAL_MAX_S, HALL, Basket, Freed, Hel
 from tests.support.waiting import until
 from tests.ticket_shop.shops import PATIENCE_S, PROJECT, Shop, shop_here, shop_process
 
+pytestmark = pytest.mark.thorough
+
 CHROMIUM = shutil.which("chromium")
 
 

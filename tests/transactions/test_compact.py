@@ -37,7 +37,7 @@ from tests.support.waiting import until
 from tests.transactions.bank import TooLittle, Wallet
 from tests.transactions.ledger import WatchedJournal, scribe_of, stream
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 
 IDS = "abcdefg"
 

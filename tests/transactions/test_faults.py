@@ -53,6 +53,7 @@ def hit_once(journal, name, fault):
     journal.on_append = on_append
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P24")
 @pytest.mark.parametrize("key", [None, "t1"])
 @pytest.mark.parametrize("name", NAMES)
@@ -158,6 +159,7 @@ async def test_an_append_that_no_journal_could_store_is_never_promised(actor_sys
     assert not system.region.services.blocked
 
 
+@pytest.mark.thorough
 async def test_no_command_overtakes_a_lost_promise_without_events(actor_system):
     system, journal, (a, b, *_) = await bank(actor_system)
     hit_once(journal, "a", BatchFault.HANG_LOST)

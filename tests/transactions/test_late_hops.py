@@ -26,6 +26,8 @@ from tests.support.waiting import until
 from tests.transactions.bank import TooLittle, Wallet
 from tests.transactions.consumer import Consumer, stored
 
+pytestmark = pytest.mark.thorough
+
 STREAMS = {name: f"transactions.Wallet/{name}" for name in "abcd"}
 METHODS = ["deposit"] * 9 + ["withdraw", "overdraw", "need"] * 3 + ["balance"] * 9 + ["crash"]
 KINDS = ["keyless"] * 5 + ["keyed", "twice"] + ["fenced", "forgotten"] * 2

@@ -2,11 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from actorkit import atomically
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing.forwarding import ForwardingStore
 from actorkit.transactions.hops import HOLD_S
 from tests.transactions.bank import Wallet
+
+pytestmark = pytest.mark.thorough
 
 
 class SlowJournal(ForwardingStore):

@@ -13,6 +13,8 @@ from actorkit.testing.contract.promises import pending
 from tests.retention.kit import faults_of
 from tests.transactions.purses import Purse, balances, node
 
+pytestmark = pytest.mark.thorough
+
 
 class GoingBack(MemoryJournal):
     """Returns to its state before a transaction's commit, once, when the part of the purse ``before`` arrives."""

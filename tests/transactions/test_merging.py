@@ -14,6 +14,8 @@ from tests.support.tiers import slow
 from tests.transactions.consumer import Consumer, identity, stored
 from tests.transactions.ledger import WatchedJournal, interleave, scribe_of, stream
 
+pytestmark = pytest.mark.thorough
+
 SEEDS = [range(5), slow(range(15, 22)), pytest.param(range(100, 400), marks=pytest.mark.long)]
 
 

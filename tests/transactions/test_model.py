@@ -1,11 +1,14 @@
 """Generated transactions, compared with a dictionary that runs their calls one after another."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from actorkit import IdempotencyKeyReused, Rejected, atomically
 from actorkit.testing import ActorSystems
 from tests.transactions.bank import NotYet, TooLittle, Wallet
+
+pytestmark = pytest.mark.thorough
 
 NAMES = "abcd"
 calls = st.tuples(

@@ -15,6 +15,8 @@ from actorkit.transactions.order import KnownLevels, Loads
 from tests.support.waiting import until
 from tests.transactions.bank import TooLittle, Wallet
 
+pytestmark = pytest.mark.thorough
+
 FEES = "transactions.Wallet/0 fees"
 
 

@@ -35,7 +35,7 @@ from tests.support.waiting import until
 from tests.transactions.bank import Wallet
 from tests.transactions.ledger import Booked, Ledger, Pocket, run_sql, scribe_of, stream, transfer
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 
 SMALL = ProjectionSettings(events_max=3, poll_s=0.005)
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)

@@ -15,6 +15,8 @@ from actorkit.testing.systems import ALONE
 from tests.support.waiting import until
 from tests.transactions.bank import Moved, TooLittle, Wallet
 
+pytestmark = pytest.mark.thorough
+
 
 @dataclass
 class Receipt:

@@ -27,6 +27,8 @@ from tests.support.tiers import slow
 from tests.support.waiting import until
 from tests.transactions.purses import Purse, balances, check_whole, copy, ignored, node, opened, transfer
 
+pytestmark = pytest.mark.thorough
+
 
 async def interrupt(url, transaction=transfer, **options):
     """Run a transaction on a node that can append nothing after the commit point, and return the promised streams."""

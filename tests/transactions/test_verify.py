@@ -19,7 +19,7 @@ from tests.retention.kit import MovableClock
 from tests.support.tiers import slow
 from tests.transactions.ledger import Ledger, Pocket, WatchedJournal, interleave, run_sql, scribe_of, transfer
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.thorough, pytest.mark.asyncio]
 
 
 def ignored(*_):

@@ -14,6 +14,8 @@ from actorkit.journal.protocols import ShardStatus
 from examples.wallet.audit import Audit, Sums
 from examples.wallet.domain import Wallet, transfer
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def system() -> AsyncIterator[ActorSystem]:

@@ -12,6 +12,8 @@ from actorkit.testing.lives import Part
 from examples.wallet.domain import Wallet, Way, transfer
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 
 async def ann_has_100(system: ActorSystem) -> None:
     await system.get(Wallet, "ann").deposit(100)

@@ -12,6 +12,8 @@ import pytest
 
 from tests.wallet.nodes import Node, node
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def wallet(tmp_path: Path) -> AsyncIterator[Node]:

@@ -12,6 +12,8 @@ import pytest
 
 from tests.wallet.nodes import node
 
+pytestmark = pytest.mark.thorough
+
 PROJECT = Path(__file__).parent.parent.parent
 PAGE = (PROJECT / "docs" / "tutorials" / "wallet.md").read_text()
 

@@ -16,6 +16,8 @@ from hypothesis import strategies as st
 from actorkit.errors import DeclarationError, FrameError, MessageTooLarge, UndecodableMessage, UnknownMessage, WireError
 from actorkit.wire import Codec, WireSettings, batch_body
 
+pytestmark = pytest.mark.thorough
+
 
 class Part(msgspec.Struct, frozen=True):
     """Something within a message."""

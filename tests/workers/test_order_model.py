@@ -16,6 +16,8 @@ from actorkit.workers.monitor import PoolMonitor
 from actorkit.workers.state import WorkerOffer
 from actorkit.workflow.storage.stored_state import stored_state
 
+pytestmark = pytest.mark.slow
+
 NAME = "model-pool"
 ENTER = st.tuples(st.just("enter"), st.sampled_from("xy"), st.sampled_from("abc"), st.integers(0, 1), st.integers(0, 3))
 OFFER = st.tuples(st.just("offer"), st.sampled_from("vw"), st.integers(0, 3), st.sampled_from(["x", "y", "xy"]))

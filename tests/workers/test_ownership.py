@@ -23,6 +23,9 @@ from actorkit.workflow.storage.stored_state import stored_state
 from tests.workers.locking import delayed, local, lock, locked, push, serial
 from tests.workflow.kit import assert_names, effects, no_effects, reaches, restarted, settings  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
+
 mail = Workers("owned-mail", total=Rule(per_second=0.2))
 mail_limit = Limit("owned-mail", total=Rule(per_second=0.2))
 

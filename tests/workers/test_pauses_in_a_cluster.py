@@ -7,6 +7,9 @@ import pytest
 from actorkit import Limit, Rule, Run, step, workflow
 from tests.workflow.kit import on_first_node
 
+pytestmark = pytest.mark.thorough
+
+
 lock = Limit("cluster-order", total=Rule(at_once=1))
 began = []
 

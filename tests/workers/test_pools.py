@@ -415,6 +415,7 @@ async def test_a_busy_channel_is_an_error_of_the_step(actor_system, catches):
     assert len(seen.starts) == (2 if catches else 4)
 
 
+@pytest.mark.thorough
 async def test_checkpoints_keep_a_backlog_and_let_the_history_go(actor_system):
     system = await actor_system()
     async with Worker(system, {NAME: 50}):

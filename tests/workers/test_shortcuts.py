@@ -17,6 +17,9 @@ from actorkit.workflow.runner import coordinator
 from actorkit.workflow.storage.stored_state import stored_state
 from tests.workflow.kit import effects, no_effects, settings  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
+
 pool = Workers("shortcut-pool", total=Rule(at_once=1))
 REPAIR_S = 8
 broken = set()

@@ -13,6 +13,8 @@ from actorkit.testing.systems import ALONE
 from actorkit.workers import entity
 from actorkit.workers.monitor import monitor_of
 
+pytestmark = pytest.mark.slow
+
 NAME = "steady-pool"
 STREAM = f"actorkit.pool/{NAME}"
 
@@ -32,7 +34,6 @@ def sizes(*objects):
     return {key: len(value) for key, value in values.items() if isinstance(value, Collection) and "__" not in key[1]}
 
 
-@pytest.mark.slow
 async def test_steady_work_reaches_a_steady_size(actor_system, monkeypatch):
     monkeypatch.setattr(entity, "_CHECKPOINT_EVENTS", 100)
     # With the default interval of polls, as in production, reminders follow each jump of the clock within 10 s.

@@ -11,6 +11,8 @@ from actorkit.workflow.runner import coordinator
 from tests.workers.locking import delayed, locked, push, serial
 from tests.workflow.kit import effects, no_effects, settings  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
 
 async def test_a_node_that_started_before_the_first_pool_keeps_the_permit_of_a_terminated_run(
     actor_system, monkeypatch

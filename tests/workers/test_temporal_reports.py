@@ -9,6 +9,8 @@ from actorkit import Rule, Run, RunCancelled, StepFailed, Worker, Workers, last_
 from actorkit.testing import faked
 from actorkit.workers import read_pool
 
+pytestmark = pytest.mark.thorough
+
 NAME = "reported-pool"
 pool = Workers(NAME)
 log = []

@@ -52,6 +52,7 @@ async def test_two_steps_stream_at_the_same_time(actor_system):
     assert [part async for part in run.parts(channel="b", after=3)] == [(4, "meanwhile")]
 
 
+@pytest.mark.thorough
 def test_channels_are_whole_wherever_the_process_dies():
     async def check(system):
         run = system.get(debate, "r")
@@ -98,6 +99,7 @@ async def test_a_relay_ends_with_a_rejected_child(actor_system):
     assert len(await read(run, "child")) == 5
 
 
+@pytest.mark.thorough
 def test_a_relay_is_whole_wherever_the_process_dies():
     async def check(system):
         run = system.get(parent, "r")

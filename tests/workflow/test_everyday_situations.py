@@ -11,6 +11,8 @@ import pytest
 from actorkit import Rejected, Run, StepFailed, step, workflow
 from actorkit.errors import JournalUnavailable, RunCancelled
 
+pytestmark = pytest.mark.thorough
+
 HOUR_S = 3600
 
 done = []

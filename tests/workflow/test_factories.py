@@ -10,6 +10,8 @@ from structlog.testing import capture_logs
 from actorkit import Run, step, workflow
 from actorkit.errors import DeclarationError
 
+pytestmark = pytest.mark.thorough
+
 
 def greeter(tenant, name):
     @step(name=f"{name}-step")

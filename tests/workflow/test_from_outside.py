@@ -95,6 +95,7 @@ async def test_a_new_run_replaces_one_that_is_under_way() -> None:
         assert await run.result() == 0.001
 
 
+@pytest.mark.thorough
 async def test_held_runs_are_listed_tried_again_and_cancelled_from_the_command_line(tmp_path: Path) -> None:
     async def command(*arguments: str) -> str:
         options = ("runs", "--journal", f"sqlite:///{tmp_path}/runs.db")
@@ -143,6 +144,7 @@ async def slowly(run: Run) -> None:
     await slow(run.id)
 
 
+@pytest.mark.thorough
 async def test_a_function_does_not_run_twice_at_the_same_time_because_a_node_joins(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/runs.db"
     async with ActorSystem(url, name="n1", shards=8) as first:

@@ -343,6 +343,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("change", CHANGES)
 async def test_open_jobs_survive_a_deploy(deploy, change):
     before, after = CHANGES[change]

@@ -10,6 +10,8 @@ from actorkit import ActorSystem, Rejected, Run, publish, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from tests.workflow.kit import assert_names
 
+pytestmark = pytest.mark.thorough
+
 LARGEST = 999_900
 
 

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, workflow
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.testing import SimulatedClusters
 from actorkit.workflow.model.beginnings import Beginning
+
+pytestmark = pytest.mark.thorough
 
 
 class Counted(Event, name="releases.counted"):

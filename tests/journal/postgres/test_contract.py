@@ -10,10 +10,9 @@ from actorkit.testing.contract.kit import MakeStore
 from actorkit.testing.contract.removal import RemovalSpec
 from tests.support.postgres import PostgresServer
 
-pytestmark = [pytest.mark.compiled, pytest.mark.dependency(repeat=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.compiled, pytest.mark.dependency(repeat=True)]
 
 
-@pytest.mark.slow
 @pytest.mark.even_if_slow
 class TestPostgresJournal(JournalSpec, RemovalSpec):
     @pytest.fixture

@@ -34,6 +34,8 @@ from tests.support.pgbouncer import running_pgbouncer
 from tests.support.postgres import PostgresServer, running_server
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 END_CLIENTS = """SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity
     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"""
 
@@ -145,7 +147,6 @@ async def test_the_promotion_of_a_lagging_standby_behind_pgbouncer_is_noticed(wa
             assert await sql(pair.primary, "SELECT count(*) FROM actorkit.record") == 4
 
 
-@pytest.mark.slow
 async def test_a_standby_can_be_required_through_pgbouncer():
     with running_pair() as pair, running_pgbouncer(pair.primary, "transaction") as url:
         await pair.synchronous()
@@ -205,7 +206,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_0_1_1(postgres, tmp_path):
     released = unpack_release("0.1.1", tmp_path / "0.1.1")
     schema, (role, url) = postgres.new_schema(), await new_role(postgres)
@@ -230,7 +230,6 @@ async def test_a_role_that_may_not_migrate_runs_on_a_journal_of_0_1_1(postgres, 
         assert await system.get(Purse, "a").put(1) == 2
 
 
-@pytest.mark.slow
 async def test_a_new_node_refuses_two_promoted_standbys_in_either_order():
     with running_server() as primary, tempfile.TemporaryDirectory() as a, tempfile.TemporaryDirectory() as b:
         async with journal_at(primary.url, "actorkit"):
@@ -246,7 +245,6 @@ async def test_a_new_node_refuses_two_promoted_standbys_in_either_order():
                     await stack.enter_async_context(journal_at(f"host={hosts} user=postgres", "actorkit"))
 
 
-@pytest.mark.slow
 async def test_behind_a_pooler_a_node_advertises_the_local_end_of_its_connection(postgres, monkeypatch):
     loop = asyncio.get_running_loop()
     connect = loop.create_connection
@@ -264,7 +262,6 @@ async def test_behind_a_pooler_a_node_advertises_the_local_end_of_its_connection
             assert journal.local_host == "192.0.2.7"
 
 
-@pytest.mark.slow
 async def test_an_abandoned_write_that_fails_leaves_no_unretrieved_exception(postgres):
     schema, reported = postgres.new_schema(), []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context))
@@ -284,7 +281,6 @@ async def test_an_abandoned_write_that_fails_leaves_no_unretrieved_exception(pos
     assert reported == []
 
 
-@pytest.mark.slow
 async def test_silently_dropped_connections_are_replaced(postgres):
     async with relay_to(postgres.directory) as (url, silence), AsyncExitStack() as stack:
         journal = PostgresJournal(url, schema=postgres.new_schema(), settings=PostgresSettings(answer_timeout_s=2))
@@ -333,7 +329,6 @@ async def remove_wal_functions(server):
     )
 
 
-@pytest.mark.slow
 async def test_a_role_without_the_wal_functions_works_and_a_restart_raises_its_epochs():
     with running_server() as server:
         role, url = await new_role(server)
@@ -349,7 +344,6 @@ async def test_a_role_without_the_wal_functions_works_and_a_restart_raises_its_e
             assert await journal.append([some_append(1, epoch=after.epoch)]) == [Appended(2)]
 
 
-@pytest.mark.slow
 async def test_everything_works_under_a_publication_of_all_tables(postgres):
     name = postgres.new_schema()
     postgres.make_database(name)
@@ -392,7 +386,6 @@ async def test_sixteen_workers_with_tables_fit_into_the_default_connections(post
         await until(lambda: sql(postgres, f"SELECT ({used}) <= 80"))
 
 
-@pytest.mark.slow
 @pytest.mark.dependency("scramp")
 @pytest.mark.even_if_slow
 async def test_channel_binding_is_honoured_or_refused_with_the_reason(monkeypatch):

@@ -8,6 +8,8 @@ from actorkit.journal.records import KeyCursor
 from actorkit.journal.settings import PostgresSettings
 from tests.journal.postgres.kit import asking, opened
 
+pytestmark = pytest.mark.thorough
+
 KEYLESS = "INSERT INTO record SELECT n, 1, n, 1, 1, 1, 'a', 'b', 'c', NULL, 'o' FROM generate_series(1, 5000) AS n"
 KEYED = """INSERT INTO record SELECT n, 1, n, 1, n, 1, 'a', 'b', 'c', convert_to('k' || n, 'UTF8'), 'o'
     FROM generate_series(10001, 15000) AS n"""

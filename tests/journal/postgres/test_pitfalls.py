@@ -20,6 +20,8 @@ from tests.journal.postgres.totals import Totals
 from tests.node.purses import Purse
 from tests.support.pgbouncer import running_pgbouncer
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def pooled(postgres):

@@ -73,6 +73,7 @@ def test_the_stored_digest_never_changes():
     assert digest_of("acme") == 3469556990258029185
 
 
+@pytest.mark.thorough
 @settings(max_examples=12, deadline=None)
 @given(st.randoms(use_true_random=True), st.integers(1, 4), st.integers(1, 9))
 def test_a_search_gives_what_filtering_every_run_gives(random, index_page, limit):

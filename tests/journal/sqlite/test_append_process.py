@@ -24,7 +24,10 @@ from actorkit.testing.contract.journal import JournalSpec
 from actorkit.testing.contract.kit import MakeStore, some_append
 from tests.journal.sqlite.append_processes import SHARDS, opened, patched_process, process_of, restart, sequences
 
-pytestmark = pytest.mark.skipif(os.name != "posix", reason="platform: the append process needs POSIX signals")
+pytestmark = [
+    pytest.mark.thorough,
+    pytest.mark.skipif(os.name != "posix", reason="platform: the append process needs POSIX signals"),
+]
 
 
 @pytest.mark.long

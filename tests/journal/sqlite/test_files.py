@@ -14,6 +14,8 @@ from actorkit.errors import CallError, JournalFailed
 from actorkit.sharding.settings import ShardingSettings
 from tests.persistence.actors import Account
 
+pytestmark = pytest.mark.thorough
+
 QUICK = SystemSettings(sharding=ShardingSettings(drain_timeout_s=0.1))
 """In production the process ends; here the system is stopped."""
 

@@ -12,6 +12,9 @@ import pytest
 
 from actorkit.journal.sqlite.lock import FileLock
 
+pytestmark = pytest.mark.thorough
+
+
 fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")
 
 

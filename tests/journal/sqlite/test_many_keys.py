@@ -12,6 +12,8 @@ from actorkit.journal.sqlite.removal import _READ_OUTCOMES
 from actorkit.testing.contract.kit import take_shards
 from tests.journal.sqlite.work import steps
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.parametrize(
     ("statement", "parameters"),

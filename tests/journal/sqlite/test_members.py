@@ -22,6 +22,9 @@ from actorkit.journal.protocols import Acquired, Held
 from actorkit.journal.sqlite import SqliteJournal
 from actorkit.testing.contract.kit import take_shards
 
+pytestmark = pytest.mark.thorough
+
+
 fcntl = pytest.importorskip("fcntl", reason="platform: there is no flock")
 
 MEMBER = """

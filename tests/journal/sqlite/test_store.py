@@ -660,6 +660,7 @@ async def test_too_many_waiting_writes_are_unavailable(journal: SqliteJournal, f
     await journal.close()
 
 
+@pytest.mark.thorough
 async def test_a_snapshot_is_in_the_transaction_that_is_waited_for_also_where_tasks_begin_at_once(
     journal: SqliteJournal, monkeypatch: pytest.MonkeyPatch
 ) -> None:

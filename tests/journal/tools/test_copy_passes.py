@@ -23,6 +23,8 @@ from tests.retention.shop import Shop, chore, opened  # noqa: F401
 from tests.support.partitions import journal_in_schemas, schema_urls
 from tests.support.tiers import slow
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def shop(tmp_path):

@@ -19,6 +19,8 @@ from actorkit.testing.contract.kit import some_append, take_shards
 from actorkit.testing.faulty_journal import FaultyJournal
 from tests.support.postgres import PostgresServer
 
+pytestmark = pytest.mark.thorough
+
 SHARDS = 4
 RECORDS = 1_000
 

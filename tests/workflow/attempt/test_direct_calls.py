@@ -9,6 +9,8 @@ import pytest
 from actorkit import ActorSystem, Run, step, workflow
 from tests.workflow.kit import assert_names, effects, no_effects, reaches, slow
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 

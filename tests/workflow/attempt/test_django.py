@@ -5,6 +5,9 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
+
 # Django's settings belong to a process.
 PROGRAM = """
 import asyncio, sys
@@ -65,7 +68,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 def test_connections_are_handled_as_around_a_request(postgres, tmp_path):
     (tmp_path / "program.py").write_text(PROGRAM)
     command = [sys.executable, "program.py", str(postgres.directory)]

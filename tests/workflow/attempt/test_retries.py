@@ -29,6 +29,9 @@ from actorkit.workflow.attempt.retries import failure_of, next_delay_s, step_fai
 from actorkit.workflow.settings import WorkflowSettings
 from tests.workflow.kit import Approval, reaches, settings
 
+pytestmark = pytest.mark.thorough
+
+
 pool = Workers("retry-pool")
 errors, attempts, reasons = [], [], []
 

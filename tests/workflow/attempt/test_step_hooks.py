@@ -182,6 +182,7 @@ async def polls(run: Run, how: str) -> str:
         return await (poll_async() if how == "timeout_s" else poll_plain())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("how", ["cancel", "terminate", "timeout", "timeout_s", "stop"])
 async def test_a_thread_learns_of_its_cancellation_and_its_result_is_discarded(how):
     polling.clear()

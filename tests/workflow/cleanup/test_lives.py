@@ -10,6 +10,8 @@ from actorkit.testing import ActorSystems
 from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
 
 @step
 async def slow_job(name: str, seconds: float) -> str:

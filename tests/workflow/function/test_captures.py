@@ -18,6 +18,8 @@ from actorkit.workflow.model.outcomes import Request, StepOutcome, decode_outcom
 from actorkit.workflow.storage import transitions
 from tests.workflow.kit import Approval, assert_names, effects, no_effects, reaches, read
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 deployed = {}

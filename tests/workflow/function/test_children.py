@@ -39,6 +39,7 @@ async def parent(run: Run, how: str, seconds: float = 1000) -> None:
             raise Rejected("sold out")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("after_s", [1, 100], ids=["in memory", "evicted"])
 @pytest.mark.parametrize(
     ("how", "then"),

@@ -12,6 +12,8 @@ from actorkit import Rejected, Request, Run, workflow
 from actorkit.workflow.replaying import defects
 from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, slow
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 deployed = {}

@@ -15,6 +15,8 @@ from actorkit.workflow.function.endings import Returned
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.outcomes import TIME, StepOutcome
 
+pytestmark = pytest.mark.slow
+
 PROJECT = Path(__file__).parents[3]
 BEGAN_US = 1_700_000_000_000_000
 
@@ -60,7 +62,6 @@ def replayed() -> list[str]:
 
 
 @pytest.mark.verifies("P15")
-@pytest.mark.slow
 def test_a_race_of_twelve_steps_has_the_same_order_in_every_process() -> None:
     here = replayed()
     assert len(here) == 8

@@ -10,6 +10,9 @@ from actorkit import Limit, Rejected, Rule, Run, step, workflow
 from actorkit.limits import read_limit
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted, take_back  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
+
 api = Limit("rewound-api", total=Rule(at_once=1))
 disk = Limit("rewound-disk", total=Rule(at_once=1))
 world = {}

@@ -9,6 +9,8 @@ from actorkit.workflow.replaying import forking
 from tests.workflow.model import box_office
 from tests.workflow.model.box_office import STYLES, actions, faults_after
 
+pytestmark = pytest.mark.thorough
+
 _orders = given(st.sampled_from(STYLES), st.sampled_from(["stalls", "stalls", "declines", "down"]), actions)
 _generous = settings(suppress_health_check=list(HealthCheck), report_multiple_bugs=False)
 

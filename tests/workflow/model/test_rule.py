@@ -9,6 +9,8 @@ from tests.workflow.model.comparison import differences, model_of, race_differen
 from tests.workflow.model.programs import Bug, Catch, Finally, Limited, Program, Series, Step, Timeout
 from tests.workflow.model.scenarios import Cancel, Scenario, races, scenarios, steered_scenarios
 
+pytestmark = pytest.mark.thorough
+
 _generous = settings(suppress_health_check=list(HealthCheck), report_multiple_bugs=False)
 
 

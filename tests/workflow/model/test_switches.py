@@ -7,6 +7,8 @@ import pytest
 from tests.workflow.model.comparison import differences, model_of, race_differences
 from tests.workflow.model.switches import RACE_SWITCHES, SWITCHES
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.mark.verifies("P15")
 @pytest.mark.parametrize("switch", SWITCHES, ids=lambda switch: switch.fault.replace(" ", "-"))

@@ -10,6 +10,8 @@ from actorkit import ActorSystem, Event, PersistentActor, Rejected, Run, RunCanc
 from actorkit.workflow.per_node.cohorts import Cohorts, Stages
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 class Nudge(Event):
     pass

@@ -11,6 +11,8 @@ from actorkit.workflow.settings import WorkflowSettings
 from tests.support.waiting import until
 from tests.workflow.kit import act, effects, no_effects, restarted, settings, slow
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 

@@ -16,6 +16,8 @@ from actorkit.workflow.storage.entity import RunEntity
 from tests.support.tiers import slow_after
 from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted, settings
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 weapons = []

@@ -8,6 +8,9 @@ from actorkit import Limit, Rule, Run, workflow
 from actorkit.workflow.per_node import parking
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, take_back  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
+
 mail = Limit("parking-mail", total=Rule(per_second=5))
 replays = []
 

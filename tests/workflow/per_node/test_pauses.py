@@ -236,6 +236,7 @@ async def queued(run: Run) -> None:
     await pooled(run.id)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("flow", [limited, queued], ids=["limit", "pool"])
 @pytest.mark.parametrize("whole", [False, True])
 async def test_paused_runs_leave_the_queues_of_limits_and_pools(actor_system, flow, whole):

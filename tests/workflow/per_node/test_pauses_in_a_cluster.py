@@ -8,6 +8,8 @@ from actorkit import Retry, step
 from actorkit.workflow.per_node import pauses
 from tests.workflow.kit import effects, no_effects, on_first_node  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
 _IDS = [f"k{number}" for number in range(12)]
 
 

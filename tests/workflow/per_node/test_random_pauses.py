@@ -11,6 +11,9 @@ from actorkit.journal.memory import MemoryJournal
 from tests.support.tiers import slow_after
 from tests.workflow.kit import effects, no_effects  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
+
 outer = Limit("jostled-outer", total=Rule(at_once=2))
 inner = Limit("jostled-inner", total=Rule(at_once=1))
 

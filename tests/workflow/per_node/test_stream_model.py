@@ -5,12 +5,15 @@ import itertools
 from collections import Counter
 from contextlib import suppress
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from actorkit import Run, publish, step, workflow
 from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import ActorSystems
+
+pytestmark = pytest.mark.thorough
 
 CHANNELS = ("", "aside")
 QUIET_S = 25

@@ -11,6 +11,9 @@ from actorkit import Part, Rejected, Run, publish, step, workflow
 from actorkit.workflow import output as parts
 from tests.workflow.kit import Approval, reaches, restarted, slow
 
+pytestmark = pytest.mark.thorough
+
+
 scripts = []
 """The parts of the next attempts. An attempt fails at ``None``."""
 

@@ -45,6 +45,7 @@ async def until_waiting(system, code, ids):
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.thorough
 async def test_new_runs_get_the_new_version_when_the_last_old_node_has_left(tmp_path):
     url, old, new = f"sqlite:///{tmp_path}/runs.db", release(1), release(2)
     ids = [str(number) for number in range(12)]

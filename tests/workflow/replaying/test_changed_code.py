@@ -12,6 +12,8 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.testing import ActorSystems
 from tests.workflow.kit import assert_names
 
+pytestmark = pytest.mark.thorough
+
 RUNS = 1_000
 
 done: list[str] = []

@@ -10,6 +10,9 @@ import pytest
 from actorkit import Rejected, Run, step, workflow
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, take_back  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
+
 bank = {}
 
 

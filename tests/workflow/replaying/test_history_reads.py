@@ -10,6 +10,8 @@ from actorkit.errors import JournalUnavailable
 from actorkit.journal.protocols import StreamStart
 from actorkit.workflow.replaying.history_reads import HistoryReads
 
+pytestmark = pytest.mark.thorough
+
 
 @step
 async def shared_read_echo(number: int) -> int:

@@ -82,6 +82,7 @@ async def review(run: Run, how: str) -> None:
         await act("finally")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("how", "done"), [("ends", ["closed", "finally"]), ("breaks", ["closed", "finally"]), ("raises", ["closed"])]
 )

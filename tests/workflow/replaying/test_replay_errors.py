@@ -9,6 +9,8 @@ from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.steps import StepFunction
 from tests.workflow.kit import act, effects, no_effects, reaches, restarted  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
 
 @workflow
 async def in_a_row(run: Run) -> str:

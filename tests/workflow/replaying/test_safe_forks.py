@@ -16,6 +16,9 @@ from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
 from tests.workflow.tills import Till
 
+pytestmark = pytest.mark.thorough
+
+
 bank = {}
 
 

@@ -27,6 +27,8 @@ from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import EXACT
 from tests.workflow.kit import Approval, effects, no_effects, reaches, restarted  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
 MONDAY, TUESDAY, WEDNESDAY = (date(2026, 1, 5) + timedelta(days) for days in range(3))
 calendar = [MONDAY]
 

@@ -11,6 +11,8 @@ from actorkit.journal.memory import MemoryJournal
 from actorkit.journal.protocols import Refused
 from tests.workflow.kit import Approval, act, assert_names, effects, no_effects, reaches, restarted, slow, take_back  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
 COMMIT_S = 0.05
 gates = {}
 code = {}

@@ -205,6 +205,7 @@ async def look_at_the_clock(run: Run, account: str) -> int:
     return cents
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P15")
 async def test_what_depends_on_the_clock_is_the_same_after_a_crash(simulated_cluster: SimulatedClusters) -> None:
     cluster = await simulated_cluster(Account, look_at_the_clock.runs)
@@ -216,6 +217,7 @@ async def test_what_depends_on_the_clock_is_the_same_after_a_crash(simulated_clu
     await at_every_boundary(cluster, "node-1", happens=lambda: die(cluster), attempt=look)
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P15")
 async def test_a_step_acts_once_also_if_forty_days_pass_before_it_is_known(
     simulated_cluster: SimulatedClusters,

@@ -10,6 +10,9 @@ from actorkit.workflow.runner import host
 from tests.persistence.actors import Account
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
+
 doubled = []
 
 

@@ -39,6 +39,8 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from tests.workflow.kit import act, effects, no_effects, reaches, take_back
 
+pytestmark = pytest.mark.thorough
+
 __all__ = ["no_effects"]
 
 

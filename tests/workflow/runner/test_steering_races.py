@@ -10,6 +10,8 @@ from actorkit.testing.faulty_journal import BatchFault, FaultyJournal
 from actorkit.workflow.events import PauseRequested, Resumed
 from tests.workflow.kit import Approval, act, effects, no_effects, reaches, restarted, slow  # noqa: F401
 
+pytestmark = pytest.mark.thorough
+
 _gates = {}
 
 

@@ -213,6 +213,7 @@ def calls_for(count):
     return calls[0]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("count", [60, pytest.param(1_000, marks=pytest.mark.long)])
 def test_ten_times_as_many_parallel_steps_cost_at_most_twelve_times_as_much(count):
     assert calls_for(10 * count) <= 12 * calls_for(count)

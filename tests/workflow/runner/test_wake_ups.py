@@ -18,6 +18,8 @@ from actorkit.workflow.storage.entity import RunEntity
 from tests.persistence.kit import start, turns
 from tests.support.waiting import spin_until
 
+pytestmark = pytest.mark.thorough
+
 _doors: dict[str, asyncio.Future[None]] = {}
 """The steps that wait for the test, by name."""
 

@@ -28,6 +28,9 @@ from actorkit.workflow.storage.listing import RunFilter, newest_runs
 from actorkit.workflow.storage.transitions import RunTransitions
 from tests.workflow.kit import Approval, reaches
 
+pytestmark = pytest.mark.thorough
+
+
 broken = set()
 
 

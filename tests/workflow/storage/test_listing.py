@@ -17,7 +17,7 @@ from actorkit._util.unix_time import to_unix_us
 from actorkit.cli.main import main
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.filterwarnings("ignore:The runs of listed fill several pages")
+pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore:The runs of listed fill several pages")]
 
 
 @dataclass
