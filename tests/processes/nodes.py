@@ -227,6 +227,9 @@ async def processes(
                     print(f"---- {node.name} {node.place.http} {node.place.advertised}\n{node.log.read_text()[-6000:]}")
             raise
         finally:
-            for node in nodes.running:
+            # No wait between the signals: a node could exit meanwhile, and a signal to it would then raise.
+            running = nodes.running
+            for node in running:
                 node.send_signal(signal.SIGKILL)
+            for node in running:
                 await node.ended()
