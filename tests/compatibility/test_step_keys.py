@@ -74,7 +74,7 @@ def released(tmp_path_factory):
 async def keys(release, url, words):
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-B", "-c", PROGRAM, f"{url} {words}", cwd=release, stdout=pipe, stderr=pipe
+        sys.executable, "-c", PROGRAM, f"{url} {words}", cwd=release, stdout=pipe, stderr=pipe
     )
     try:
         async with asyncio.timeout(120):

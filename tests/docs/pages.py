@@ -43,6 +43,7 @@ def shell(script: str, directory: Path) -> str:
     """Runs a script with this environment's ``python``, ``pytest`` and ``actorkit``, and returns its output."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("ACTORKIT_", "PYTEST_"))}
     environment["PYTHONPATH"] = str(PROJECT)
+    environment["PYTEST_ADDOPTS"] = "-p no:schemathesis"  # No page uses this plugin, which takes a second to load.
     environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     command = ["sh", "-euc", script]
     done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=100)

@@ -36,6 +36,9 @@ from tests.persistence.kit import Nodes, ScriptedJournal, stored_without_answer,
 from tests.support.tiers import slow_after
 from tests.support.waiting import spin_until
 
+FEW_SHARDS = 8
+"""For tests that let an hour pass. An idle node's work grows with its shards."""
+
 
 class Heard(Event, name="courier.heard"):
     sender: str
@@ -161,7 +164,7 @@ async def test_pauses_between_tries_have_an_end(nodes: Nodes, journal: ScriptedJ
 @pytest.mark.slow
 async def test_a_receiver_that_was_away_for_long_hears_soon_after(nodes: Nodes, journal: ScriptedJournal) -> None:
     """It has not failed, so it is not tried for longer and longer each time."""
-    system = await nodes.start(journal, lease_s=3600.0)
+    system = await nodes.start(journal, shards=FEW_SHARDS, lease_s=3600.0)
     await take_over(journal.inner, shard_of("courier.parrot/b", system.store.shards))
     await system.get(Parrot, "a").tell("b", ["1"])
     await asyncio.sleep(3600)
@@ -393,7 +396,7 @@ async def test_a_lane_whose_receiver_does_not_answer_is_bounded_too(nodes: Nodes
 
 @pytest.mark.slow
 async def test_a_reminder_fires_once_at_its_time(nodes: Nodes, journal: ScriptedJournal) -> None:
-    system = await nodes.start(journal, passivate_after_s=10.0)
+    system = await nodes.start(journal, shards=FEW_SHARDS, passivate_after_s=10.0)
     a = system.get(Parrot, "a")
     await a.note("eat", 3600)
     await asyncio.sleep(3599)

@@ -369,11 +369,15 @@ async def _caught_up(real: Deployment, name: str) -> None:
 async def _lasting_problem(projections, projection) -> str:
     """A node reports an outage until its next attempt, even if another node has done the work meanwhile."""
 
+    problem = ""
+
     async def has_retried():
-        return not (await projections.problem(projection)).startswith(WAITS)
+        nonlocal problem
+        problem = await projections.problem(projection)
+        return not problem.startswith(WAITS)
 
     await until(has_retried)
-    return await projections.problem(projection)
+    return problem
 
 
 @check
