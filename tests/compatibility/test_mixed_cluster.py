@@ -17,11 +17,11 @@ pytestmark = [
     pytest.mark.skipif(os.name != "posix", reason="platform: ends nodes by SIGTERM"),
     pytest.mark.timeout(300),
 ]
-VERSIONS = [*(pytest.param(each, marks=pytest.mark.long) for each in CLUSTER_RELEASES[:-2]), *CLUSTER_RELEASES[-2:]]
-"""CI runs the two newest releases, each on one engine."""
+VERSIONS = [*(pytest.param(each, marks=pytest.mark.long) for each in CLUSTER_RELEASES[:-1]), CLUSTER_RELEASES[-1]]
+"""CI runs the newest release, on one engine."""
 
 
-@pytest.mark.long_cases(f"{CLUSTER_RELEASES[-2]}-postgres", f"{CLUSTER_RELEASES[-1]}-sqlite")
+@pytest.mark.long_cases("*-sqlite")
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_no_call_fails_while_a_release_and_the_working_tree_share_a_cluster(tmp_path, version, engine, request):

@@ -58,7 +58,7 @@ def test_the_testing_guide_passes_with_its_golden_file(tmp_path):
     shutil.copy(PROGRAMS / "testing.txt", tmp_path / "test_guide.py")
     (tmp_path / "golden").mkdir()
     shutil.copy(PROGRAMS / "pool.json", tmp_path / "golden")
-    options = ["-q", "-p", "no:cacheprovider", "-p", "no:asyncio", "--sim-seed=1"]
+    options = ["-q", "-p", "no:cacheprovider", "-p", "no:asyncio", "-p", "no:schemathesis", "--sim-seed=1"]
     assert "10 passed" in python(tmp_path, "-m", "pytest", *options).stdout
 
 
@@ -87,6 +87,7 @@ def code_of(page):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.long_cases(*MANUALS[1:-1])  # CI follows the oldest and the newest manual.
 @pytest.mark.parametrize("release", MANUALS)
 def test_a_reader_can_follow_the_manual_of_a_release(tmp_path, release):
     manual, *later = [unpack_release(each, tmp_path / each) / "docs" for each in MANUALS[MANUALS.index(release) :]]

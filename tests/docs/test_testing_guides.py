@@ -14,13 +14,14 @@ pytestmark = pytest.mark.slow
 PAGES = ("testing", "test-on-virtual-time", "test-a-workflow", "test-a-cluster")
 
 
-def test_the_tests_on_the_pages_pass(tmp_path, sim_seed):
+@pytest.mark.parametrize("seeds", [3, pytest.param(20, marks=pytest.mark.long)])
+def test_the_tests_on_the_pages_pass(tmp_path, sim_seed, seeds):
     for page in PAGES:
         assert all(block.startswith("# ") for block in blocks(f"how-to/{page}.md")), "each block names its file"
         save_files(f"how-to/{page}.md", tmp_path)
     command = "pytest -q -p no:cacheprovider -p no:asyncio -W error"
     shell(f"{command} --golden-update test_pools.py", tmp_path)
-    assert " passed" in shell(f"{command} --sim-runs=20 --sim-seed={sim_seed}", tmp_path)
+    assert " passed" in shell(f"{command} --sim-runs={seeds} --sim-seed={sim_seed}", tmp_path)
 
 
 def test_the_message_on_the_page_is_the_one_that_is_given(tmp_path):

@@ -48,6 +48,7 @@ from actorkit.journal.tools.copying import copy_journal
 from actorkit.testing.contract.kit import take_shards
 from actorkit.testing.contract.promises import pending
 from tests.support.postgres import PostgresServer
+from tests.support.tiers import slow_after
 
 SHARDS = 3
 STREAMS = 4
@@ -419,13 +420,17 @@ def test_sqlite_is_as_the_model(streams_cached_max: int) -> None:
     check()
 
 
+EXAMPLES_ON_POSTGRES = slow_after(0, [15, 40], long_after=1)
+"""Each example creates at least one schema, so CI runs fewer of them."""
+
+
+@pytest.mark.parametrize("examples", EXAMPLES_ON_POSTGRES)
 @pytest.mark.parametrize("streams_cached_max", [2, 100])
-@pytest.mark.slow
 @pytest.mark.randomized
-def test_postgres_is_as_the_model(postgres: PostgresServer, streams_cached_max: int) -> None:
+def test_postgres_is_as_the_model(postgres: PostgresServer, streams_cached_max: int, examples: int) -> None:
     made = PostgresSettings(payload_max_bytes=PAYLOAD_MAX_BYTES, streams_cached_max=streams_cached_max)
 
-    @settings(deadline=None, max_examples=40, suppress_health_check=[HealthCheck.too_slow])
+    @settings(deadline=None, max_examples=examples, suppress_health_check=[HealthCheck.too_slow])
     @given(STEPS)
     def check(steps: Steps) -> None:
         schema = postgres.new_schema()
@@ -434,9 +439,11 @@ def test_postgres_is_as_the_model(postgres: PostgresServer, streams_cached_max: 
     check()
 
 
-@pytest.mark.slow
+@pytest.mark.parametrize("examples", EXAMPLES_ON_POSTGRES)
 @pytest.mark.randomized
-def test_a_journal_that_is_copied_from_engine_to_engine_goes_on_as_the_model(postgres: PostgresServer) -> None:
+def test_a_journal_that_is_copied_from_engine_to_engine_goes_on_as_the_model(
+    postgres: PostgresServer, examples: int
+) -> None:
     in_sqlite = SqliteSettings(payload_max_bytes=PAYLOAD_MAX_BYTES)
     in_postgres = PostgresSettings(payload_max_bytes=PAYLOAD_MAX_BYTES)
 
@@ -445,7 +452,7 @@ def test_a_journal_that_is_copied_from_engine_to_engine_goes_on_as_the_model(pos
             yield partial(SqliteJournal, directory / f"{number}.db", settings=in_sqlite)
             yield partial(PostgresJournal, postgres.url, schema=postgres.new_schema(), settings=in_postgres)
 
-    @settings(deadline=None, max_examples=40, suppress_health_check=[HealthCheck.too_slow])
+    @settings(deadline=None, max_examples=examples, suppress_health_check=[HealthCheck.too_slow])
     @given(STEPS)
     def check(steps: Steps) -> None:
         with tempfile.TemporaryDirectory() as directory:

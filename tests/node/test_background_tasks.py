@@ -269,27 +269,43 @@ async def check_is_noticed(nodes, saboteur, function, fault):
         await until(lambda: len(tasks_in(function)) >= len(tasks), f"{function} is restarted")
 
 
-@pytest.mark.parametrize(
-    ("database", "fault"),
-    [
-        ("sqlite", os_error),
-        ("postgres", os_error),
-        ("partitions", os_error),
-        pytest.param("partitions", stray_cancellation, marks=pytest.mark.long),
-        pytest.param("partitions", plain_return, marks=pytest.mark.long),
-    ],
-)
-async def test_each_long_lived_task_restarts_or_stops_its_node(new_nodes, saboteur, database, fault):
+async def long_lived_on(new_nodes, database):
     async with new_nodes(database) as nodes:
         functions = await nodes.long_lived()
     assert functions >= EXPECTED[database]
-    if fault is plain_return:
-        functions -= MAY_RETURN
+    return functions
+
+
+async def check_all_are_noticed(new_nodes, database, saboteur, functions, fault):
     left = sorted(functions)
     while left:
         async with new_nodes(database) as nodes:
             while left and not nodes.failures:
                 await check_is_noticed(nodes, saboteur, left.pop(), fault)
+
+
+@pytest.mark.parametrize(
+    ("database", "fault"),
+    [
+        ("sqlite", os_error),
+        pytest.param("postgres", os_error, marks=pytest.mark.long),
+        pytest.param("partitions", os_error, marks=pytest.mark.long),
+        pytest.param("partitions", stray_cancellation, marks=pytest.mark.long),
+        pytest.param("partitions", plain_return, marks=pytest.mark.long),
+    ],
+)
+async def test_each_long_lived_task_restarts_or_stops_its_node(new_nodes, saboteur, database, fault):
+    functions = await long_lived_on(new_nodes, database)
+    if fault is plain_return:
+        functions -= MAY_RETURN
+    await check_all_are_noticed(new_nodes, database, saboteur, functions, fault)
+
+
+async def test_each_task_that_sqlite_lacks_restarts_or_stops_its_node(new_nodes, saboteur):
+    """A partitioned journal also has the tasks of a single PostgreSQL database."""
+    on_sqlite = await long_lived_on(new_nodes, "sqlite")
+    on_partitions = await long_lived_on(new_nodes, "partitions")
+    await check_all_are_noticed(new_nodes, "partitions", saboteur, on_partitions - on_sqlite, os_error)
 
 
 async def test_a_task_without_an_owner_is_found_and_fails_the_check(new_nodes, saboteur):

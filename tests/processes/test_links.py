@@ -11,6 +11,9 @@ from tests.processes.namespaces import inside, why_not
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
+long_if_namespaces_work = pytest.mark.slow if why_not() else pytest.mark.long
+"""For a test that repeats faults of the test with namespaces."""
+
 
 def faults(links: str, *names: str) -> list[str]:
     return [sys.executable, "-m", "tests.processes.link_faults", "--links", links, "--faults", ",".join(names)]
@@ -24,4 +27,9 @@ def test_a_cluster_survives_partitions_between_network_namespaces() -> None:
 
 @pytest.mark.verifies("slow, cut and half-open TCP connections")
 def test_a_cluster_survives_links_that_are_slow_cut_or_half_open() -> None:
-    run(faults("proxies", "partition", "deaf", "mute", "slow", "breaking", "half-open"))
+    run(faults("proxies", "slow", "breaking", "half-open"))
+
+
+@long_if_namespaces_work
+def test_a_cluster_survives_partitions_by_proxies() -> None:
+    run(faults("proxies", "partition", "deaf", "mute"))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import re
-from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -29,6 +28,7 @@ BUSY = SystemSettings(
 )
 """Entities leave memory all the time, so that much is read, and snapshots are stored."""
 NODES = ("node-1", "node-2", "node-3")
+KINDS = [kind for kind, known in CATALOGUE.items() if known.in_swarm]
 
 
 def strong_plan(kind: str, intensity: float) -> FaultPlan:
@@ -51,52 +51,54 @@ def test_the_docs_describe_every_kind_of_fault() -> None:
     assert sorted(re.findall(r"^\| `(\w+)` \| \S", table, re.MULTILINE)) == sorted(CATALOGUE)
 
 
-@pytest.mark.long_cases("*-0.3")
-@pytest.mark.parametrize("intensity", [0.3, 1.0])
-@pytest.mark.parametrize("kind", [kind for kind, known in CATALOGUE.items() if known.in_swarm])
+def effects_of(kind: str, intensity: float, seed: int) -> int:
+    """Run a trial with one kind of fault, check that it does no harm, and return how often the fault had an effect."""
+    settings = CapacitySettings(
+        nodes=max(2, CATALOGUE[kind].nodes_min),
+        clients=8,
+        operations=300,
+        think_s=(0.0, 0.3),
+        system=BUSY,
+    )
+    capacity = Capacity(seed, strong_plan(kind, intensity), settings)
+    # Among the findings: a pool that is not served 5 s after healing.
+    assert_no_harm(capacity)
+    did = capacity.world.did
+    assert {name for name, effects in did.items() if effects} <= {kind}
+    return did[kind]
+
+
 @pytest.mark.slow
-def test_each_kind_of_fault_alone_does_something_and_no_harm(kind: str, intensity: float) -> None:
-    did: Counter[str] = Counter()
-    for seed in range(SEEDS):
-        nodes = max(2, CATALOGUE[kind].nodes_min)
-        settings = CapacitySettings(
-            nodes=nodes,
-            clients=8,
-            operations=300,
-            think_s=(0.0, 0.3),
-            system=BUSY,
-        )
-        capacity = Capacity(seed, strong_plan(kind, intensity), settings)
-        history = capacity.run()
-        # Among them: a pool that is not served 5 s after healing.
-        assert capacity.findings == [], capacity.world.report()
-        assert [verdict for verdict in check_linearizable(history, PoolModel()) if not verdict.ok] == []
-        did += capacity.world.did
-    assert set(did) <= {kind}
-    assert did[kind] >= SEEDS
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_kind_of_fault_alone_does_something_and_no_harm(kind: str) -> None:
+    assert any(effects_of(kind, 1.0, seed) for seed in range(SEEDS))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("intensity", [0.3, 1.0])
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_kind_of_fault_alone_does_no_harm_with_further_seeds(kind: str, intensity: float) -> None:
+    assert sum(effects_of(kind, intensity, seed) for seed in range(SEEDS)) >= SEEDS
 
 
 @pytest.mark.slow
 def test_what_users_do_wrong_is_done() -> None:
     """Faults 27 to 29, which are in the workload: handlers fail, callers hang up, readers are slow; and what is sent is
     refused, cannot be handled at once, is answered."""
-    outcomes: Counter[str] = Counter()
-    errands: set[str] = set()
+    outcomes = {f"{name} HandlerFailed" for name in ("raise_after_emit", "emit_unapplicable", "raise_at_once")}
+    outcomes |= {"show RecoveryFailed", "add never heard", "Overloaded"}
+    errands = {f"heard {kind}" for kind in ("", "silent", "late", "answered", "answer")}
+    errands |= {"told refused", "planned again", "planned refused", "rang ", "rang late", "dropped "}
     for seed in range(1, 13):
         _, run = CAPACITY.ran(CAPACITY.trial(seed))
         streams = asyncio.run(read_contents(run.world.store.disk.store)).streams
-        errands |= {f"{line.what} {line.kind}" for diary in diaries(streams).values() for _, _, line in diary}
+        errands -= {f"{line.what} {line.kind}" for diary in diaries(streams).values() for _, _, line in diary}
         for operation in run.history.operations:
             said = str(operation.value).partition(":")[0] if operation.completed_us is not None else "never heard"
-            outcomes[f"{operation.name} {said}"] += 1
-            outcomes[said] += 1
-    for name in ("raise_after_emit", "emit_unapplicable", "raise_at_once"):
-        assert outcomes[f"{name} HandlerFailed"] > 0, outcomes
-    assert outcomes["show RecoveryFailed"] > 0
-    assert outcomes["add never heard"] > 0
-    assert outcomes["Overloaded"] > 0, outcomes
-    assert {f"heard {kind}" for kind in ("", "silent", "late", "answered", "answer")} <= errands
-    assert {"told refused", "planned again", "planned refused", "rang ", "rang late", "dropped "} <= errands
+            outcomes -= {f"{operation.name} {said}", said}
+        if not outcomes and not errands:
+            return
+    pytest.fail(f"No seed has reached these: {sorted(outcomes | errands)}")
 
 
 def small() -> Capacity:

@@ -27,7 +27,7 @@ def assert_nothing_found(seeds: range) -> None:
 
 
 @pytest.mark.verifies("P3")
-@pytest.mark.parametrize("number", slow_after(0, range(TESTS), long_after=3))
+@pytest.mark.parametrize("number", slow_after(0, range(TESTS), long_after=1))
 def test_fixed_seeds_find_nothing(number: int) -> None:
     assert_nothing_found(range(1 + number * SEEDS_EACH, 1 + (number + 1) * SEEDS_EACH))
 
