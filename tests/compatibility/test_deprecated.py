@@ -26,7 +26,12 @@ from actorkit.journal.urls import journal_from_url
 from actorkit.testing import Probe, given
 from actorkit.testing.checkers import History
 
-pytestmark = [pytest.mark.filterwarnings("ignore::DeprecationWarning"), pytest.mark.each_python, pytest.mark.compiled]
+pytestmark = [
+    pytest.mark.thorough,
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),
+    pytest.mark.each_python,
+    pytest.mark.compiled,
+]
 
 
 class Rung(Event):

@@ -2,6 +2,8 @@
 
 import inspect
 
+import pytest
+
 from actorkit import ActorSystem
 from actorkit.workflow.runner import step_dispatcher
 from actorkit.workflow.storage.listing import RunFilter, newest_runs
@@ -12,7 +14,7 @@ from tests.compatibility.old_programs import old
 from tests.compatibility.rolling_failures import SETTINGS, SHARDS, rolling_billing
 from tests.support.waiting import until
 
-pytestmark = ON_EACH_ENGINE
+pytestmark = [pytest.mark.slow, *ON_EACH_ENGINE]
 
 
 async def test_an_old_node_lists_no_mark_and_finishes_the_step_after_a_rollback(tmp_path, url, monkeypatch):

@@ -13,6 +13,8 @@ from actorkit.journal.tools.copying import copy_journal
 from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import OLD_NODE, old, opened
 
+pytestmark = pytest.mark.thorough
+
 OLD_LATE_JOINER = """
 import asyncio, sys, msgspec
 from actorkit.cluster.member import Member

@@ -13,8 +13,9 @@ from tests.compatibility.history import unpack_release
 from tests.compatibility.old_programs import old
 from tests.support.waiting import PATIENCE_S, until
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 async def test_a_run_on_an_old_node_belongs_to_its_user_and_gets_its_signal(tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     system = ActorSystem(url, name="new", owns=False)

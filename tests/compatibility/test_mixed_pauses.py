@@ -16,6 +16,8 @@ from tests.compatibility.mixed_queues import queues_on_both, start_everywhere
 from tests.compatibility.old_programs import old
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 async def waiting_in(system, kind, name):
     status = await (read_limit if kind == "limit" else read_pool)(system.store, name)

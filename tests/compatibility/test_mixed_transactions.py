@@ -15,11 +15,12 @@ from tests.compatibility.old_programs import old
 from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, audit, transfer, viewed
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow
+
 COINS = 1_500
 """Enough for a snapshot, and for a state so large that a transaction of 0.3.0 does not copy it."""
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)
 async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(tmp_path, url):
@@ -77,7 +78,6 @@ async def test_transactions_and_views_span_both_releases_and_survive_a_rollback(
         await shows(partial(on_old, viewed), {first: 1491, middle: 1490, last: 1519})
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("url", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)], indirect=True)
 async def test_only_a_setting_ends_the_rollback_of_a_journal_with_old_transactions(tmp_path, url, monkeypatch):

@@ -23,6 +23,8 @@ from tests.cli.processes import ACTORKIT, PROJECT, finished, started
 from tests.compatibility.history import unpack_release
 from tests.docs.pages import DOCS, RUN, follow
 
+pytestmark = pytest.mark.thorough
+
 PROGRAMS = Path(__file__).parent / "programs"
 MANUALS = ("0.2.0", "0.3.0", "0.4.0")
 

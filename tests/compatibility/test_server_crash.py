@@ -16,7 +16,7 @@ from tests.compatibility.shared_tills import SETTINGS, SHARDS, SharedTill, trans
 from tests.support.postgres import running_server
 from tests.support.waiting import block_until, until
 
-pytestmark = pytest.mark.short_lease
+pytestmark = [pytest.mark.long, pytest.mark.short_lease]
 
 
 def is_recorded(server):
@@ -25,7 +25,6 @@ def is_recorded(server):
     return subprocess.run(line, capture_output=True, text=True, check=True).stdout.strip() == "t"
 
 
-@pytest.mark.long
 @pytest.mark.timeout(300)
 async def test_both_releases_share_views_although_the_old_node_has_reconnected_first(tmp_path):
     with running_server() as server:

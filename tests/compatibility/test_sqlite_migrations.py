@@ -23,6 +23,8 @@ from actorkit.persistence.records import decode_outcome
 from actorkit.serialization.signatures import Signature
 from tests.compatibility.history import PROJECT, unpack_data
 
+pytestmark = pytest.mark.thorough
+
 RECORDS = 1205
 
 

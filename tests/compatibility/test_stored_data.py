@@ -9,6 +9,8 @@ import pytest
 
 from tests.compatibility.history import JOURNALS, PROJECT, unpack_data
 
+pytestmark = pytest.mark.thorough
+
 
 def run(release, *arguments, **environment):
     """Runs a program of the release's folder. Its own process keeps its entity types away from other tests."""

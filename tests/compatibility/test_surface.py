@@ -9,6 +9,8 @@ import pytest
 import actorkit
 from tests.compatibility import inventory, surface
 
+pytestmark = pytest.mark.thorough
+
 
 def described(value):
     return dict(inventory.describe("name actorkit:f", value))

@@ -17,6 +17,8 @@ from tests.console.kit import LAYOUT_FAULTS, PHONE, chromium, open_page, reaches
 from tests.console.visitor import Visitor, links
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 @step(retry=Retry(first_s=3_600))
 async def con_bill(fails: bool) -> None:

@@ -16,6 +16,9 @@ from tests.console.kit import LAPTOP, LAYOUT_FAULTS, PHONE, chromium, open_page,
 from tests.console.visitor import Visitor
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
+
 api = Limit("con-api", total=Rule(at_once=3))
 PAGE = url("/limit", name=api.name)
 

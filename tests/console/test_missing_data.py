@@ -31,6 +31,8 @@ from tests.replication.kit import cli
 from tests.retention.kit import MovableClock
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 EMPTY = [{}, [], "", 0, False, None]
 KEEP = timedelta(days=1)
 

@@ -109,6 +109,7 @@ def visitor(bank):
     return Visitor(bank.system)
 
 
+@pytest.mark.thorough
 async def test_links_lead_to_pages_on_which_hostile_text_stays_text(visitor):
     await visitor.sign_in()
     waiting, seen = [url()], set()
@@ -174,6 +175,7 @@ async def test_a_sealed_value_stays_sealed_and_survives_a_what_if(bank, visitor)
     assert 'What if rooms["30"].city "Faro" "Porto" State after' in page.text
 
 
+@pytest.mark.thorough
 async def test_a_long_run_with_a_large_result_has_small_pages_and_exact_numbers(bank, visitor):
     await bank.system.get(con_long, "l-1")(250)
     last = await visitor.get(url("/run", id="con_long/l-1"))
@@ -265,6 +267,7 @@ async def test_an_action_is_logged_with_who_and_what(bank, visitor):
     assert (line["who"], line["action"], line["targets"]) == ("ann", "run.terminate", ["con_buggy/logged"])
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("path", ACTIONS)
 async def test_an_action_needs_the_token_a_csrf_token_and_our_own_origin(bank, visitor, path):
     assert "Sign in first" in (await visitor.post(path)).text

@@ -103,6 +103,7 @@ async def test_a_running_step_has_a_bar_that_names_its_pool_and_worker(journal, 
         assert "con_print running" not in (await Visitor(system).get(url("/run", id=UNSERVED))).text
 
 
+@pytest.mark.thorough
 async def test_the_command_line_shows_pools_progress_and_why_a_run_waits(journal, monkeypatch):
     monkeypatch.setattr(open_step, "_SAVE_PROGRESS_S", 0)
     monkeypatch.setenv("COLUMNS", "300")

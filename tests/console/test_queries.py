@@ -28,6 +28,8 @@ from actorkit.queries.replaying import Replayer
 from actorkit.queries.what_if import Edit, what_if
 from tests.console.bank import ConAccount
 
+pytestmark = pytest.mark.thorough
+
 ACCOUNT = entity_type_of(ConAccount)
 TYPES, PHASES, STEPS = ("a", "a-b", "é"), ("held", "done"), ("", "x", "x.y")
 

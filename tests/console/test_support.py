@@ -23,7 +23,7 @@ from tests.console.desk import CARD, DeskRename, DeskVerdict, calls, desk_batch,
 from tests.console.kit import reaches
 from tests.console.visitor import links
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.thorough, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

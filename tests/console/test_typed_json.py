@@ -13,6 +13,8 @@ from actorkit.queries.run_signals import encode_signal
 from actorkit.queries.typed_json import read_typed
 from actorkit.serialization.encoding import Encoding
 
+pytestmark = pytest.mark.thorough
+
 
 @dataclass(frozen=True)
 class TypedRefund:

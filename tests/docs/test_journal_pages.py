@@ -19,6 +19,8 @@ from actorkit.cli.main import main
 from tests.docs.pages import blocks
 from tests.support.postgres import PostgresServer
 
+pytestmark = pytest.mark.thorough
+
 SQL_BLOCKS = [*blocks("how-to/postgresql.md", "sql"), *blocks("how-to/commands-from-sql.md", "sql")]
 PYTHON_BLOCKS = blocks("how-to/commands-from-sql.md")
 

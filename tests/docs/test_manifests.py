@@ -19,6 +19,8 @@ from actorkit.sharding.placement import place
 from examples.capacity_service.command_line import cli
 from tests.docs.pages import blocks
 
+pytestmark = pytest.mark.thorough
+
 PROJECT = Path(__file__).parents[2]
 MANIFEST = list(yaml.safe_load_all((PROJECT / "deploy" / "kubernetes.yaml").read_text()))
 COMPOSE = yaml.safe_load((PROJECT / "deploy" / "compose.yaml").read_text())

@@ -8,6 +8,8 @@ import pytest
 
 from tests.docs.pages import DOCS, PROJECT, RUN, follow, text_of
 
+pytestmark = pytest.mark.thorough
+
 PAGES = sorted(str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md"))
 
 

@@ -92,6 +92,7 @@ def test_the_workflow_of_the_guide_runs_as_written_and_is_the_same_run_the_next_
     assert first == second == {"rejected": "the card was declined", "free": "98"}
 
 
+@pytest.mark.thorough
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README's requests are made with curl")
 async def test_the_requests_in_the_services_readme_work_as_written(tmp_path: Path) -> None:
     lines = [

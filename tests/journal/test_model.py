@@ -50,6 +50,8 @@ from actorkit.testing.contract.promises import pending
 from tests.support.postgres import PostgresServer
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 SHARDS = 3
 STREAMS = 4
 PAYLOAD_MAX_BYTES = 50

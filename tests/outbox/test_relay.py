@@ -377,6 +377,7 @@ async def test_a_lane_that_is_full_refuses_what_is_sent_and_no_other_does(
     assert [line for line in heard if line.startswith("a")] == lines("a", [*numbers(5), "at last"])
 
 
+@pytest.mark.thorough
 async def test_a_lane_whose_receiver_does_not_answer_is_bounded_too(nodes: Nodes, journal: ScriptedJournal) -> None:
     """Its first message is under way for 30 s, and then for as long again."""
     system = await nodes.start(journal, lane_max_messages=5, lease_s=100.0)
@@ -430,6 +431,7 @@ async def test_a_reminder_that_fails_is_tried_again_later(nodes: Nodes, journal:
     await hears(system, "a", ["itself: eat"])
 
 
+@pytest.mark.thorough
 @pytest.mark.verifies("P14")
 @pytest.mark.parametrize("how", ["moved", "forgotten"])
 async def test_a_reminder_that_is_moved_or_forgotten_as_it_fires_never_acts(
@@ -538,6 +540,7 @@ def in_a_cluster(seed: int, nodes: int, story: Callable[[SimulatedCluster], Awai
     assert not world.findings(), world.report()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "fault", slow_after(2, ["crash", "partition", "member_partition", "leave", "pause", "lost_messages"])
 )

@@ -1,11 +1,14 @@
 """The change to compact transaction records needs home, but no transaction waits for it."""
 
+import pytest
 from msgspec.structs import replace
 
 from actorkit import SystemSettings, atomically
 from tests.partitions.operated import SHARDS, journal_of
 from tests.partitions.outages import Tally, faults, ids_in, outage, promptly
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.thorough
 
 
 @faults

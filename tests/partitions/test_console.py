@@ -25,6 +25,8 @@ from tests.partitions.filled import ANN, BANNER, BOB, PAGES, SECTIONS, fill, let
 from tests.partitions.operated import SHARDS, journal_of
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 async def bank():

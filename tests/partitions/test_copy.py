@@ -26,6 +26,8 @@ from tests.support.postgres import running_server
 from tests.support.waiting import until
 from tests.transactions.purses import Purse, balances, check_whole, copy, node, opened, transfer
 
+pytestmark = pytest.mark.thorough
+
 SHARDS = 4
 
 

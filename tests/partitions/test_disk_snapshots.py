@@ -22,7 +22,7 @@ from tests.support.waiting import until
 from tests.transactions import purses
 from tests.wallet.nodes import node
 
-pytestmark = pytest.mark.short_lease
+pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 
 @pytest.mark.parametrize("number", [pytest.param(0, marks=pytest.mark.long), pytest.param(1, marks=pytest.mark.slow)])

@@ -12,14 +12,13 @@ from tests.replication.pair import running_pair, sql
 from tests.support.postgres import running_server
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.short_lease
+pytestmark = [pytest.mark.slow, pytest.mark.short_lease]
 
 
 async def confirm_nothing(self, *, current=False):
     pass
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.verifies("P24", "a former primary")
 async def test_a_former_primary_confirms_no_answer(monkeypatch):

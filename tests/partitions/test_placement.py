@@ -12,6 +12,8 @@ from tests.partitions.outages import Tally, ids_in
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 SHARDS, PARTITIONS = 32, 8
 FAILING = 3
 PAUSE_MAX_S = 2

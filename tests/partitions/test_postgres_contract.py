@@ -12,6 +12,8 @@ from tests.partitions.contract import PARTITIONS, RouterSpec
 from tests.support.partitions import create_journal, schema_urls, wait_for_late_partitions
 from tests.support.postgres import PostgresServer
 
+pytestmark = pytest.mark.slow
+
 _TABLES = "SELECT format('%I.%I', schemaname, tablename) FROM pg_tables WHERE schemaname = ANY($1)"
 _SEQUENCES = "SELECT format('%I.%I', schemaname, sequencename) FROM pg_sequences WHERE schemaname = ANY($1)"
 
@@ -55,7 +57,6 @@ def journal(postgres: PostgresServer) -> ReusedJournal:
     return ReusedJournal(postgres)
 
 
-@pytest.mark.slow
 class TestPartitionedPostgresJournal(RouterSpec):
     @pytest.fixture
     async def make_router(self, journal: ReusedJournal, monkeypatch: pytest.MonkeyPatch) -> MakeStore:

@@ -21,6 +21,8 @@ from tests.support.tiers import slow, slow_after
 from tests.support.waiting import until
 from tests.transactions.consumer import Consumer
 
+pytestmark = pytest.mark.thorough
+
 
 class Totals(Table):
     id: str = key()

@@ -15,6 +15,8 @@ from tests.alerts.app import AlertShelf
 from tests.partitions.operated import SHARDS, id_in, journal_of
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 HERE, THERE = (id_in(n, entity_type_of(AlertShelf).name) for n in range(2))
 FAULTS = ["down", "frozen", "no standby"]
 

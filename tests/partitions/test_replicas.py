@@ -13,8 +13,9 @@ from tests.retention.shop import opened
 from tests.support.partitions import create_journal, schema_urls
 from tests.support.postgres import PostgresServer, running_server
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 async def test_a_standby_that_is_cut_off_lacks_the_records_of_its_own_partition():
     with running_server() as primary, tempfile.TemporaryDirectory(prefix="actorkit-postgres-") as directory:
         create_journal(urls := schema_urls(primary, 2), shards=2)

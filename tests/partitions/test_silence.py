@@ -16,6 +16,8 @@ from tests.partitions.operated import SHARDS, Database, journal_of
 from tests.partitions.outages import Tally, begun, ids_in, outage
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 FAULTS = ["down", "frozen", "no standby"]
 
 

@@ -24,7 +24,7 @@ from tests.replication.pair import running_pair, sql
 from tests.support.partitions import create_journal
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 in_both_ways = pytest.mark.parametrize(
     "how", [pytest.param("cancelled wait", marks=pytest.mark.slow), pytest.param("restart", marks=pytest.mark.long)]
 )

@@ -16,6 +16,9 @@ from tests.partitions.outages import begun, ids_in, outage, promptly
 from tests.support.tiers import slow
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
+
 faults = pytest.mark.parametrize("fault", ["down", slow("frozen")])
 
 SHARDS = 12

@@ -9,6 +9,8 @@ from tests.partitions.lost_writes import lose_writes
 from tests.partitions.outages import Tally, begun, ids_in
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 
 async def all_show(cluster, expected):
     def shown(node):

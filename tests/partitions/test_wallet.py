@@ -25,6 +25,8 @@ from tests.support.partitions import create_journal
 from tests.support.waiting import until
 from tests.wallet.nodes import SETTINGS, Node, node
 
+pytestmark = pytest.mark.slow
+
 HOME = 0
 
 
@@ -122,7 +124,6 @@ async def wallet_service(*, nodes: int) -> AsyncIterator[Service]:
         print(f"\nfinished: {dict(service.customers.done)}")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_the_money_is_exact_while_nodes_and_servers_fail() -> None:
     async with wallet_service(nodes=2) as service:

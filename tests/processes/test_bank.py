@@ -25,6 +25,7 @@ from tests.replication.pair import running_pair, sql
 from tests.support.waiting import until
 
 pytestmark = [
+    pytest.mark.thorough,
     pytest.mark.skipif(os.name != "posix", reason="platform: suspends nodes by SIGSTOP"),
     pytest.mark.timeout(1800),
 ]

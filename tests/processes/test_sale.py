@@ -10,6 +10,8 @@ import pytest
 from bench.http.sale_pools import CAPACITY, Ledger, Write
 from bench.http.sale_report import OVERLOADS, problems_of
 
+pytestmark = pytest.mark.thorough
+
 PHASES = ["set-up", "load", "deploy", *OVERLOADS, "crash", "fail-over", "check", "cold start", "distant cold start"]
 
 

@@ -21,7 +21,7 @@ from tests.support.postgres import running_server
 from tests.support.waiting import until
 from tests.system.databases import Postgres
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 PATIENT_S, QUICK_S = 600, 3
 
@@ -115,7 +115,6 @@ async def moves(farm, start):
 # Nodes and the database stop
 
 
-@pytest.mark.slow
 @pytest.mark.verifies("P25")
 async def test_steps_start_once_while_nodes_restart_and_only_slots_import_their_library(farm):
     async def more_frames():
@@ -153,13 +152,11 @@ async def kill_nodes_until_a_step_has_ended(farm, *, skips_leases):
         await finishes_without_a_restart(farm, start)
 
 
-@pytest.mark.slow
 @pytest.mark.verifies("P25")
 async def test_a_worker_keeps_its_steps_and_results_while_all_nodes_are_dead(farm):
     await kill_nodes_until_a_step_has_ended(farm, skips_leases=True)
 
 
-@pytest.mark.slow
 @pytest.mark.verifies("P25")
 async def test_steps_outlast_a_crash_of_the_database(farm, server):
     during, after = await rendering(farm, "during"), await rendering(farm, "after")
@@ -210,7 +207,6 @@ async def test_a_backup_is_restored_while_a_worker_keeps_running(tmp_path, serve
 # Steps misbehave
 
 
-@pytest.mark.slow
 async def test_a_step_that_holds_the_gil_stalls_no_node_and_can_be_cancelled(farm):
     """https://github.com/temporalio/sdk-python/issues/1048"""
     await (job := farm.system.get(steps.farm_hog, "1")).start("hog")
@@ -230,7 +226,6 @@ async def test_a_step_that_holds_the_gil_stalls_no_node_and_can_be_cancelled(far
     assert farm.starts("hog") == [start]
 
 
-@pytest.mark.slow
 async def test_a_step_that_always_segfaults_fails_or_holds_its_run_and_says_how(farm):
     start = await rendering(farm, "bystander")
     with pytest.raises(StepFailed, match="SIGSEGV"):
@@ -244,7 +239,6 @@ async def test_a_step_that_always_segfaults_fails_or_holds_its_run_and_says_how(
 # Workers stop
 
 
-@pytest.mark.slow
 async def test_after_sigterm_a_worker_finishes_its_step_and_takes_no_other(farm):
     async def offers_nothing():
         return not await farm.workers()
@@ -272,7 +266,6 @@ async def test_a_step_that_outlasts_the_grace_period_resumes_on_the_next_worker(
             assert [each.progress for each in farm.starts("slow")] == [None, "slow is half done"]
 
 
-@pytest.mark.slow
 async def test_the_step_of_a_killed_worker_resumes_from_its_progress(tmp_path, server):
     database = Postgres(server)
 

@@ -12,6 +12,8 @@ from actorkit.testing.simulation.command import main
 from actorkit.testing.simulation.trial import Case
 from tests.simulation.toy import TOY, Asked
 
+pytestmark = pytest.mark.thorough
+
 Output = pytest.CaptureFixture[str]
 
 

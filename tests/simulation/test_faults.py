@@ -20,6 +20,8 @@ from tests.simulation.capacity import Capacity, CapacitySettings
 from tests.simulation.errands import diaries
 from tests.simulation.trials import CAPACITY
 
+pytestmark = pytest.mark.thorough
+
 PROJECT = Path(__file__).parent.parent.parent
 SEEDS = 3
 BUSY = SystemSettings(

@@ -25,6 +25,8 @@ from tests.simulation.pool_world import ClientMachine
 from tests.support.waiting import until
 from tests.workflow.model.switches import edited
 
+pytestmark = pytest.mark.thorough
+
 SHARDS = 12
 IDS = ids_in(1, 4, "account", of=3, shards=SHARDS) + ids_in(2, 4, "account", of=3, shards=SHARDS)
 SLOW_KINDS = ["store_freeze", "standby_outage"]

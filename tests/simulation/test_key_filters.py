@@ -7,6 +7,8 @@ import pytest
 from tests.simulation.key_filters import MUTATIONS, KeyRun
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.slow
+
 SEEDS_MAX = 30
 
 
@@ -21,7 +23,6 @@ def test_no_repeated_key_is_missed_while_filters_load_expire_and_overflow(block,
     assert set(did) == {"loading", "loaded", "gave up", "key expired"}
 
 
-@pytest.mark.slow
 @pytest.mark.pure
 @pytest.mark.verifies("P8")
 @pytest.mark.parametrize("name", MUTATIONS)

@@ -10,6 +10,8 @@ import pytest
 
 from actorkit.testing.simulation import Network, NetworkSettings, Process, SimulatedLoop, stream
 
+pytestmark = pytest.mark.thorough
+
 
 class Station:
     """Keeps what arrives at an address, and what is refused to it."""

@@ -23,7 +23,7 @@ from tests.support.tiers import slow_after
 SEEDS_MAX = 80
 """About one seed in six, or more, finds each violation."""
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 
 
 def assert_nothing_found(workload: str, seed: int) -> None:

@@ -21,6 +21,8 @@ from tests.simulation.pool_program import POOL, seen
 from tests.simulation.pool_world import PoolWorld
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 
 async def messages_return_after_the_end(world):
     await world.start("plain", 2)

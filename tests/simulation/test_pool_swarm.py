@@ -6,6 +6,8 @@ from tests.simulation.pool_messages import KINDS
 from tests.simulation.pool_swarm import workload, world_of
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 MODES = ("nodes", "messages", "workers", "all")
 
 

@@ -18,6 +18,8 @@ from actorkit.testing.simulation.store import connect
 from tests.simulation.notes import notes_in
 from tests.support.loops import VirtualLoop
 
+pytestmark = pytest.mark.thorough
+
 PARTITIONS = 3
 STREAMS = [next(f"pool/{n}" for n in range(99) if shard_of(f"pool/{n}", SHARDS) == shard) for shard in range(SHARDS)]
 

@@ -16,6 +16,8 @@ from actorkit.testing.simulation.search import FailedSeed, attempt, search, simu
 from actorkit.testing.simulation.trial import Result, Tally, Trial
 from tests.simulation.toy import RAISING, TOY, Asked, Toy
 
+pytestmark = pytest.mark.thorough
+
 NAME = "tests.simulation.toy:TOY"
 
 

@@ -14,6 +14,8 @@ from tests.simulation.findings import findings_of
 from tests.simulation.trials import CAPACITY, Load
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 PROJECT = Path(__file__).parent.parent.parent
 REGRESSIONS = sorted((Path(__file__).parent / "regressions").glob("*.json"))
 TESTS, SEEDS_EACH = 20, 10

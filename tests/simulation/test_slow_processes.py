@@ -18,6 +18,8 @@ from actorkit.testing.simulation import (
     spend_cpu,
 )
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def loop() -> Iterator[SimulatedLoop]:

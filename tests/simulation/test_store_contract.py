@@ -16,6 +16,8 @@ from actorkit.testing.simulation.randomness import stream
 from actorkit.testing.simulation.store import SimulatedStore, StoreConnection, connect
 from tests.partitions.contract import PARTITIONS, RouterSpec
 
+pytestmark = pytest.mark.thorough
+
 
 class Place:
     """Where the store of one test is."""

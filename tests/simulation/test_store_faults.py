@@ -15,6 +15,8 @@ from actorkit.testing.contract.kit import owing, some_append, take_shards
 from actorkit.testing.simulation import SimulatedLoop, SimulatedStore, StoreSettings, stream
 from actorkit.testing.simulation.store import StoreConnection
 
+pytestmark = pytest.mark.thorough
+
 
 def loop_now() -> SimulatedLoop:
     loop = asyncio.get_running_loop()

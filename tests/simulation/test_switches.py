@@ -15,7 +15,7 @@ SEEDS_MAX = 100
 """More than any of them should take."""
 CONTROLS = 12
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 """The twelve runs of the hand-off's order alone take over a minute of a busy machine."""
 
 

@@ -13,6 +13,8 @@ from actorkit.testing.simulation.injection import Injector
 from tests.simulation.sale import Sale, peak_rate
 from tests.support.tiers import slow_after
 
+pytestmark = pytest.mark.thorough
+
 LOAD: Final = 0.7
 """The constant load, as a share of the peak rate."""
 FAULT_S: Final = 4.0

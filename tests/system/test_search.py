@@ -17,11 +17,12 @@ from tests.support.postgres import PostgresServer, running_server
 from tests.system import operations  # noqa: F401 - declares the operations and the checks
 from tests.system.machine import STEP_MAX_S, Trial
 
+pytestmark = pytest.mark.slow
+
 _SEARCH_S = 60 * float(os.environ.get("SYSTEM_MINUTES", "1"))
 _FAILURES_MAX = 10
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_on_sqlite(sim_seed: int) -> None:
     trial = Trial(None, 1)

@@ -9,7 +9,7 @@ from tests.support.tiers import slow_after
 from tests.system import operations as op
 from tests.system.machine import OPERATIONS, Step, run_sequence
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 
 # fmt: off
 ON_SQLITE: dict[str, list[Step]] = {
