@@ -16,6 +16,7 @@ from tests.compatibility.old_programs import old
 from tests.support.waiting import until
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.timeout(300),
     pytest.mark.parametrize(
         "url",

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.selection import LATER_TIERS, is_in_a_later_tier
+from tests.support.selection import LATER_MARKS, is_in_a_later_tier
 
 TESTS = Path(__file__).parents[1]
 GUARANTEES = TESTS.parent / "docs" / "explanation" / "guarantees.md"
-LATER_MARKS = {f"pytest.mark.{tier}" for tier in LATER_TIERS}
 
 GUARANTEES_LEFT_OUT = {"P17": "only PostgreSQL has the SQL inbox"}
 FOLDERS_LEFT_OUT = {

@@ -45,6 +45,7 @@ def test_unmarked_files_and_folders_are_not_collected(tmp_path, monkeypatch, rep
         ('pytestmark = pytest.mark.long_cases("sqlite*")', False),
         ("pytestmark = pytest.mark.pure\n\n\n@pytest.mark.slow\ndef test_one(): ...", False),
         ("class TestOne:\n    pytestmark = pytest.mark.slow", False),
+        ('pytestmark = pytest.mark.parametrize("n", [1, pytest.param(2, marks=pytest.mark.slow)])', False),
         ("", False),
     ],
 )

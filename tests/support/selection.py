@@ -8,6 +8,7 @@ the file's ``pytestmark``.
 
 from __future__ import annotations
 
+import ast
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -16,11 +17,11 @@ import pytest
 
 LATER_TIERS = ("thorough", "slow", "long")
 """The markers that take a test out of ``make test``."""
+LATER_MARKS = {f"pytest.mark.{tier}" for tier in LATER_TIERS}
 
 _TESTS = Path(__file__).parents[1]
-# The statement's first line, and the indented lines that continue it.
-_PYTESTMARK = re.compile(r"^pytestmark = .*(?:\n .*)*", re.MULTILINE)
-_LATER_TIER = re.compile(rf"pytest\.mark\.({'|'.join(LATER_TIERS)})\b")
+# The value's first line, and the lines that continue or close it. Parsing whole files would take seconds.
+_PYTESTMARK = re.compile(r"^pytestmark = (.*(?:\n[ )\]].*)*)", re.MULTILINE)
 
 
 def folder_marks(*marks: pytest.MarkDecorator) -> Callable[[pytest.Item], None]:
@@ -36,7 +37,12 @@ def folder_marks(*marks: pytest.MarkDecorator) -> Callable[[pytest.Item], None]:
 def is_in_a_later_tier(test_file: Path) -> bool:
     """Tell from a file's text whether its ``pytestmark`` takes all its tests out of ``make test``."""
     statement = _PYTESTMARK.search(test_file.read_text(encoding="utf-8"))
-    return statement is not None and _LATER_TIER.search(statement[0]) is not None
+    if statement is None:
+        return False
+    value = ast.parse(statement[1], filename=test_file, mode="eval").body
+    # A marker further inside, on one case of a ``parametrize``, does not count.
+    marks = getattr(value, "elts", [value])
+    return not LATER_MARKS.isdisjoint(map(ast.unparse, marks))
 
 
 class FastTier:
