@@ -21,7 +21,6 @@ from typing import IO
 
 import psutil
 
-from tests.support.postgres_template import copy_template, initdb
 from tests.support.programs import directory_of
 from tests.support.waiting import block_until
 
@@ -71,11 +70,14 @@ class PostgresServer:
             subprocess.run(["cp", "-R", copy_of.data, self.data], check=True, user=self._user, cwd=directory)
             subprocess.run(["touch", self.data / "standby.signal"], check=True, user=self._user, cwd=directory)
             return
-        if self.programs.is_relative_to(directory):
-            # No other server has these programs, so a template would be used only once.
-            initdb(self.programs, self.data, self._user)
-        else:
-            copy_template(self.programs, self.data, self._user)
+        initdb = [self.programs / "initdb", "-D", self.data, "-U", "postgres", "-A", "trust", "-E", "UTF8"]
+        subprocess.run(
+            [*initdb, "--no-locale", "--no-sync"],
+            check=True,
+            user=self._user,
+            cwd=directory,
+            stdout=subprocess.DEVNULL,
+        )
 
     @property
     def data(self) -> Path:
