@@ -89,7 +89,6 @@ def code_of(page):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.long_cases(*MANUALS[1:-1])  # CI follows the oldest and the newest manual.
 @pytest.mark.parametrize("release", MANUALS)
 def test_a_reader_can_follow_the_manual_of_a_release(tmp_path, release):
     manual, *later = [unpack_release(each, tmp_path / each) / "docs" for each in MANUALS[MANUALS.index(release) :]]
