@@ -65,6 +65,8 @@ class Since:
     """Pauses allow for nodes that start steps without a lease."""
     WARM_UP: Final = 5
     """Nodes know the messages of a warm-up."""
+    ORDER_BY_NODE: Final = 5
+    """Nodes take a negative level in a transaction's hop for 0."""
 
 
 NONCE_BYTES: Final = 32

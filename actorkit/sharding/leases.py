@@ -56,6 +56,8 @@ _SHARDS_PER_TURN: Final = 16
 """Other tasks get to run each time that this many newly acquired shards have been given their waiting calls."""
 _POLL_S: Final = 0.005
 """The interval at which hand-offs are polled. They are rare and depend on many conditions, so polling is simplest."""
+_DELAYED_POLL_S: Final = 0.025
+"""The same while no shard is paused. A delay can last for a minute, and each poll checks every shard that must go."""
 _DOUBTFUL_S: Final = 30.0
 """How long a failed or timed-out request is assumed to remain in doubt. The store may still carry it out meanwhile."""
 _LOG_INTERVAL_S: Final = 60.0
@@ -153,6 +155,10 @@ class LeaseKeeper:
     def is_displaced(self) -> bool:
         """Whether other nodes have taken shards from this node since its last heartbeat. If so, they can reach home."""
         return self._was_displaced or any(shard.epoch and shard.owner_tenure > shard.epoch for shard in self.shards)
+
+    def is_handing_off(self, shard: Shard) -> bool:
+        """Return whether this node drains the shard, or has just given it up for its next owner."""
+        return shard.draining or shard in self._handoffs.moving
 
     def _is_stalled(self, shard: Shard) -> bool:
         partition = shard.number % self.partitions
@@ -387,8 +393,10 @@ class LeaseKeeper:
                             releases.create_task(release)
                     if drained:
                         continue
-                    if self._handoffs.moving or self._handoffs.is_delayed:
+                    if self._handoffs.moving:
                         await asyncio.sleep(_POLL_S)
+                    elif self._handoffs.is_delayed:
+                        await asyncio.sleep(_DELAYED_POLL_S)
                     else:
                         await self._placed.wait()
         finally:

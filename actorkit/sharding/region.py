@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
+from zlib import crc32
 
 import structlog
 
@@ -39,6 +40,7 @@ from actorkit.persistence.messages import DELIVERY
 from actorkit.persistence.services import Counters, EntityServices, MemoryUse, Publisher, id_source
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
+from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.entities import Entities
 from actorkit.sharding.leases import LeaseKeeper
@@ -162,7 +164,17 @@ class Region:
         self.stamps = services.stamps
         self.memory = Entities(services, settings, name=str(node), type_of=self.known, unread=views.unread)
         self.shedder = LoadShedder(self._loop, name=str(node), start=self._start_late, waiting_max=settings.calls_max)
-        self._coordinator = Coordinator(services, self._deadlines, begin=self.begin, entities_max=settings.entities_max)
+        self._coordinator = Coordinator(
+            services,
+            self._deadlines,
+            begin=self.begin,
+            is_reachable=self._is_reachable,
+            node_of=self._node_number_of,
+            entities_max=settings.entities_max,
+        )
+        self._node_numbers: dict[str | None, int] = {}
+        """The numbers of the nodes that own shards, by address. It is empty unless grouping by node helps."""
+        cluster.subscribe(self._number_nodes)
         self._holds = Holds(self._loop, begin=self.begin, is_reachable=self._is_reachable, router=router)
         self._promises = PromiseKeeper(services)
         self.provide(self._holds)
@@ -395,12 +407,32 @@ class Region:
         return None if shard.owner is None else self._cluster.node_at(shard.owner)
 
     def _is_reachable(self, pid: PersistenceId) -> bool:
-        """Return whether a call to the entity would be delivered or sent now, instead of waiting for an owner."""
+        """Return whether a call to the entity would be delivered now, or after a planned hand-off.
+
+        Such a hand-off takes a few commits, which is less than it takes to repeat a transaction.
+        """
         entity = self.memory.here.get(pid)
-        if entity is not None:
-            return entity.shard.direct
+        if entity is not None and entity.shard.direct:
+            return True
         shard = self._cached_shards.get(pid) or self._find_shard(pid)
-        return shard.direct or self.routing.owner(shard) is not None
+        if shard.direct or self.routing.owner(shard) is not None:
+            return True
+        is_handed_off = shard.owner_returns_calls or self.leases.is_handing_off(shard)
+        return is_handed_off and self.routing.can_reach_next_owner(shard)
+
+    def _node_number_of(self, stream: str) -> int:
+        """Return the number by which transactions group an entity with the others of its node, or 0."""
+        shard = self.shard_of(stream)
+        if shard.epoch:
+            return self._node_numbers.get(self._cluster.myself.address, 0)
+        return self._node_numbers.get(shard.owner, 0)
+
+    def _number_nodes(self) -> None:
+        owners = [member for member in self._cluster.members if member.owns]
+        self._node_numbers = {}
+        if len(owners) > 1 and all(member.protocol >= Since.ORDER_BY_NODE for member in owners):
+            # A hash, unlike a place in a list, does not change while transactions run.
+            self._node_numbers = {member.address: 1 + crc32(member.address.encode()) for member in owners}
 
     # -------------------------------------------------------------------------------------------------------- shards
 

@@ -99,6 +99,10 @@ class Routing:
             return None
         return shard.owner
 
+    def can_reach_next_owner(self, shard: Shard) -> bool:
+        """Return whether the shard belongs to this node, or to one that it is connected to."""
+        return shard.belongs_here or shard.belongs_to in self._connected
+
     def overdue_shards(self, since_s: float) -> set[int]:
         """Return the shards with a call that began by ``since_s``, and waits for an owner or for its reply."""
         shards = {shard.number for shard in self._shards if shard.waiting and shard.waiting[0].begun_s <= since_s}

@@ -22,6 +22,7 @@ from actorkit.errors import (
     Overloaded,
     Unavailable,
 )
+from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import Outages
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import NOWHERE, Call
@@ -31,13 +32,17 @@ from actorkit.serialization.values import EXACT
 from actorkit.transactions.admission import Admission, Bottleneck
 from actorkit.transactions.api import Item, digest_of
 from actorkit.transactions.hops import HOLD_S, Hop, Rank, Request, Stop, Verdict, pid_of
-from actorkit.transactions.order import KnownLevels
+from actorkit.transactions.order import KnownLevels, by_node
 from actorkit.transactions.participant import AWAITED_HOLDERS, FIRST, READ, empty_query
 from actorkit.transactions.records import ID_PREFIX, Share, TransactionRecord, joined
 from actorkit.transactions.shares import record_at
 
 _REORDERINGS_MAX: Final = 8
 """A busy entity may send back this many attempts of a transaction. It must take the later ones in their order."""
+_FEW_ENTITIES: Final = 8
+"""A transaction with more entities takes them node by node."""
+_ATTEMPTS_BY_NAME: Final = 2
+"""A smaller one does so after this many attempts. In another order, it would have to give way to every large one."""
 _BACKOFF_FIRST_S: Final = 0.001
 _BACKOFF_MAX_S: Final = 0.1
 _ATTEMPT_MIN_S: Final = 0.1
@@ -63,12 +68,19 @@ class Coordinator:
         deadlines: Deadlines,
         *,
         begin: Callable[[Call[Any]], asyncio.Future[Any]],
+        is_reachable: Callable[[PersistenceId], bool],
+        node_of: Callable[[str], int],
         entities_max: int,
     ) -> None:
-        """``begin`` sends a hop. ``entities_max`` is the node's limit on active entities."""
+        """``begin`` and ``is_reachable`` are those of ``Holds``, and ``node_of`` is passed to ``by_node``.
+
+        ``entities_max`` is the node's limit on active entities.
+        """
         self.services = services
         self.deadlines = deadlines
         self.begin = begin
+        self.is_reachable = is_reachable
+        self.node_of = node_of
         self.levels = KnownLevels()
         self.unanswered: dict[tuple[str | None, bytes], list[Rank]] = {}
         """The order of each attempt with an unknown outcome, by its idempotency key and digest, oldest first.
@@ -208,7 +220,11 @@ class _Transaction:
         """Send the transaction to its first entity."""
         call = self._call
         coordinator = self._coordinator
-        ranks = coordinator.unanswered.get((call.key, self._digest)) or coordinator.levels.ranks(self._requests)
+        ranks = coordinator.unanswered.get((call.key, self._digest))
+        if ranks is None:
+            ranks = coordinator.levels.ranks(self._requests)
+            if len(ranks) > _FEW_ENTITIES or self._attempts >= _ATTEMPTS_BY_NAME:
+                ranks = by_node(ranks, coordinator.node_of)
         stops = tuple([Stop(level, stream, tuple(self._requests[stream])) for level, stream in ranks])
         hop = Hop(stops, self._digest, self._attempts < _REORDERINGS_MAX, self._size_bytes, hold_s=self._hold_s)
         self._attempts += 1
@@ -279,7 +295,19 @@ class _Transaction:
         coordinator.services.counters.transaction_retries += 1
         call.bucket = coordinator.deadlines.within(remaining_s)
         call.bucket[call] = None
-        coordinator.services.loop.call_later(pause_s, self._apply)
+        coordinator.services.loop.call_later(pause_s, self._retry)
+
+    def _retry(self) -> None:
+        """Apply again once every entity is reachable, or when it is time for the last attempt.
+
+        An earlier attempt would run and undo the handlers of the other entities, on nodes that are busy taking over.
+        """
+        coordinator = self._coordinator
+        has_time = not self._call.has_ended and self._remaining_s() > _SLOW_ATTEMPT_MIN_S
+        if has_time and not all(coordinator.is_reachable(item.pid) for item in self._items):
+            coordinator.services.loop.call_later(_BACKOFF_MAX_S, self._retry)
+        else:
+            self._apply()
 
     def _begin_gathering(self, id: str) -> None:
         call = self._call

@@ -40,8 +40,10 @@ if TYPE_CHECKING:
 
 
 _TICK_S: Final = 0.02
+_GAP_WAIT_S: Final = 2.0
+"""How long a hand-off waits for a moment without holds in its shard, before the shard refuses new ones."""
 _WIND_DOWN_S: Final = 1.0
-"""The longest time that a hand-off waits for the holds in its shard to end."""
+"""How long it then waits for the remaining holds to end."""
 _PASSED_MAX: Final = 256
 """A hop looks at this many waiting calls for its place."""
 
@@ -93,7 +95,7 @@ class Holds:
         is_reachable: Callable[[PersistenceId], bool],
         router: PartitionedStore | None = None,
     ) -> None:
-        """``begin`` sends a hop. ``is_reachable`` returns whether a call to an entity can be delivered at present."""
+        """``begin`` sends a hop. ``is_reachable`` returns whether a call to an entity would be delivered soon."""
         self._loop = loop
         self.begin = begin
         self.is_reachable = is_reachable
@@ -105,6 +107,8 @@ class Holds:
         self._old: dict[Entity, Rank] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._late_hops = Deadlines(loop)
+        self._awaiting_gap: dict[int, float] = {}
+        """The shards whose hand-offs wait for a moment without holds, each with the end of that wait."""
         self._leaving: dict[int, float] = {}
         """The shards that are about to be handed off, each with the time until which it takes no new holds."""
 
@@ -132,16 +136,22 @@ class Holds:
         return ""
 
     def wind_down(self, shard: int) -> bool:
-        """Take no new holds in a shard, and return True once it may be handed off.
+        """Return True once a shard may be handed off. It takes no new holds from then on.
 
         A hand-off outdates the promises of held entities, which fails an append at the last entity of each such
-        transaction. The shard still takes calls, so two shards cannot wait for each other.
+        transaction. Most shards soon have a moment without holds. Only a shard that has none refuses new holds in
+        advance, because each refusal repeats a whole transaction. That shard still takes calls, so two shards cannot
+        wait for each other.
         """
         now_s = self._loop.time()
+        has_holds = any(entity.shard.number == shard for entity in chain(self._new, self._old))
+        if has_holds and now_s < self._awaiting_gap.setdefault(shard, now_s + _GAP_WAIT_S):
+            return False
         until_s = self._leaving.setdefault(shard, now_s + _WIND_DOWN_S)
-        return now_s >= until_s or all(entity.shard.number != shard for entity in chain(self._new, self._old))
+        return now_s >= until_s or not has_holds
 
     def end_wind_down(self, shard: int) -> None:
+        self._awaiting_gap.pop(shard, None)
         self._leaving.pop(shard, None)
 
     def is_winding_down(self, shard: int) -> bool:
@@ -155,7 +165,7 @@ class Holds:
         """Count a transaction's visit to an entity, and return the entity's load level."""
         waiting = len(entity.waiting or ())
         now_s = self._loop.time()
-        known = hop.stops[0].level
+        known = max(hop.stops[0].level, 0)
         return self._loads.visit(
             entity.stream, version=entity.sequence, waiting=waiting, now_s=now_s, known=known, holds=len(hop.stops) > 1
         )

@@ -50,7 +50,7 @@ class Stop(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One entity on a transaction's way, with its calls."""
 
     level: int
-    """The entity's load level, as the caller's node knew it."""
+    """The entity's load level, as the caller's node knew it. A negative number stands for 0; see ``order.by_node``."""
     stream: str
     requests: tuple[Request, ...]
 

@@ -6,11 +6,14 @@ last one is not held, and shares commits as usual. So the busiest entity, such a
 Nobody declares that. Each entity's owner measures the entity's load (``Loads``), and verdicts carry the levels back to
 the callers' nodes (``KnownLevels``). The order has no effect on a transaction's result or on its idempotency key.
 Nodes may disagree on it for a moment, and ``holds.py`` keeps that from causing a deadlock.
+
+A transaction with many entities takes those of level 0 node by node (``by_node``). In the order of their names, it
+would cross the network twice for most of them, and so be the first call to miss its deadline on a busy cluster.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -114,3 +117,11 @@ class KnownLevels:
                 self._levels[stream] = level
         while len(self._levels) > _KNOWN_MAX:
             del self._levels[next(iter(self._levels))]
+
+
+def by_node(ranks: Iterable[tuple[int, str]], node_of: Callable[[str], int]) -> list[tuple[int, str]]:
+    """Group the entities of level 0 by their nodes. ``node_of`` returns a number that all nodes agree on, or 0.
+
+    That number, negated, takes the place of the level. So busy entities still come last.
+    """
+    return sorted([(level or -node_of(stream), stream) for level, stream in ranks])

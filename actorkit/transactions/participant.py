@@ -93,7 +93,7 @@ class Participant:
         entity = self._entity
         hop = self._hop
         level = self._holds.visit(entity, hop)
-        if level != hop.stops[0].level:
+        if level != max(hop.stops[0].level, 0):
             self._levels[entity.stream] = level
             if hop.may_reorder and len(hop.stops) > 1 and (level, entity.stream) > hop.stops[1].rank:
                 self._abort(_again(entity.stream, "it is too busy to be held"))

@@ -44,6 +44,57 @@ async def test_a_rolling_deploy_fails_no_call_and_reloads_no_entity(simulated_cl
     assert sum(system.region.services.counters.settlements for system in systems) == 0
 
 
+def retries(systems):
+    return sum(system.counters.transaction_retries for system in systems)
+
+
+@pytest.mark.verifies("P8")
+async def test_a_hand_off_delays_transactions_and_does_not_repeat_them(simulated_cluster):
+    cluster = await simulated_cluster(Wallet, nodes=3, shards=64)
+    await asyncio.sleep(1)
+    # A node's first transaction is repeated, so this one visits all nodes.
+    await atomically(*(cluster.get(Wallet, f"w{n}").deposit(1) for n in range(30)))
+    front = cluster.node("node-1")
+    leaving = cluster.node("node-3")
+    systems = [node.system for node in cluster.world.nodes]
+    retries_before = retries(systems)
+    done = []
+
+    async def book(caller):
+        while leaving.process.alive:
+            stay = f"{caller}-{len(done)}"
+            await atomically(*(front.system.get(Wallet, f"{stay}-{night}").deposit(1) for night in range(6)))
+            done.append(stay)
+
+    callers = [cluster.world.loop.start_in(front.process, book(n), name="caller") for n in range(12)]
+    await asyncio.sleep(0.1)
+    leaving.leave()
+    await asyncio.gather(*callers)
+    assert systems[2].region.leases.handed_off > 10
+    assert len(done) > len(callers)
+    assert retries(systems) == retries_before
+
+
+@pytest.mark.verifies("P9")
+async def test_a_transaction_is_not_repeated_while_one_of_its_entities_has_no_owner(simulated_cluster):
+    cluster = await simulated_cluster(Wallet, nodes=2)
+    await asyncio.sleep(1)
+    await atomically(cluster.get(Wallet, "a").deposit(1), cluster.get(Wallet, "b").deposit(1))
+    front, other = cluster.world.nodes
+    system = front.system
+    near = next(f"a{n}" for n in range(99) if system.owner_of(Wallet, f"a{n}") == system.node)
+    far = next(f"b{n}" for n in range(99) if system.owner_of(Wallet, f"b{n}") != system.node)
+    retries_before = retries([system])
+    cluster.crash(other.name)
+    await asyncio.sleep(0.1)
+
+    async def transfer():
+        return await atomically(system.get(Wallet, near).deposit(1), system.get(Wallet, far).deposit(1), deadline_s=30)
+
+    assert await cluster.world.loop.start_in(front.process, transfer(), name="caller") == (1, 1)
+    assert retries([system]) - retries_before == 1
+
+
 async def test_the_oldest_transaction_goes_first_at_a_held_entity(simulated_cluster):
     cluster = await simulated_cluster(Wallet)
     node = cluster.node("node-1")

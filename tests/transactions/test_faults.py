@@ -135,7 +135,7 @@ async def test_a_shard_that_nobody_serves_holds_up_no_other_entity(actor_system)
     shard = system.region.shard_of("transactions.Wallet/e")
     shard.raise_epoch(shard.epoch)
     transfer = asyncio.ensure_future(pay(wallets))
-    await until(lambda: system.region.services.counters.transaction_retries > 3)
+    await until(lambda: system.region.services.counters.transaction_retries > 0)
     assert await wallets[0].balance.options(deadline_s=0.1)() == 10
     with pytest.raises(Unavailable, match="shard"):
         await pay(wallets, deadline_s=1)
