@@ -92,7 +92,7 @@ class Coordinator:
         """Lets the first transactions of a node share one request that prepares the journal."""
         self.outages = Outages(services.store)
         self.postponed = 0
-        """The number of transactions that wait for a silent partition."""
+        """The number of transactions that wait for a silent partition, or for a shard to get an owner."""
         self.admission = Admission(services.loop, self.outages, entities_max=entities_max)
 
     def start(self, call: Call[Any]) -> None:
@@ -304,10 +304,16 @@ class _Transaction:
         """
         coordinator = self._coordinator
         has_time = not self._call.has_ended and self._remaining_s() > _SLOW_ATTEMPT_MIN_S
-        if has_time and not all(coordinator.is_reachable(item.pid) for item in self._items):
-            coordinator.services.loop.call_later(_BACKOFF_MAX_S, self._retry)
+        has_room = coordinator.postponed < coordinator.services.settings.calls_max
+        if has_time and has_room and not all(coordinator.is_reachable(item.pid) for item in self._items):
+            coordinator.postponed += 1
+            coordinator.services.loop.call_later(_BACKOFF_MAX_S, self._end_wait_for_owner)
         else:
             self._apply()
+
+    def _end_wait_for_owner(self) -> None:
+        self._coordinator.postponed -= 1
+        self._retry()
 
     def _begin_gathering(self, id: str) -> None:
         call = self._call
