@@ -18,6 +18,7 @@ from actorkit import ActorSystem, Event, PersistentActor, State, applies, comman
 from actorkit.cli.main import main
 from tests.docs.pages import blocks
 from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
@@ -112,6 +113,7 @@ async def test_a_dump_of_the_schema_is_a_backup(databases: list[Database]) -> No
         await system.get(HeldPool, "a").reserve(5)
     await asyncio.to_thread(databases[1].run, "psql", "-v", "ON_ERROR_STOP=1", standard_input=dump)
     async with ActorSystem(databases[1].url()) as system:
+        await until(lambda: system.ready is None)
         assert await system.get(HeldPool, "a").reserve(1) == 4
 
 
@@ -124,4 +126,5 @@ async def test_a_vacuumed_copy_of_the_file_is_a_backup(tmp_path: Path) -> None:
         beside.close()
         await system.get(HeldPool, "a").reserve(5)
     async with ActorSystem(f"sqlite:///{tmp_path}/backup.db") as system:
+        await until(lambda: system.ready is None)
         assert await system.get(HeldPool, "a").reserve(1) == 4

@@ -4,11 +4,11 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from msgspec.structs import replace
 
 from actorkit import atomically
 from actorkit.sharding.placement import place
 from tests.partitions.outages import Tally, ids_in
+from tests.support.protocols import report_protocol
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
 
@@ -32,15 +32,6 @@ def start(simulated_cluster):
 
 def running(cluster):
     return {node.name: node.system for node in cluster.world.nodes if node.up}
-
-
-def report_protocol(cluster, version):
-    """Make all nodes, the second included, take the second for one of the release with that protocol version."""
-    node = cluster.node("node-2")
-    view = node.system.clustering.cluster
-    view._membership.myself = replace(view.myself, protocol=version)
-    with cluster.world.loop.inside(node.process):
-        view.look()
 
 
 async def settled(cluster, partitions, *, but=None):

@@ -11,6 +11,7 @@ from actorkit import atomically
 from actorkit.remoting.handshake import Since
 from actorkit.transactions.order import by_node
 from actorkit.transactions.participant import Participant
+from tests.support.protocols import report_protocol
 from tests.support.tiers import slow_after
 from tests.transactions.bank import Wallet
 
@@ -56,8 +57,9 @@ async def test_a_large_transaction_visits_each_node_once(simulated_cluster, monk
 
 
 async def test_beside_an_earlier_release_the_order_is_that_of_the_names(simulated_cluster, monkeypatch):
-    monkeypatch.setattr(Since, "ORDER_BY_NODE", 1_000)
     cluster = await started(simulated_cluster)
+    report_protocol(cluster, Since.ORDER_BY_NODE - 1)
+    await asyncio.sleep(2)
     assert await visits_of_a_large_transaction(cluster, monkeypatch) == NAMES
 
 
