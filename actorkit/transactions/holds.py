@@ -101,6 +101,8 @@ class Holds:
         self.is_reachable = is_reachable
         self.router = router
         self.layouts = Layouts()
+        self.senders: dict[Call[Any], Any] = {}
+        """The ``Participant`` that waits for the answer to each hop that this node's entities have sent."""
         self._loads = Loads()
         self._new: dict[Entity, Rank] = {}
         """The entities that were taken since the last tick, each with the rank under which it is held."""

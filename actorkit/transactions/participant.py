@@ -14,6 +14,9 @@ never waits for a node that has failed. If the last entity is in another partiti
 
 A snapshot and an unstored rejection take the same way, without promises. Their verdict passes each entity's output
 gate, which proves that the state it was based on was durable and current.
+
+Consecutive entities on one node pass a hop on, and its verdict back, within one turn of the event loop. On a busy node
+a turn takes a hundred times as long as a hop, so a turn for each entity would use up a large transaction's deadline.
 """
 
 from __future__ import annotations
@@ -74,7 +77,22 @@ _RECORD_MAX_BYTES: Final = 256_000
 class Participant:
     """Handles one hop at its entity."""
 
-    __slots__ = ("_call", "_entity", "_holds", "_hop", "_intent", "_levels", "_onward", "_promised", "_work")
+    __slots__ = (
+        "_answer",
+        "_call",
+        "_entity",
+        "_holds",
+        "_hop",
+        "_intent",
+        "_levels",
+        "_onward",
+        "_promised",
+        "_work",
+        "successor",
+    )
+
+    _answer: asyncio.Future[Verdict]
+    """The answer to the hop that this entity has sent."""
 
     def __init__(self, entity: Entity, call: Call[Verdict]) -> None:
         self._entity = entity
@@ -88,6 +106,8 @@ class Participant:
         self._intent: Append | None = None
         self._onward: Call[Verdict] | None = None
         """The hop to the next entity, until it has begun."""
+        self.successor: Participant | None = None
+        """The next entity's participant, if it is on this node and has a hop to send too."""
 
     def start(self) -> None:
         entity = self._entity
@@ -266,19 +286,31 @@ class Participant:
         onward.fence = call.fence
         self._promised = draft
         self._onward = onward
+        if call in self._holds.senders:
+            self._holds.senders[call].successor = self
         # Not at once: routing is not reentrant, and the stack would grow with each entity.
         entity.services.loop.call_soon(self._begin)
 
     def _begin(self) -> None:
+        """Send the hop to the next entity, and those of the following entities that take theirs at once."""
+        sender: Participant | None = self
+        while sender is not None:
+            sender = sender.send_hop()
+
+    def send_hop(self) -> Participant | None:
+        """Send the hop to the next entity, unless it is on its way. Return the participant that can send the next."""
         onward = self._onward
         if onward is None:
-            return
+            return None
         self._onward = None
         onward.age_s = self._entity.services.loop.time() - self._call.begun_s
-        self._holds.begin(onward).add_done_callback(partial(self._answered, onward.deadline))
+        self._holds.senders[onward] = self
+        self._answer = self._holds.begin(onward)
+        self._answer.add_done_callback(partial(self._pass_back, onward))
         hold_s = onward.args[0].hold_s
         if hold_s < 0:
             self._entity.services.loop.call_at(self._call.begun_s - hold_s, onward.expire_if_queued)
+        return self.successor
 
     def _decide(self, hop: Hop, draft: Append | None) -> None:
         """Decide the transaction as its last entity, and commit it if there is anything to store."""
@@ -309,6 +341,20 @@ class Participant:
         self._store(replace(append, promises=committed(hop.promises, record, stamp)), verdict)
 
     # ---------------------------------------------------------------------------------------------------- the way back
+
+    def _pass_back(self, onward: Call[Verdict] | None, _: object) -> None:
+        """Pass the answer to a hop back through this node's entities, for as long as they reply at once."""
+        senders = self._holds.senders
+        while onward is not None and onward in senders:
+            onward = senders[onward].take_answer(onward)
+
+    def take_answer(self, onward: Call[Verdict]) -> Call[Verdict] | None:
+        """If the hop ``onward`` has its answer, handle that, and return the hop that has led to this entity."""
+        if not self._answer.done():
+            return None
+        del self._holds.senders[onward]
+        self._answered(onward.deadline, self._answer)
+        return self._call
 
     def _answered(self, deadline: float, answer: asyncio.Future[Verdict]) -> None:
         self._holds.remove(self._entity)
@@ -459,9 +505,20 @@ def _record_of(id: str, hop: Hop, layout: Layout) -> TransactionRecord:
 
 def _take_part(entity: Entity, call: Call[Verdict]) -> bool:
     """Handle a hop that is not a repetition. Return False if later calls must wait."""
+    if not call.args[0].stops[0].requests:
+        _answer_empty_query(entity, call)
+        return not entity.ended
     participant = Participant(entity, call)
     participant.guard(participant.start)
     return entity.held is None and not entity.ended
+
+
+def _answer_empty_query(entity: Entity, call: Call[Verdict]) -> None:
+    """Reply with the entity's version. A large transaction makes up to two such queries for each of its entities."""
+    shares = (Share(entity.stream, entity.sequence, 0),)
+    record = TransactionRecord(call.command_id, shares, (), None, b"", Layout.FULL)
+    verdict = Verdict(record, encode_record(record))
+    entity.gate.answer_from_memory(call, verdict, None, entity.sequence, len(verdict.encoded))
 
 
 FIRST: Final = Handler(FIRST_HOP, HOP_SIGNATURE, "<transaction>", _take_part, recall=stored_verdict, is_gathered=True)
