@@ -11,9 +11,10 @@ only keep others waiting. So the first slow round sets a limit above the present
 slow round in which it was reached, or in which an owner has refused calls. It rises after fast rounds. If a quarter as
 many calls turn out to be hardly faster, the limit goes back up, and their time counts as normal for a while.
 
-Nodes slow each other's calls, so none may be stricter than the rest. It would give its whole share to them, and refuse
-work that the cluster could do. So a node that refuses work aims at the same time as one that does not. And a node with
-few calls in flight accepts slower ones, as in Swift (Kumar et al., 2020), because it is hardly their cause.
+Nodes slow each other's calls. A node that is much stricter than the rest would give its whole share to them, and refuse
+work that the cluster could do. So a node with few calls in flight accepts slower ones, as in Swift (Kumar et al.,
+2020), because it is hardly their cause. A node whose limit keeps work waiting accepts slower calls too, until something
+is refused. Its callers gain nothing from waiting in the backlog instead, and more calls at a time share more commits.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ _TARGET_S: Final = 0.6
 """The time that half of the calls should stay below. Long transactions take many times as long, and must finish too."""
 _FEW_CALLS: Final = 48
 """With fewer calls in flight, the target is longer: twice as long with a quarter as many."""
+_PATIENCE: Final = 2.0
+"""The target is longer by this factor while the limit keeps work waiting, and nothing is refused."""
 _TARGET_MAX_S: Final = 2.0
 _HEADROOM: Final = 1.25
 _SLOTS_PER_CALL: Final = 10
@@ -141,6 +144,8 @@ class InFlight:
     def _adapt(self, in_flight: int, median_s: float, *, lasted_s: float) -> None:
         self._normal_s = min(self._normal_s * 0.5 ** (lasted_s / _HALF_LIFE_S), median_s)
         target_s = _TARGET_S * sqrt(max(_FEW_CALLS / max(in_flight, _LIMIT_MIN), 1))
+        if self._was_used_up and not self.is_overloaded and not self._has_refusals:
+            target_s *= _PATIENCE
         target_s = min(max(target_s, _HEADROOM * self._normal_s), _TARGET_MAX_S)
         if not self.is_overloaded:
             target_s = max(target_s, _SLOTS_PER_CALL * self.other_work_s)
