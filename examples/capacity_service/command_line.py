@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
+import gc
 import io
 import re
 import secrets
@@ -171,6 +173,8 @@ def node(seeds: object, secret_file: str | None, log_level: str, **options: Any)
         logs.configure(json=not sys.stderr.isatty(), level=log_level)
         LogWriter(sys.stdout).write(f"{settings.name} serves http://{started.http_address}\n")
 
+    # At its exit, Python would free the views object by object. In a deploy, the next node waits seconds for that.
+    atexit.register(gc.freeze)
     try:
         run_loop(run_until_signal(settings, announce))
     except CannotStart as error:
