@@ -14,6 +14,7 @@ from actorkit import ActorSystem, PersistentActor, Unavailable, command
 from actorkit.journal.protocols import Append, AppendResult
 from tests.node.purses import Purse, two
 from tests.persistence.actors import AccountState, Put
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.thorough
 
@@ -112,6 +113,7 @@ async def test_what_is_done_to_a_copy_of_a_journal_is_not_done_to_the_original_t
         ):
             original.backup(copy)
         async with ActorSystem(f"sqlite:///{tmp_path}/copy.db", name="copy", entities=(Purse,)) as other:
+            await until(lambda: other.ready is None)  # The copy lists members whose leases must expire.
             assert [await other.get(Purse, f"p{number}").put(1) for number in range(20)] == [2] * 20
         assert [await systems[0].get(Purse, f"p{number}").put(1) for number in range(20)] == [2] * 20
 
