@@ -46,6 +46,8 @@ _WIND_DOWN_S: Final = 1.0
 """How long it then waits for the remaining holds to end."""
 _PASSED_MAX: Final = 256
 """A hop looks at this many waiting calls for its place."""
+_CHAINED_MAX_S: Final = 0.1
+"""The time in one turn of the loop for hops that follow each other at once. Heartbeats and other calls wait for it."""
 
 
 def queue_by_age(waiting: deque[Call[Any]], hop: Call[Any]) -> None:
@@ -103,6 +105,7 @@ class Holds:
         self.layouts = Layouts()
         self.senders: dict[Call[Any], Any] = {}
         """The ``Participant`` that waits for the answer to each hop that this node's entities have sent."""
+        self._chained_s = 0.0
         self._loads = Loads()
         self._new: dict[Entity, Rank] = {}
         """The entities that were taken since the last tick, each with the rank under which it is held."""
@@ -127,6 +130,19 @@ class Holds:
             wait_s = int(max(within_s - hop.reserve_s, 0) * TICKS_PER_S) / TICKS_PER_S
             bucket = self._late_hops.recent.get(wait_s) or self._late_hops.within(wait_s)
             bucket[_LateHop(call)] = None
+
+    @property
+    def may_chain(self) -> bool:
+        """Whether this turn of the loop has time for a hop that would otherwise be sent in the next one."""
+        return self._chained_s < _CHAINED_MAX_S
+
+    def count_chained(self, took_s: float) -> None:
+        if took_s and not self._chained_s:
+            self._loop.call_soon(self._end_turn)
+        self._chained_s += took_s
+
+    def _end_turn(self) -> None:
+        self._chained_s = 0.0
 
     def why_stalled(self, hop: Hop) -> str:
         """Return why the partition of one of the hop's entities cannot commit, or "" if all can."""

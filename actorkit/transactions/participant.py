@@ -293,9 +293,13 @@ class Participant:
 
     def _begin(self) -> None:
         """Send the hop to the next entity, and those of the following entities that take theirs at once."""
-        sender: Participant | None = self
-        while sender is not None:
+        loop = self._entity.services.loop
+        sender = self.send_hop()
+        # A sender that is left over has scheduled its own ``_begin``.
+        while sender is not None and self._holds.may_chain:
+            began_s = loop.time()
             sender = sender.send_hop()
+            self._holds.count_chained(loop.time() - began_s)
 
     def send_hop(self) -> Participant | None:
         """Send the hop to the next entity, unless it is on its way. Return the participant that can send the next."""

@@ -8,6 +8,7 @@ from actorkit import Rejected, atomically
 from actorkit.transactions.api import CALLS_MAX
 from actorkit.transactions.holds import Holds
 from actorkit.transactions.participant import Participant
+from tests.sharding.slow_world import Quote, names, offer, run
 from tests.transactions.bank import Wallet
 
 NAMES = [f"w{n:02}" for n in range(CALLS_MAX)]
@@ -66,3 +67,29 @@ async def test_a_rejection_at_the_end_frees_all_entities_in_one_turn(simulated_c
     assert back.count == 1
     assert [await cluster.get(Wallet, name).balance() for name in NAMES] == [1] * CALLS_MAX
     assert not cluster.node("node-1").system.region.services.provided(Holds).senders
+
+
+@pytest.mark.thorough
+@pytest.mark.verifies("P9")
+def test_a_burst_of_large_transactions_fails_no_call_to_other_entities():
+    def quotes(system, number):
+        return [system.get(Quote, f"{number}-{name}") for name in NAMES]
+
+    async def activate(system, number):
+        await atomically(*(quote.price_quickly() for quote in quotes(system, number)))
+
+    async def price_all(system, number):
+        await atomically(*(quote.price() for quote in quotes(system, number)), deadline_s=60)
+
+    async def price_another(system, number):
+        await system.get(Quote, str(number % 20)).price_quickly()
+
+    async def story(world):
+        (node,) = world.nodes
+        await offer(world, node, activate, rate=16, seconds=1)
+        others = asyncio.ensure_future(offer(world, node, price_another, rate=10, seconds=12))
+        await asyncio.sleep(2)
+        burst = await offer(world, node, price_all, rate=16_000, seconds=0.001)
+        return burst + await others
+
+    assert set(names(run(story))) == {"answered"}
