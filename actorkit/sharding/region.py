@@ -430,7 +430,8 @@ class Region:
     def _number_nodes(self) -> None:
         owners = [member for member in self._cluster.members if member.owns]
         self._node_numbers = {}
-        if len(owners) > 1 and all(member.protocol >= Since.ORDER_BY_NODE for member in owners):
+        # Clients count too. Their transactions would keep the order of the names, and always have to give way.
+        if len(owners) > 1 and all(member.protocol >= Since.ORDER_BY_NODE for member in self._cluster.members):
             # A hash, unlike a place in a list, does not change while transactions run.
             self._node_numbers = {member.address: 1 + crc32(member.address.encode()) for member in owners}
 

@@ -39,7 +39,7 @@ from actorkit.transactions.shares import record_at
 
 _REORDERINGS_MAX: Final = 8
 """A busy entity may send back this many attempts of a transaction. It must take the later ones in their order."""
-_FEW_ENTITIES: Final = 3
+_FEW_ENTITIES: Final = 4
 """A transaction with more entities takes them node by node."""
 _ATTEMPTS_BY_NAME: Final = 2
 """A smaller one does so after this many attempts. In another order, it would have to give way to every large one."""

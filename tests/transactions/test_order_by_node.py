@@ -56,9 +56,10 @@ async def test_a_large_transaction_visits_each_node_once(simulated_cluster, monk
     assert len(list(groupby(visited, lambda name: system.owner_of(Wallet, name)))) == 3
 
 
-async def test_beside_an_earlier_release_the_order_is_that_of_the_names(simulated_cluster, monkeypatch):
+@pytest.mark.parametrize("owns", [True, False], ids=["owner", "client"])
+async def test_beside_an_earlier_release_the_order_is_that_of_the_names(simulated_cluster, monkeypatch, owns):
     cluster = await started(simulated_cluster)
-    report_protocol(cluster, Since.ORDER_BY_NODE - 1)
+    report_protocol(cluster, Since.ORDER_BY_NODE - 1, owns=owns)
     await asyncio.sleep(2)
     assert await visits_of_a_large_transaction(cluster, monkeypatch) == NAMES
 
