@@ -217,6 +217,10 @@ class Projector:
             self._is_stale = False
             self._cursors = await self._progress.load(shards)
         pages = await self._reader.next(shards, self._cursors)
+        if pages:
+            # A shard may have moved during the read, to a later release with events that this code would skip.
+            kept = set(self._shards())
+            pages = [page for page in pages if page.shard in kept]
         if pages or self._reader.is_complete:
             self._begins([record for page in pages for record in page.records[:1]])
         if not pages:

@@ -28,6 +28,7 @@ from actorkit.projection import (
 from actorkit.projection.engine import engine_of
 from actorkit.projection.event_sources import NodeShards
 from actorkit.projection.kept import DATABASE, STATE, database_id
+from actorkit.projection.reading import ShardReader
 from actorkit.projection.sinks import copy_place
 from actorkit.queries.projections import list_projections, set_paused
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
@@ -307,9 +308,24 @@ async def test_a_check_keeps_the_events_and_the_id_that_another_node_has_registe
         assert await db.scalar(sa.select(STATE.c.events)) == registered
 
 
+async def stall_a_read_of_all_shards(monkeypatch, may_read):
+    read = ShardReader.next
+    has_begun = asyncio.Event()
+
+    async def read_late(self, shards, cursors):
+        if len(shards) == SHARDS:
+            has_begun.set()
+            await may_read.wait()
+        return await read(self, shards, cursors)
+
+    monkeypatch.setattr(ShardReader, "next", read_late)
+    await until(has_begun.is_set)
+
+
 @pytest.mark.slow
 @on_sqlite
-async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, monkeypatch):
+@pytest.mark.parametrize("is_read_slow", [False, True], ids=["prompt read", "read that outlasts the hand-off"])
+async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_starting(nodes, monkeypatch, is_read_slow):
     class Before(Table, name="occupancy"):
         pool: str = key()
         name: str = ""
@@ -327,10 +343,14 @@ async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_sta
 
     monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 1)
     await nodes.start("old", Before)
+    may_read = asyncio.Event()
+    if is_read_slow:
+        await stall_a_read_of_all_shards(monkeypatch, may_read)
     await nodes.start("new")
     old, new = nodes.systems.values()
     moved, kept = (IDS[next(s.number for s in each.region.shards if s.belongs_here)] for each in (new, old))
     await new.get(Pool, moved).rename("renamed")
+    may_read.set()
     for _ in range(2):  # The second batch began after the new event was stored.
         await old.get(Pool, kept).reserve(1)
         await nodes.tables["old"].reached(Before, kept, deadline_s=PATIENCE_S)
