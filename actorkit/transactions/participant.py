@@ -16,7 +16,7 @@ A snapshot and an unstored rejection take the same way, without promises. Their 
 gate, which proves that the state it was based on was durable and current.
 
 Consecutive entities on one node pass a hop on, and its verdict back, within one turn of the event loop. On a busy node
-a turn takes a hundred times as long as a hop, so a turn for each entity would use up a large transaction's deadline.
+a turn takes many times as long as a hop, so a turn for each entity would use up a large transaction's deadline.
 """
 
 from __future__ import annotations
