@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import httpx
@@ -66,8 +67,13 @@ def events(client, path, *, after=None, stop_at=None):
     return found
 
 
+def zone_where_it_is_noon():
+    """A tenant's report is due at 02:30 in its zone, which must not be during the test."""
+    return f"Etc/GMT{datetime.now(UTC).hour - 12:+d}"
+
+
 def ask_for_refund(client, tenant):
-    client.put(tenant, json={"budget": 10_000}).raise_for_status()
+    client.put(tenant, json={"budget": 10_000, "time_zone": zone_where_it_is_noon()}).raise_for_status()
     client.put(tenant + TURN, json={"text": "Please refund order 17."}).raise_for_status()
     [(offset, _, request)] = events(client, tenant + TURN, stop_at="approval")
     return offset, f"{tenant}{TURN}/approvals/{request['approval']}"
