@@ -1,10 +1,27 @@
-"""Finds the classes that the running program has declared."""
+"""Finds the classes that the running program has declared.
+
+A process has one program, except in a test of two releases. See ``testing/simulation/programs.py``.
+"""
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import Any, TypeVar
 
 _T = TypeVar("_T")
+
+
+class Program:
+    """The only program of a process, which has every class."""
+
+    def add(self, cls: type[Any]) -> None:
+        """Note that this program has declared an entity class."""
+
+    def has(self, cls: type[Any]) -> bool:
+        """Return whether this program's nodes may use an entity class."""
+        return True
+
+
+running = Program()
 
 
 def entity_classes(base: type[_T]) -> list[type[_T]]:
@@ -12,4 +29,4 @@ def entity_classes(base: type[_T]) -> list[type[_T]]:
 
     Call it as ``program.entity_classes``: the test suite replaces it, to hide the classes of other tests.
     """
-    return base.__subclasses__()
+    return list(filter(running.has, base.__subclasses__()))

@@ -66,7 +66,7 @@ class Revision:
 async def revision(name: str, journal: str, modules: list[str], timeout_s: float) -> AsyncGenerator[Revision]:
     """Loads a Git revision of the current directory's repository, or else the directory of that name."""
     with tempfile.TemporaryDirectory(prefix="actorkit-diff-") as scratch:
-        load = await asyncio.to_thread(_locate, name, Path(scratch), journal, modules)
+        load = await asyncio.to_thread(locate, name, Path(scratch), journal, modules)
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-B", "-c", _START, str(Path(__file__).parents[2])),
             stdin=subprocess.PIPE,
@@ -83,7 +83,7 @@ async def revision(name: str, journal: str, modules: list[str], timeout_s: float
             await process.communicate()
 
 
-def _locate(name: str, scratch: Path, journal: str, modules: list[str]) -> Load:
+def locate(name: str, scratch: Path, journal: str, modules: list[str]) -> Load:
     """Writes a Git revision's files to the scratch directory, without touching the working tree or its index."""
     checkout = _git("rev-parse", "--show-toplevel")
     tree = _git("rev-parse", "--verify", "--quiet", "--end-of-options", f"{name}^{{tree}}") if checkout else None

@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, overload
 
+from actorkit._util import program
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.ids import PersistenceId
@@ -95,6 +96,7 @@ class PersistentActor(Generic[S, E]):
         cls, *, name: str | None = None, keep_deleted: timedelta | None = None, **kwargs: Any
     ) -> None:
         super().__init_subclass__(**kwargs)
+        program.running.add(cls)
         if keep_deleted is not None:
             if not _is_period(keep_deleted):
                 raise DeclarationError(

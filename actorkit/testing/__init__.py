@@ -5,7 +5,8 @@
 - Workflows: `killed_everywhere` crashes a run at every point, `replayed_everywhere` checks determinism, and `faked`
   replaces a step.
 - Whole systems: the pytest fixtures `actor_system` and `simulated_cluster` provide `ActorSystems` and
-  `SimulatedClusters`, on virtual time. `Probe` is a plain actor that records its messages.
+  `SimulatedClusters`, on virtual time. `Probe` is a plain actor that records its messages. `Release` loads another
+  release of your application, to test a deploy.
 
 The subpackages are `simulation` (deterministic simulation), `checkers` (checks of recorded histories) and `contract`
 (tests for authors of journal stores, which need pytest-asyncio).
@@ -21,6 +22,7 @@ from actorkit.testing.given import Given, Then, given
 from actorkit.testing.golden import golden_events
 from actorkit.testing.killing import Deaths, killed_everywhere
 from actorkit.testing.probe import Probe
+from actorkit.testing.releases import Release
 from actorkit.testing.replaying import replayed_everywhere
 from actorkit.testing.requests import to
 from actorkit.testing.systems import ActorSystems
@@ -30,6 +32,7 @@ __all__ = [
     "Deaths",
     "Given",
     "Probe",
+    "Release",
     "SimulatedClient",
     "SimulatedCluster",
     "SimulatedClusters",

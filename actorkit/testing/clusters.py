@@ -7,14 +7,19 @@ and delayed as a user's are, and each is recorded: afterwards a checker can say 
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, overload
+
+from msgspec.structs import replace
 
 from actorkit.cluster.tasks import TaskFunctions
 from actorkit.config import SystemSettings
 from actorkit.errors import OutcomeUnknown, Overloaded, Unavailable
 from actorkit.ids import PersistenceId
+from actorkit.node import ActorSystem
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.calls import Call
 from actorkit.persistence.commands import Addressed, EntityReference, addressed
@@ -29,6 +34,7 @@ from actorkit.testing.checkers import (
     read_contents,
     render,
 )
+from actorkit.testing.releases import Release
 from actorkit.testing.simulation.clients import Client
 from actorkit.testing.simulation.disk import without_waiting
 from actorkit.testing.simulation.faults import Fault, FaultPlan, swarm
@@ -49,6 +55,7 @@ T = TypeVar("T")
 
 _POLL_S = 0.05
 _SURELY_WITHIN_S = 60.0
+_RESTART_WITHIN_S = 300.0
 _LINES_KEPT = 60
 
 
@@ -72,6 +79,11 @@ class SimulatedClient(Follower):
     def get(self, cls: Addressed[T], id: str) -> T: ...
     def get(self, cls: Any, id: str) -> Any:
         """Returns a reference to the entity or run of `cls` with this `id`, like `ActorSystem.get`."""
+        if self._world is not None and any(node.program for node in self._world.nodes):
+            raise TypeError(
+                "This cluster runs releases, so a call must say which one makes it: "
+                "cluster.on(release, lambda system: system.get(...)...)."
+            )
         if not isinstance(cls, type):
             return addressed(cls).reference(self, id)
         declared = entity_type_of(cls)
@@ -122,7 +134,9 @@ class SimulatedClient(Follower):
 class SimulatedCluster:
     """A running simulated cluster, created by `SimulatedClusters`. Its nodes are `node-1`, `node-2` and so on."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, releases: Mapping[Release, NodeSettings] | None = None) -> None:
+        self._releases = dict(releases or {})
+        self._turn = 0
         self.world = world
         """The underlying simulation, for advanced use."""
         self.recorder = Recorder()
@@ -169,6 +183,98 @@ class SimulatedCluster:
                     raise
                 await asyncio.sleep(_POLL_S)
 
+    # ------------------------------------------------------------------------------------------------------ releases
+
+    async def deploy(self, release: Release, *nodes: str, **options: Any) -> None:
+        """Restarts the nodes with another release, one at a time. To roll back, deploy the old release.
+
+        Args:
+            release: The release. Without `options`, nodes that already run it are skipped.
+            *nodes: The names of the nodes, such as one for a canary. The default is all nodes.
+            **options: The release's `settings`, `dependencies`, `schedules` and `tasks`, as for `ActorSystem`. They
+                are kept for its later deploys. A new release starts with the first one's `settings` only.
+
+        Raises:
+            Exception: The error with which the release refuses to start. That node stays down, and the deploy ends.
+            TimeoutError: A node is not up again after 300 virtual seconds.
+        """
+        if not self._releases:
+            raise TypeError("To deploy a release, start the cluster with one: simulated_cluster(Release(...)).")
+        first = next(iter(self._releases.values()))
+        plain = NodeSettings(entities=release.__entities__, shards=first.shards, system=first.system)
+        if "settings" in options:
+            options["system"] = options.pop("settings")
+        settings = replace(self._releases.get(release, plain), **options)
+        self._releases[release] = settings
+        for node in [self.node(name) for name in nodes] or self.world.nodes:
+            node.install(release.__program__, settings)
+            if options or node.name not in self.nodes_of(release):
+                await self._restart(node)
+
+    async def _restart(self, node: Node) -> None:
+        lives = node.lives
+        ends_s = self.world.loop.now_s + _RESTART_WITHIN_S
+        while node.lives == lives or not node.up:
+            if node.lives == lives:
+                node.leave()
+                node.start()
+            elif node.start_error is not None:
+                raise node.start_error
+            if self.world.loop.now_s > ends_s:
+                raise TimeoutError(f"{node.name} has not restarted within {_RESTART_WITHIN_S:g} s. See the trace.")
+            await asyncio.sleep(_POLL_S)
+
+    def nodes_of(self, release: Release) -> list[str]:
+        """Returns the names of the nodes that run `release`, are up and are not stopping."""
+        serving = [node for node in self.world.nodes if node.up and not node.left]
+        return [node.name for node in serving if node.program is release.__program__]
+
+    @overload
+    async def on(self, where: Release | str, work: Callable[[ActorSystem], Awaitable[R]]) -> R: ...
+    @overload
+    async def on(self, where: Release | str, work: Callable[[ActorSystem], R]) -> R: ...
+    async def on(self, where: Release | str, work: Callable[[ActorSystem], Any]) -> Any:
+        """Runs a function in a node's process, like a request handler. Its calls are not recorded for `check`.
+
+        Args:
+            where: The name of a node, or a release, whose nodes take turns.
+            work: Takes the node's system, and uses the classes of the node's release. It may be async.
+
+        Returns:
+            The result of `work`.
+
+        Raises:
+            Unavailable: No such node is up.
+            OutcomeUnknown: The node's process ended before `work` did.
+        """
+        if isinstance(where, Release):
+            names = self.nodes_of(where)
+            if not names:
+                raise Unavailable(repr(where), "no node of this release is up")
+            self._turn += 1
+            where = names[self._turn % len(names)]
+        node = self.node(where)
+        if node.system is None or node.left:
+            raise Unavailable(where, "the node is not up")
+        loop = self.world.loop
+        process = node.process
+        caller = loop.current
+        ended = asyncio.Event()
+        task = loop.start_in(process, _result_of(work, node.system), name=f"{where}.work")
+        # A task wakes its waiters in its own process, which may die.
+        task.add_done_callback(lambda _: loop.call_in(caller, 0.0, ended.set))
+        try:
+            while process.alive and not task.done():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_POLL_S):
+                        await ended.wait()
+        except asyncio.CancelledError:
+            loop.call_in(process, 0.0, task.cancel)
+            raise
+        if not task.done():
+            raise OutcomeUnknown(where, "the node's process has ended")
+        return task.result()
+
     # -------------------------------------------------------------------------------------------------------- faults
 
     def node(self, name: str) -> Node:
@@ -210,8 +316,7 @@ class SimulatedCluster:
         await self.world.healed()
         for node in self.world.nodes:
             node.start()
-        while not all(node.up for node in self.world.nodes):
-            await asyncio.sleep(_POLL_S)
+        await _all_up(self.world)
 
     # -------------------------------------------------------------------------------------------------------- checks
 
@@ -255,6 +360,21 @@ class SimulatedCluster:
         return int(self.world.loop.now_s * 1_000_000)
 
 
+async def _result_of(work: Callable[[ActorSystem], Any], system: ActorSystem) -> Any:
+    result = work(system)
+    if inspect.isawaitable(result):
+        return await result
+    return result
+
+
+async def _all_up(world: World) -> None:
+    while not all(node.up for node in world.nodes):
+        for node in world.nodes:
+            if node.start_error is not None:
+                raise node.start_error
+        await asyncio.sleep(_POLL_S)
+
+
 class SimulatedClusters:
     """Creates the simulated cluster of one test.
 
@@ -288,7 +408,7 @@ class SimulatedClusters:
 
     async def __call__(
         self,
-        *entities: type[PersistentActor[Any, Any]],
+        *entities: type[PersistentActor[Any, Any]] | Release,
         nodes: int = 1,
         settings: SystemSettings = SystemSettings(),  # noqa: B008 - frozen
         shards: int = 8,
@@ -302,7 +422,7 @@ class SimulatedClusters:
         """Starts the cluster. Without `plan` or `swarm_s`, the only faults are those that the test injects.
 
         Args:
-            *entities: The entity classes.
+            *entities: The entity classes, or one `Release`.
             nodes: The number of nodes.
             settings: The settings of each node.
             shards: The number of shards.
@@ -322,26 +442,28 @@ class SimulatedClusters:
         world = self._world
         if world.nodes:
             raise RuntimeError("A test can have only one simulated cluster. Give it as many nodes as you need.")
-        world.split_store(partitions)
-        world.add_nodes(
-            nodes,
-            NodeSettings(
-                entities=entities,
-                shards=shards,
-                system=settings,
-                dependencies=dependencies,
-                schedules=schedules,
-                tasks=tasks,
-            ),
+        releases = [each for each in entities if isinstance(each, Release)]
+        classes = tuple(each for each in entities if not isinstance(each, Release))
+        if releases:
+            if len(entities) > 1:
+                raise TypeError("Start the cluster with one Release alone. Add another with cluster.deploy(release).")
+            classes = releases[0].__entities__
+        node_settings = NodeSettings(
+            entities=classes,
+            shards=shards,
+            system=settings,
+            dependencies=dependencies,
+            schedules=schedules,
+            tasks=tasks,
         )
+        world.split_store(partitions)
+        world.add_nodes(nodes, node_settings)
         for each in world.nodes:
+            if releases:
+                each.install(releases[0].__program__, node_settings)
             each.start()
-        cluster = SimulatedCluster(world)
-        while not all(each.up for each in world.nodes):
-            for each in world.nodes:
-                if each.start_error is not None:
-                    raise each.start_error
-            await asyncio.sleep(_POLL_S)
+        cluster = SimulatedCluster(world, dict.fromkeys(releases, node_settings))
+        await _all_up(world)
         if plan is None and swarm_s:
             plan = swarm(self.seed, [each.name for each in world.nodes], duration_s=swarm_s, partitions=partitions)
         if plan is not None:

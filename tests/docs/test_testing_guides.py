@@ -19,6 +19,7 @@ def test_the_tests_on_the_pages_pass(tmp_path, sim_seed, seeds):
     for page in PAGES:
         assert all(block.startswith("# ") for block in blocks(f"how-to/{page}.md")), "each block names its file"
         save_files(f"how-to/{page}.md", tmp_path)
+    shell("git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit -qm Start", tmp_path)
     command = "pytest -q -p no:cacheprovider -p no:asyncio -W error"
     shell(f"{command} --golden-update test_pools.py", tmp_path)
     assert " passed" in shell(f"{command} --sim-runs={seeds} --sim-seed={sim_seed}", tmp_path)

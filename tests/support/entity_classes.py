@@ -39,7 +39,7 @@ def classes_of(test_file: Path) -> Iterator[None]:
     hidden = {number for number, module in _known.items() if module in unused}
 
     def visible(base: type[Any]) -> list[type[Any]]:
-        return [each for each in base.__subclasses__() if id(each) not in hidden]
+        return [each for each in original(base) if id(each) not in hidden]
 
     original = program.entity_classes
     program.entity_classes = visible

@@ -129,11 +129,17 @@ class SimulatedLoop(BareLoop):
     @contextmanager
     def inside(self, process: Process) -> Generator[None]:
         """Assigns everything that is scheduled in the `with` block to `process`."""
-        before, self.current = self.current, process
+        before = self.current
+        self._turn_to(process)
         try:
             yield
         finally:
-            self.current = before
+            self._turn_to(before)
+
+    def _turn_to(self, process: Process) -> None:
+        self.current = process
+        if process.resume_program is not None:
+            process.resume_program()
 
     def start_in(self, process: Process, coroutine: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
         """Runs `coroutine` as a task of `process` with this `name`, in an empty context."""
@@ -334,7 +340,7 @@ class SimulatedLoop(BareLoop):
                 self._run()
         finally:
             self._running, self._stopping = False, False
-            self.current = self.world
+            self._turn_to(self.world)
             events._set_running_loop(None)  # noqa: SLF001 - as above
             sys.set_asyncgen_hooks(*hooks)
 
@@ -409,6 +415,8 @@ class SimulatedLoop(BareLoop):
             process.steps += 1
             crumbs += pack(self.now_s, process.number, call.number)
             self.current = process
+            if process.resume_program is not None:
+                process.resume_program()
             self._run_call(call)
             self.current = world
 

@@ -71,4 +71,7 @@ class Machines:
             self.nodes.append(Node(name, settings, self.seed, self.store, self.network, self.trace, self.stores[1:]))
 
     def node(self, name: str) -> Node:
-        return next(node for node in self.nodes if node.name == name)
+        for node in self.nodes:
+            if node.name == name:
+                return node
+        raise LookupError(f"No node is named {name!r}. The nodes are {', '.join(each.name for each in self.nodes)}.")

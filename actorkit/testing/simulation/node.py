@@ -21,6 +21,7 @@ from actorkit.testing.simulation.clients import Door
 from actorkit.testing.simulation.cpu import CpuSettings
 from actorkit.testing.simulation.network import Network
 from actorkit.testing.simulation.process import MachineClock, Process
+from actorkit.testing.simulation.programs import TEST, SeparateProgram
 from actorkit.testing.simulation.randomness import SeededRandomness, stream
 from actorkit.testing.simulation.store import SimulatedStore, connect
 from actorkit.testing.simulation.trace import WorldTrace
@@ -102,6 +103,15 @@ class Node:
         """Whether the node is stopping or has stopped gracefully."""
         self.start_error: Exception | None = None
         """The error of a start that no restart would fix, such as a wrong declaration."""
+        self.program: SeparateProgram | None = None
+        """The program of the most recent process, in a simulation of several releases."""
+        self._program: SeparateProgram | None = None
+
+    def install(self, program: SeparateProgram, settings: NodeSettings) -> None:
+        """Sets the `program` and the `settings` of the node's next processes. For actorkit's own use."""
+        self._program = program
+        self._settings = settings
+        self._loop.world.resume_program = TEST.resume
 
     @property
     def up(self) -> bool:
@@ -118,6 +128,10 @@ class Node:
         self.clock.wake()
         process = self._loop.new_process(self.name, self.clock, cpu=settings.cpu)
         self.process = process
+        self.start_error = None
+        self.program = self._program
+        if self.program is not None:
+            process.resume_program = self.program.resume
         self._trace.note(f"{self.name}: starts, life {self.lives}")
         deprecated: dict[str, Any] = {"singletons": settings.singletons} if settings.singletons else {}
         with self._loop.inside(process):
@@ -156,7 +170,11 @@ class Node:
             return
         except Exception as error:
             self.start_error = error
-            raise
+            if self.program is None:
+                raise
+            # A test may expect that a release is refused. ``deploy`` and ``heal`` raise the error.
+            self.crash(f"cannot start: {error}")
+            return
         self.system = system
         door = Door(self._loop, self._network, self.name, process)
         self.doors.append(door)

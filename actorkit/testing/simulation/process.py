@@ -156,7 +156,7 @@ class Process:
 
     __slots__ = (
         *("at_step", "clock", "cpu", "deferred", "grave", "holds", "name", "number"),
-        *("paused_s", "paused_since_s", "state", "steps"),
+        *("paused_s", "paused_since_s", "resume_program", "state", "steps"),
     )
 
     def __init__(self, name: str, number: int, clock: MachineClock, cpu: Cpu[ScheduledCall] | None = None) -> None:
@@ -165,6 +165,8 @@ class Process:
         self.clock = clock
         self.cpu = cpu
         """The processor of a slow process. Without one, its work takes no time."""
+        self.resume_program: Callable[[], None] | None = None
+        """Called before the process runs, in a simulation of several releases."""
         self.state = ProcessState.RUNNING
         self.steps = 0
         """The number of its calls that have run."""
