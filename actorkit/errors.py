@@ -14,8 +14,10 @@
     │   │   ├── HandlerFailed            the handler raised; its events were discarded
     │   │   └── RecoveryFailed           the entity's state cannot be rebuilt from the journal
     │   └── OutcomeUnknown               the call may or may not have been executed
+    │       └── UnreadableReply          the command was executed, but this release cannot read its reply
     ├── DeclarationError                 an actor, event, state or workflow is declared incorrectly
     │   └── EventMismatch                the classes are incompatible with stored events
+    │       ├── CallMismatch             the calls are incompatible with those of a running node
     │       └── PendingCallMismatch      the commands are incompatible with pending messages
     ├── ConfigurationError               a setting or URL is invalid
     │   └── InvalidId                    an entity id or run id is invalid
@@ -66,6 +68,7 @@ __all__ = [
     "ActorkitError",
     "AppendUncertain",
     "CallError",
+    "CallMismatch",
     "ConfigurationError",
     "ConnectionFailed",
     "DeclarationError",
@@ -106,6 +109,7 @@ __all__ = [
     "UnknownEvent",
     "UnknownEventVersion",
     "UnknownMessage",
+    "UnreadableReply",
     "UpdateRefused",
     "ValueTooLarge",
     "VaultError",
@@ -345,6 +349,17 @@ class OutcomeUnknown(CallError):
         )
 
 
+class UnreadableReply(OutcomeUnknown):
+    """The command was executed, but its reply comes from a release with an incompatible return type.
+
+    Do not repeat the command under a new idempotency key. You will *not* get this error for a query, which fails with
+    `Unavailable` instead.
+    """
+
+    def __str__(self) -> str:
+        return f"{self.target} executed the call, but {_ended(self.why)} Do not repeat it under a new idempotency key."
+
+
 # ------------------------------------------------------------------------------------------------- declarations, use
 
 
@@ -375,6 +390,16 @@ class EventMismatch(DeclarationError):
         if len(self.problems) > len(shown):
             lines.append(f"  - and {len(self.problems) - len(shown)} more")
         return "\n".join(lines)
+
+
+class CallMismatch(EventMismatch):
+    """A running node declares arguments, replies or rejections that are incompatible with those of this program.
+
+    Raised when a system starts or a client connects. Nothing has been changed. You will *not* get this error once the
+    other release has stopped.
+    """
+
+    _HEADLINE = "The calls of this program are incompatible with those of a running node:"
 
 
 class PendingCallMismatch(EventMismatch):

@@ -78,7 +78,17 @@ async def present_members(store: Store) -> list[tuple[Presence, Member]]:
 
 async def present_facts(store: Store) -> dict[NodeId, dict[str, str]]:
     """Read the ``Membership.facts`` of each member from the store, in the order of joining."""
-    return {member.node: _split(_decode(presence.record)[0])[1] for presence, member in await present_members(store)}
+    return {member.node: facts_in(presence) for presence, member in await present_members(store)}
+
+
+def facts_in(presence: Presence) -> dict[str, str]:
+    """Return the ``Membership.facts`` of one of the ``present_members``."""
+    return _split(_decode(presence.record)[0])[1]
+
+
+def lease_in(facts: dict[str, str]) -> float:
+    """Return an upper bound on the lease of the node that has these facts, in seconds."""
+    return float(facts.get(_LEASE, ClusterSettings().lease_s))
 
 
 def _split(member: Member) -> tuple[Member, dict[str, str]]:

@@ -101,7 +101,7 @@ def message_of(posted: Posted, shard: int, find_type: Callable[[str], EntityType
         PersistenceId.checked(posted.type, posted.id)
         handler, args = posted_call(find_type(posted.type), posted.command, posted.arguments)
         signature = handler.signature
-        call = StoredCall(stream, posted.command, signature.encode(args), digest=signature.digest(args))
+        call = StoredCall(stream, posted.command, signature.encode_sent(args), digest=signature.digest(args))
     except Exception as error:  # noqa: BLE001 - the user's classes validate their values, and may raise anything
         call = StoredCall(stream, posted.command, _encode_invalid_arguments(posted.arguments))
         rejection = encode_rejection(b"", Rejected(str(error) or repr(error)))

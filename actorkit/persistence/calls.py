@@ -258,7 +258,7 @@ class Call(CoroutineLike[R]):
     @property
     def encoded_args(self) -> bytes:
         """The serialized arguments, as they are sent to other nodes and stored."""
-        return self.handler.signature.encode(self.args)
+        return self.handler.signature.encode_sent(self.args)
 
     @property
     def digest(self) -> bytes:

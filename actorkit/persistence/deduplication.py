@@ -11,10 +11,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
-import msgspec
-
 from actorkit.errors import CallError, IdempotencyKeyReused, OutcomeUnknown, Overloaded
 from actorkit.persistence.calls import Call
+from actorkit.persistence.failures import checked_rejection, unreadable_reply
 from actorkit.persistence.keys import Keys, Recalled
 from actorkit.persistence.output_gate import OutputGate
 from actorkit.persistence.records import decode_outcome
@@ -124,8 +123,7 @@ def _first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None
         if call.handler.recall is not None:
             return call.handler.recall(outcome), None
         if outcome.code:
-            return None, outcome.rejection()
-        return call.handler.signature.reply.decode(outcome.reply), None
-    except msgspec.MsgspecError as error:
-        why = f"the call was executed before, but its stored reply does not match the current return type: {error}"
-        return None, OutcomeUnknown(str(call.pid), why)
+            return None, checked_rejection(outcome, str(call.pid))
+        return call.handler.signature.decode_stored_reply(outcome.reply), None
+    except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
+        return None, unreadable_reply(str(call.pid), call.handler.name, error, writes=True)

@@ -12,8 +12,10 @@ from actorkit.errors import (
     RecoveryFailed,
     Rejected,
     Unavailable,
+    UnreadableReply,
 )
-from actorkit.persistence.records import decode_outcome, encode_rejection
+from actorkit.persistence.records import CommandOutcome, decode_outcome, encode_rejection
+from actorkit.serialization.rejections import why_misread
 
 TEXT_MAX_CHARS = 2_000
 """The length to which an error's text is cut when it is sent to another node."""
@@ -32,7 +34,7 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     details: bytes = b""
     """The serialized ``Rejected`` error, as the journal stores it; empty for other errors."""
 
-    def error(self) -> CallError:
+    def error(self, called: str = "The entity") -> CallError:
         """Rebuild the error. An unknown kind becomes ``OutcomeUnknown``, because it could mean anything."""
         known = _KINDS.get(self.kind)
         if known is not None:
@@ -41,7 +43,7 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return Overloaded(self.target, limit=self.limit, retry_after_s=self.retry_after_s, setting=self.why)
         if self.kind == _REJECTED:
             try:
-                rejection = decode_outcome(self.details).rejection()
+                rejection = checked_rejection(decode_outcome(self.details), called)
                 if rejection is not None:
                     return rejection
             except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
@@ -60,8 +62,28 @@ _KINDS: dict[str, type[Unavailable] | type[OutcomeUnknown]] = {
     "handler-failed": HandlerFailed,
     "recovery-failed": RecoveryFailed,
     "outcome-unknown": OutcomeUnknown,
+    "unreadable-reply": UnreadableReply,
 }
 _NAMES = {cls: kind for kind, cls in _KINDS.items()}
+
+
+def checked_rejection(outcome: CommandOutcome, target: str) -> CallError | None:
+    """Return an outcome's rejection, if it has one, or ``Unavailable`` if this release would misread the rejection."""
+    rejection = outcome.rejection()
+    if rejection is None:
+        return None
+    why = why_misread(rejection, outcome.reply)
+    if why:
+        return Unavailable(target, f"another release rejected it, and {why}. Declare both attributes")
+    return rejection
+
+
+def unreadable_reply(target: str, method: str, error: Exception, *, writes: bool) -> CallError:
+    """Return the error for a reply that cannot be decoded. A query has had no effect, so it is safe to retry."""
+    why = f"the reply of {method} does not match its return type in this release: {error}"
+    if writes:
+        return UnreadableReply(target, why)
+    return Unavailable(target, why)
 
 
 def failure_of(error: BaseException, target: str) -> Failure:

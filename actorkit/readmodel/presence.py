@@ -15,6 +15,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.indexes import Index, declared_indexes
 from actorkit.persistence.published import PUBLISHED_MAX_BYTES
 from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.serialization.exchange import exchanged
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.schemas import Shape, schema_of
 
@@ -100,7 +101,7 @@ class Presence(Generic[V]):
         if not isinstance(indexes, Sequence) or not all(isinstance(index, Index) for index in indexes):
             raise DeclarationError(f"The presence {name!r} needs indexes=[by('room'), ...], not {indexes!r}.")
         self.type = type
-        self._encoding = Encoding(type, f"The values of {self._where} cannot be serialized")
+        self._encoding = exchanged(type, Encoding(type, f"The values of {self._where} cannot be serialized"))
         self._layout = _layout_of(type) if self._encoding.depends_on_schema else _NO_LAYOUT
         self.indexed = declared_indexes(f"The presence {name!r}", type, indexes)
 

@@ -26,6 +26,7 @@ from actorkit.readmodel.view import View
 from actorkit.remoting.events import Connected, Disconnected, Peer, PeerEvent
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
+from actorkit.serialization.exchange import OtherRelease
 
 V = TypeVar("V")
 
@@ -47,6 +48,8 @@ class _Table(LwwMap[Any]):
         self.type = type
         self._decode = decode
         self.undecodable: set[str] = set()
+        self.mismatch = ""
+        """A sentence that names the fields of the latest entry that would have been misread."""
         self._unswept = 0
         """The number of removals that the change log has recorded since its last sweep."""
 
@@ -54,7 +57,10 @@ class _Table(LwwMap[Any]):
         self.undecodable.discard(key)
         try:
             entry = None if write is None else Entry(self._decode(write.data), write.stamp)
-        except Exception:  # noqa: BLE001 - the type's own validation may raise anything
+        except Exception as error:  # noqa: BLE001 - the type's own validation may raise anything
+            self.mismatch = ""
+            if isinstance(error, OtherRelease):
+                self.mismatch = f" In one, {error}."
             self.undecodable.add(key)
             entry = None
         if entry == self._entries.get(key):
@@ -189,7 +195,8 @@ class PresenceHost:
         if self.state.backlog:
             return "The node is updating many entries, after the first use of a presence or the loss of a peer."
         if table.undecodable:
-            return f"{len(table.undecodable)} entries cannot be decoded, because their nodes declare another type."
+            count = len(table.undecodable)
+            return f"{count} entries cannot be decoded, because their nodes declare another type.{table.mismatch}"
         return None
 
     # ------------------------------------------------------------------------------------------------------------ peers

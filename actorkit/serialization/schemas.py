@@ -10,6 +10,7 @@ incompatible too, because earlier releases would read that default from new even
 
 The rule for the arguments and replies of methods is weaker, since a release rejects a call that it cannot decode. They
 only must not be *misread*, as when a stored number means another enum member in the current code.
+``call_schemas`` has the rule for two releases that run at the same time.
 """
 
 from __future__ import annotations
@@ -140,7 +141,7 @@ _NO_MULTIPLE = nan
 
 def schema_of(record: type[msgspec.Struct]) -> Schema:
     """Return the schema of a struct class, including the defaults that the class uses for missing fields."""
-    return _SchemaBuilder(record).schema
+    return SchemaBuilder(record).schema
 
 
 def encode_schema(schema: Schema) -> str:
@@ -149,10 +150,12 @@ def encode_schema(schema: Schema) -> str:
     return msgspec.json.encode(written).decode()
 
 
-class _SchemaBuilder:
+class SchemaBuilder:
     def __init__(self, record: type[msgspec.Struct]) -> None:
         self._numbers: dict[int, int] = {}
         self._records: list[Record] = []
+        self.classes: list[Any] = []
+        """The class of each record."""
         self._type(type_info(record))
         self.schema: Schema = tuple(self._records)
 
@@ -202,6 +205,7 @@ class _SchemaBuilder:
             return number
         # Reserve the index first, because a recursive record refers to itself.
         self._records.append(Record({}))
+        self.classes.append(get_origin(info.cls) or info.cls)
         tuple_like = isinstance(info, inspect.NamedTupleType)
         struct = info if isinstance(info, inspect.StructType) else None
         array = tuple_like or (struct is not None and struct.array_like)
@@ -233,7 +237,7 @@ class _SchemaBuilder:
         return number
 
 
-@cache  # ``_SchemaBuilder`` knows a record by the identity of its description.
+@cache  # ``SchemaBuilder`` knows a record by the identity of its description.
 def _described_in(foreign: type[Foreign]) -> list[inspect.Type]:
     """Describe the records and enums in a type that only Pydantic can serialize, such as ``deque[Offer]``."""
     left, found = [foreign.declared], dict[str, inspect.Type]()
@@ -276,7 +280,10 @@ def _default(field: inspect.Field) -> str:
 
 
 def _encode_default(value: Any) -> str:
-    return msgspec.msgpack.encode(value, order="deterministic", enc_hook=dumped).hex()
+    try:
+        return msgspec.msgpack.encode(value, order="deterministic", enc_hook=dumped).hex()
+    except (TypeError, OverflowError):  # For example, a set of enum members cannot be sorted.
+        return "made anew"
 
 
 # ------------------------------------------------------------------------------------------------------------ comparing
@@ -284,10 +291,10 @@ def _encode_default(value: Any) -> str:
 
 def incompatibilities(schema: Schema, stored: str) -> list[Incompatibility]:
     """Compare a class's ``schema`` with a ``stored`` one. List what the class would misread or fail to read."""
-    return list(_Comparison(schema, msgspec.json.decode(stored, type=Schema)).all())
+    return list(Comparison(schema, msgspec.json.decode(stored, type=Schema)).all())
 
 
-class _Comparison:
+class Comparison:
     """Compares the schema of a current class with a stored schema, field by field."""
 
     def __init__(self, own: Schema, stored: Schema) -> None:
@@ -301,11 +308,11 @@ class _Comparison:
 
     def _types(self, own: Type, stored: Type, path: str) -> Iterator[Incompatibility]:
         for shape in stored:
-            if others := ", ".join(_misread_members(own, shape)):
+            if others := ", ".join(misread_members(own, shape)):
                 yield Incompatibility(path, others, misread=True)
-            elif (reader := self._reader(own, shape)) is None:
-                what = f"{_format_type((shape,), self._stored)} is stored"
-                yield Incompatibility(path, f"{what}, which cannot be read as {_format_type(own, self._own)}")
+            elif (reader := self.reader(own, shape)) is None:
+                what = f"{format_type((shape,), self._stored)} is stored"
+                yield Incompatibility(path, f"{what}, which cannot be read as {format_type(own, self._own)}")
             elif shape.kind == "record" and reader.kind == "record":
                 yield from self._records(reader.record, shape.record, path)
             else:
@@ -313,7 +320,7 @@ class _Comparison:
                 for part, before in zip(parts, shape.parts, strict=False):
                     yield from self._types(part, before, path)
 
-    def _reader(self, own: Type, stored: Shape) -> Shape | None:
+    def reader(self, own: Type, stored: Shape) -> Shape | None:
         """Return the member of the current type ``own`` that decodes all ``stored`` values, or else ``None``."""
         same = [shape for shape in own if shape.kind == stored.kind]
         if stored.kind == "record":
@@ -337,10 +344,10 @@ class _Comparison:
             for name, before in zip(own.fields, stored.fields, strict=False):
                 if name != before:
                     why = f"stored events have {before!r} in this position, and do not store field names"
-                    yield Incompatibility(_joined(path, name), why, misread=True)
+                    yield Incompatibility(joined(path, name), why, misread=True)
                     return
         for name, type in own.fields.items():
-            here = _joined(path, name)
+            here = joined(path, name)
             if name not in stored.fields:
                 if name not in own.added:
                     fields = ", ".join(stored.fields) or "none"
@@ -354,7 +361,7 @@ class _Comparison:
         for name in stored.assumed:
             if name not in own.fields:
                 yield Incompatibility(
-                    _joined(path, name),
+                    joined(path, name),
                     "the field was removed, and earlier releases would read its default from new events",
                 )
         if own.closed:
@@ -362,7 +369,7 @@ class _Comparison:
             for name in (*stored.fields, *tag):
                 if name not in own.fields:
                     yield Incompatibility(
-                        _joined(path, name), "stored events have this field, and the class forbids unknown fields"
+                        joined(path, name), "stored events have this field, and the class forbids unknown fields"
                     )
 
 
@@ -370,7 +377,7 @@ def _has_no_own_tag(record: Record) -> bool:
     return record.tag is None or record.tag[0] == CLASS_KEY
 
 
-def _misread_members(own: Type, stored: Shape) -> Iterator[str]:
+def misread_members(own: Type, stored: Shape) -> Iterator[str]:
     """Describe each stored enum value that the current enum would read as another member.
 
     Renaming a member with a string value is allowed, because the string itself carries the meaning.
@@ -382,7 +389,7 @@ def _misread_members(own: Type, stored: Shape) -> Iterator[str]:
             yield f"{value!r} is stored for {name}, and now means {now[0]}"
 
 
-def _joined(path: str, name: str) -> str:
+def joined(path: str, name: str) -> str:
     return f"{path}.{name}" if path else name
 
 
@@ -451,9 +458,9 @@ def _defaulted_fields(schema: Schema, type: Type, value: Any, path: str) -> Iter
             record = schema[shape.record]
             if record.tag is None or value.get(record.tag[0]) == record.tag[1]:
                 lacking = [name for name in record.assumed if name not in value and name not in record.omitted]
-                yield from (_joined(path, name) for name in lacking)
+                yield from (joined(path, name) for name in lacking)
                 parts = [
-                    (each, value[name], _joined(path, name)) for name, each in record.fields.items() if name in value
+                    (each, value[name], joined(path, name)) for name, each in record.fields.items() if name in value
                 ]
         elif shape.kind == "dict" and kind is dict:
             parts = [(shape.parts[1], each, path) for each in value.values()]
@@ -470,10 +477,10 @@ def _defaulted_fields(schema: Schema, type: Type, value: Any, path: str) -> Iter
 def format_schema(stored: str) -> str:
     """Format the fields of a stored schema for people, as in ``cents: int, note: str``."""
     schema = msgspec.json.decode(stored, type=Schema)
-    return ", ".join(f"{name}: {_format_type(type, schema)}" for name, type in schema[0].fields.items())
+    return ", ".join(f"{name}: {format_type(type, schema)}" for name, type in schema[0].fields.items())
 
 
-def _format_type(type: Type, schema: Schema) -> str:
+def format_type(type: Type, schema: Schema) -> str:
     return " | ".join(_format_shape(shape, schema) for shape in type)
 
 
@@ -482,6 +489,6 @@ def _format_shape(shape: Shape, schema: Schema) -> str:
         return " | ".join(map(repr, shape.values))
     if shape.kind == "record":
         return f"{{{', '.join(schema[shape.record].fields)}}}"
-    parts = f"[{', '.join(_format_type(part, schema) for part in shape.parts)}]" if shape.parts else ""
+    parts = f"[{', '.join(format_type(part, schema) for part in shape.parts)}]" if shape.parts else ""
     limits = f" ({', '.join(f'{name} {limit}' for name, limit in shape.limits.items())})" if shape.limits else ""
     return f"{shape.kind}{parts}{limits}"

@@ -14,6 +14,7 @@ import inspect
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import deepcopy
+from functools import cached_property
 from hashlib import blake2b
 from types import UnionType
 from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
@@ -21,11 +22,17 @@ from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_
 import msgspec
 
 from actorkit.errors import DeclarationError, ValueTooLarge
+from actorkit.serialization.call_schemas import ValueSchema, value_schema
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
+from actorkit.serialization.exchange import Exchange, ExchangedEncoding, exchanged, has_records
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
+from actorkit.serialization.union_members import classes_digest, confusable_models
 from actorkit.serialization.values import EXACT, NO_DEFAULT, canonical, fields_of
 from actorkit.serialization.varying_defaults import earlier_defaults
+
+DIGEST_BYTES: Final = 16
+"""The length of a digest without the suffix that ``union_members`` may add."""
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
@@ -58,6 +65,10 @@ class Signature:
         self.keyword_only = tuple(p.name for p in parameters if p.kind is inspect.Parameter.KEYWORD_ONLY)
         self.returns = hints["return"]
         self.reply = Encoding(self.returns, f"The return type of {self.where} cannot be serialized")
+        self.is_built_in = str(function.__module__).startswith("actorkit.")
+        """True for actorkit's own functions, whose compatibility the protocol version ensures."""
+        if not self.is_built_in:
+            self.reply = exchanged(self.returns, self.reply)
         try:
             self._struct = msgspec.defstruct(
                 f"{self.name}_arguments", fields, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False
@@ -71,6 +82,10 @@ class Signature:
         self.has_records = self._arguments.has_records
         """True if the arguments contain structs, dataclasses or models, whose fields may differ in another release."""
         info = type_info(self._struct)
+        self._confusable = confusable_models(info)
+        self._exchange: Exchange | None = None
+        if not self.is_built_in and any(has_records(field[1]) for field in fields):
+            self._exchange = Exchange(self._struct)
         self._plain = plain_fields(info)
         """For each parameter, the immutable scalar classes whose values can be accepted without encoding or copying."""
         self._names = [name for name, _ in fields_of(self._struct)]
@@ -122,6 +137,11 @@ class Signature:
         """The parameters in order. An optional one has a ``default_factory``."""
         return msgspec.structs.fields(self._struct)
 
+    @cached_property
+    def schemas(self) -> tuple[ValueSchema, ValueSchema]:
+        """The descriptions of the parameters and of the reply, for a comparison with another release."""
+        return value_schema(self._struct, is_parameters=True), value_schema(self.returns)
+
     def as_record(self) -> type[msgspec.Struct]:
         """Return a struct class with a field for each parameter and one named ``return``, for building a schema."""
         arguments = [(field.name, field.type) for field in self.parameters]
@@ -166,6 +186,19 @@ class Signature:
         """Encode bound arguments. Defaults are included, because another release may have different ones."""
         return self._arguments.encode(self._by_position(*bound))
 
+    def encode_sent(self, bound: tuple[Any, ...]) -> bytes:
+        """Encode the arguments of an entity's call for ``decode_sent``, with the versions of the events in them."""
+        arguments = self._arguments.encode(self._by_position(*bound))
+        if self._exchange is None:
+            return arguments
+        return self._exchange.marked(arguments)
+
+    def decode_stored_reply(self, reply: Any) -> Any:
+        """Decode the reply under an idempotency key. No check at the start has seen the release that stored it."""
+        if isinstance(self.reply, ExchangedEncoding):
+            return self.reply.read(reply, trusts_omissions=False)
+        return self.reply.decode(reply)
+
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
         """Decode encoded arguments. Raises ``TypeError`` if they do not match the signature."""
         try:
@@ -201,6 +234,12 @@ class Signature:
         sender's hash of the non-default arguments. Raises ``TypeError`` if the arguments do not match the signature, or
         if dropping would lose a value.
         """
+        digest = digest[:DIGEST_BYTES]
+        if self._exchange is not None:
+            try:
+                arguments = self._exchange.converted(arguments)
+            except UNDECODABLE as error:
+                raise TypeError(self._describe_error(error)) from error
         try:
             args = self.decode(arguments)
         except TypeError:
@@ -216,11 +255,22 @@ class Signature:
                 raise
             return args
         # A different digest alone proves no loss: the sender may have different defaults.
-        may_lack = self.has_records and self.digest(args) != digest
-        lacks = may_lack and Counter(_keys_in(arguments)) - Counter(_keys_in(self.encode(args)))
-        if lacks and digest not in self.earlier_digests(args):
-            raise TypeError("the node runs another release, which does not know all the fields that were sent")
+        if self.has_records and self.digest(args) != digest:
+            why = self._loss_in(arguments, args)
+            if why and digest not in self.earlier_digests(args):
+                raise TypeError(why)
         return args
+
+    def _loss_in(self, arguments: bytes, decoded: tuple[Any, ...]) -> str:
+        """Describe what decoding has dropped from the arguments, or return ""."""
+        if self._exchange is not None:
+            try:
+                self._exchange.check_names(arguments)
+            except UNDECODABLE as error:
+                return self._describe_error(error)
+        if Counter(_keys_in(arguments)) - Counter(_keys_in(self.encode(decoded))):
+            return "the node runs another release, which does not know all the fields that were sent"
+        return ""
 
     def _describe_error(self, error: Exception) -> str:
         return f"{self.where}: {error}".replace("at `$.", "at `").replace("at `", "in the argument `")
@@ -231,7 +281,11 @@ class Signature:
         for name, place, default in self._by_name:
             if (value := canonical(bound[place], defaults)) != default:
                 values.append((name, value))
-        return blake2b(_encode(values), digest_size=16).digest()
+        digest = blake2b(_encode(values), digest_size=DIGEST_BYTES).digest()
+        if self._confusable and defaults is EXACT:
+            arguments = self._struct(**dict(zip(self._names, bound, strict=True)))
+            return digest + classes_digest(arguments, self._confusable)
+        return digest
 
     def earlier_digests(self, bound: tuple[Any, ...], entity_type: str = "") -> Iterator[bytes]:
         """Yield other digests that the same call may have had earlier, so that a retry is still recognized.
@@ -249,7 +303,11 @@ class Signature:
 
         ``stored`` was saved with an idempotency key, possibly by another release that computed digests differently.
         """
-        if stored == self.digest(bound, EXACT) or stored == self.digest(bound):
+        exact = self.digest(bound, EXACT)
+        if len(stored) == len(exact) and stored[DIGEST_BYTES:] != exact[DIGEST_BYTES:]:
+            return False
+        stored = stored[:DIGEST_BYTES]
+        if stored == exact[:DIGEST_BYTES] or stored == self.digest(bound):
             return True
         if stored in self.earlier_digests(bound, entity_type):
             return True

@@ -215,6 +215,8 @@ class Incoming:
             )
         except WireError as failure:
             why = f"its reply cannot be sent: {failure}"
+            if not writes:
+                return HandlerFailed(str(call.pid), why)
         return OutcomeUnknown(str(call.pid), f"the call was executed, but {why}")
 
     def _fail(self, sender: str, number: int, pid: PersistenceId, error: BaseException) -> None:

@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
-
 from actorkit.cluster.cluster import Cluster
-from actorkit.errors import CallError, OutcomeUnknown, Unavailable, WireError
+from actorkit.errors import CallError, Unavailable, WireError
 from actorkit.persistence.calls import Call
+from actorkit.persistence.failures import unreadable_reply
 from actorkit.persistence.fencing import FENCED_OFF, FenceChecks
 from actorkit.persistence.stamps import Stamps
 from actorkit.remoting.events import Peer
@@ -165,7 +164,7 @@ def _message(dispatch: Dispatch, remaining_s: float, now_s: float, stamp: int) -
         entity_type,
         entity_id,
         call.handler.name,
-        signature.encode(args),
+        signature.encode_sent(args),
         call.command_id,
         remaining_s,
         call.attempt,
@@ -181,11 +180,11 @@ def _message(dispatch: Dispatch, remaining_s: float, now_s: float, stamp: int) -
 
 def _end(call: Call[Any], message: RemoteReply) -> None:
     if message.failure is not None:
-        call.fail(message.failure.error())
+        call.fail(message.failure.error(str(call.pid)))
         return
     try:
         reply = call.handler.signature.reply.decode(message.reply)
-    except (msgspec.MsgspecError, ValueError, TypeError) as error:
-        call.fail(OutcomeUnknown(str(call.pid), f"its reply cannot be read here: {error}"))
+    except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
+        call.fail(unreadable_reply(str(call.pid), call.handler.name, error, writes=call.handler.kind.writes))
     else:
         call.reply(reply)

@@ -26,6 +26,8 @@ from actorkit.ids import PersistenceId
 from actorkit.journal.partitioned.groups import Outages
 from actorkit.journal.parts import parts_of
 from actorkit.persistence.calls import NOWHERE, Call
+from actorkit.persistence.failures import checked_rejection, unreadable_reply
+from actorkit.persistence.records import decode_outcome
 from actorkit.persistence.services import EntityServices
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.values import EXACT
@@ -409,14 +411,15 @@ class _Transaction:
                 )
                 self._fail(IdempotencyKeyReused(why), index)
                 return
-            rejection = record.error()
+            rejection = None
+            if record.rejected is not None:
+                rejection = checked_rejection(decode_outcome(record.rejection), call.pid.id)
             replies: tuple[Any, ...] = ()
             if not rejection:
                 pairs = zip(self._items, record.calls, strict=True)
                 replies = tuple([item.handler.signature.reply.decode(each.reply) for item, each in pairs])
         except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
-            why = f"the transaction has ended, but a reply does not match its return type in this program: {error}"
-            self._fail(OutcomeUnknown(call.pid.id, why))
+            self._fail(unreadable_reply(call.pid.id, call.handler.name, error, writes=call.handler.kind.writes))
             return
         if rejection is not None:
             self._fail(rejection, record.rejected)

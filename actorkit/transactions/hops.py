@@ -166,6 +166,9 @@ class _HopSignature(Signature):
     def encode(self, bound: tuple[Any, ...]) -> bytes:
         return _encode(bound[0])
 
+    def encode_sent(self, bound: tuple[Any, ...]) -> bytes:
+        return _encode(bound[0])
+
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
         return (_decode_hop(arguments),)
 

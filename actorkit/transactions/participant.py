@@ -42,6 +42,7 @@ from actorkit.journal.records import Append, Appended, AppendResult, Feature
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.decision import without_frames
 from actorkit.persistence.entity import Entity
+from actorkit.persistence.failures import checked_rejection
 from actorkit.persistence.kinds import FIRST_HOP, NEXT_HOP, READING_HOP
 from actorkit.persistence.output_gate import Answer
 from actorkit.persistence.records import decode_outcome
@@ -322,7 +323,9 @@ class Participant:
         services = entity.services
         if hop.rejected is not None and not hop.is_remembered:
             # The entity whose call has failed puts the real error in, on the way back.
-            rejection = decode_outcome(hop.rejection).rejection() if hop.rejection else None
+            rejection = None
+            if hop.rejection:
+                rejection = checked_rejection(decode_outcome(hop.rejection), "The transaction")
             self._abort(Verdict(error=rejection or HandlerFailed(entity.stream, "a call failed"), index=hop.rejected))
             return
         if draft is None:

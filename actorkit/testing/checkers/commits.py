@@ -17,6 +17,7 @@ from actorkit.journal.protocols import Recorded
 from actorkit.journal.records import Promise
 from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.serialization.exchange import without_versions
 from actorkit.serialization.untyped import restored
 from actorkit.testing.checkers.contents import Contents, command_id_of, outcome_of
 from actorkit.testing.checkers.history import Operation, Outcome, Violation, plain
@@ -63,12 +64,12 @@ def stored_result(commit: Commit) -> tuple[Outcome, Any]:
         details = plain(error.details)
         return Outcome.REJECTED, {"code": error.code, "details": details, "call_index": transaction.rejected}
     if transaction is not None:
-        return Outcome.REPLIED, [plain(_decode_reply(call.reply)) for call in transaction.calls]
+        return Outcome.REPLIED, [plain(without_versions(_decode_reply(call.reply))) for call in transaction.calls]
     if outcome is None:
         return Outcome.UNKNOWN, None
     if outcome.code:
         return Outcome.REJECTED, {"code": outcome.code, "details": plain(outcome.attributes.get("details"))}
-    return Outcome.REPLIED, plain(outcome.reply)
+    return Outcome.REPLIED, plain(without_versions(outcome.reply))
 
 
 def _transaction_in(record: Recorded) -> TransactionRecord | None:
