@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from actorkit.diff.common_fields import CommonFields
 from actorkit.diff.messages import Fold, Folded, Replay
 from actorkit.diff.revision import Revision
 from actorkit.errors import ConfigurationError
@@ -24,7 +25,9 @@ from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovery import recover
 from actorkit.queries.changes import changes
+from actorkit.serialization.call_schemas import conflicts
 from actorkit.serialization.sealed import with_sealed_hidden
+from actorkit.sharding.interfaces import TWO_STEPS
 from actorkit.workflow.model.messages import HistorySummary, summary_of
 from actorkit.workflow.model.state import OPEN_PHASES
 from actorkit.workflow.storage.entity import RunEntity
@@ -100,6 +103,11 @@ class Comparison:
         self._limit = limit
         self._progress = progress
         self._report = Report()
+        self._common = {
+            type: CommonFields(schema, after.code.states[type])
+            for type, schema in before.code.states.items()
+            if type in after.code.states
+        }
 
     async def run(self) -> Report:
         """Raises ``ConfigurationError`` if a type cannot be compared, and what reading the journal raises."""
@@ -135,20 +143,51 @@ class Comparison:
                 await self._compare_runs(type, open_runs.get(type, 0))
             else:
                 await self._compare_entities(type, streams[type])
+        self._compare_calls()
+        self._compare_views()
         return report
+
+    def _is_selected(self, name: str) -> bool:
+        """Return whether the options include a name such as ``Type.method``."""
+        type = name.rpartition(".")[0]
+        return not {name, type} & self._ignored and (not self._types or type in self._types)
+
+    def _compare_calls(self) -> None:
+        old = self._before.code.interface
+        new = self._after.code.interface
+        found = [why for name, why in new.conflicts_with(old) if self._is_selected(name)]
+        if found:
+            self._report.problems.extend(f"A rolling deploy would be refused because of {why}." for why in found)
+            self._report.notes.append(TWO_STEPS)
+        removed = sorted(filter(self._is_selected, old.calls.keys() - new.calls.keys()))
+        if removed:
+            self._report.notes.append(f"Removed, so calls from the old release would fail: {', '.join(removed)}.")
+
+    def _compare_views(self) -> None:
+        for name, old in self._before.code.views.items():
+            if not self._is_selected(name):
+                continue
+            new = self._after.code.views.get(name)
+            if new is None:
+                self._report.notes.append(f"The view {name} is removed.")
+                continue
+            found = conflicts(old.schema, new.schema)
+            if found and new.version == old.version:
+                self._report.problems.append(
+                    f"The view {name} gets a type that its readers cannot use: {'; '.join(found)}. If that is "
+                    f"intended, declare @published(version={old.version + 1})."
+                )
+            elif new != old:
+                self._report.notes.append(f"The view {name} has changed, so new nodes compute all its values again.")
 
     async def _compare_entities(self, type: str, total: int) -> None:
         report, done, unreadable, first_error = self._report, 0, 0, ""
         old, new = self._before.code.entities[type], self._after.code.entities[type]
         fields = [name for name in old if name in new and f"{type}.{name}" not in self._ignored]
-        if one_sided := sorted({*old} ^ {*new}):
-            report.notes.append(
-                f"Not compared, since only one revision has them: {type}.{f', {type}.'.join(one_sided)}."
-            )
         async for batch in self._batches(type):
             folded = await self._fold(type, fields, {stream: [version] for stream, version in batch.items()})
             for (stream, version), (one,), (other,) in zip(batch.items(), *folded, strict=True):
-                if _differ(one, other):
+                if _differ(one, other, self._common[type]):
                     report.entities_differing += 1
                     if len(report.entities) < self._limit:
                         report.entities.append(await self._explain(type, fields, stream, version, one, other))
@@ -159,6 +198,11 @@ class Comparison:
                 report.events_compared += version
             done += len(batch)
             self._progress(type, done, max(done, total))
+        one_sided = sorted({*old} ^ {*new} | self._common[type].removed)
+        if one_sided:
+            report.notes.append(
+                f"Not compared, since only one revision has them: {type}.{f', {type}.'.join(one_sided)}."
+            )
         if unreadable:
             report.problems.append(
                 f"Neither revision can replay {unreadable:,} of the {type} entities, so they were not compared. Fix "
@@ -199,7 +243,7 @@ class Comparison:
             versions = list(range(version - 1, same, -((version - same) // probes + 1)))[::-1]
             (ones,), (others,) = await self._fold(type, fields, {stream: versions})
             for probe, before, after in zip(versions, ones, others, strict=True):
-                if _differ(before, after):
+                if _differ(before, after, self._common[type]):
                     version, one, other = probe, before, after
                     break
                 same = probe
@@ -207,7 +251,7 @@ class Comparison:
         event = records[0].type if records else ""
         if one.error or other.error:
             return EntityDifference(stream, version, event, "", one.error or "no error", other.error or "no error")
-        return EntityDifference(stream, version, event, *next(_differences(one, other)))
+        return EntityDifference(stream, version, event, *next(_differences(one, other, self._common[type])))
 
     async def _compare_runs(self, workflow: str, total: int) -> None:
         report, search, done, held_already = self._report, RunSearch(workflow, OPEN_PHASES), 0, 0
@@ -237,15 +281,16 @@ class Comparison:
             )
 
 
-def _differ(one: Folded, other: Folded) -> bool:
+def _differ(one: Folded, other: Folded, common: CommonFields) -> bool:
     if one.error or other.error:
         return one.version != other.version
-    return one.state != other.state and next(_differences(one, other), None) is not None
+    return one.state != other.state and next(_differences(one, other, common), None) is not None
 
 
-def _differences(one: Folded, other: Folded) -> Iterator[tuple[str, str, str]]:
+def _differences(one: Folded, other: Folded, common: CommonFields) -> Iterator[tuple[str, str, str]]:
     """Yields the path of each field that differs, with both values."""
     before, after = (with_sealed_hidden(json.loads(each.state)) for each in (one, other))
+    common.keep(before, after)
     for change in changes(before, after):
         # The indexes of insertions and removals mean different things on the two sides.
         is_in_list = change.op in ("insert", "remove") and isinstance(change.path[-1], int)

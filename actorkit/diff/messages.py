@@ -6,6 +6,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from actorkit.serialization.call_schemas import ValueSchema
+from actorkit.serialization.schemas import Schema
+from actorkit.sharding.interfaces import Interface
 from actorkit.workflow.model.messages import HistorySummary
 
 LENGTH_BYTES: Final = 8
@@ -27,11 +30,20 @@ class Load(msgspec.Struct, frozen=True, tag_field="request"):
     """If empty, those that the journal names."""
 
 
+class DeclaredView(msgspec.Struct, frozen=True):
+    version: int
+    schema: ValueSchema
+
+
 class Loaded(msgspec.Struct, frozen=True):
     """What a revision defines."""
 
     entities: dict[str, list[str]] = {}
     """The fields of each entity type's state."""
+    states: dict[str, Schema] = {}
+    interface: Interface = msgspec.field(default_factory=Interface)
+    views: dict[str, DeclaredView] = {}
+    """By ``type.method``."""
     workflows: list[str] = []
     built_in: list[str] = []
     models: list[str] = []

@@ -21,7 +21,7 @@ import msgspec
 from actorkit import logs
 from actorkit._util.importing import OutsideProject, import_from_project
 from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT, JOB_TYPES
-from actorkit.diff.messages import LENGTH_BYTES, Fold, Folded, Load, Loaded, Replay, Request, framed
+from actorkit.diff.messages import LENGTH_BYTES, DeclaredView, Fold, Folded, Load, Loaded, Replay, Request, framed
 from actorkit.diff.reading import open_for_reading
 from actorkit.errors import ActorkitError, ConfigurationError, EventError, EventMismatch
 from actorkit.ids import PersistenceId
@@ -32,7 +32,10 @@ from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.known_schemas import check_schemas, modules_of
 from actorkit.serialization import models
+from actorkit.serialization.call_schemas import value_schema
 from actorkit.serialization.model_types import name_of
+from actorkit.serialization.schemas import schema_of
+from actorkit.sharding.interfaces import interface_of
 from actorkit.sharding.region import declared_types
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.events import Began
@@ -163,7 +166,7 @@ class _Worker:
             elif file.is_relative_to(request.root):
                 self._types[name] = entity_type
                 if workflow is None:
-                    found.entities[name] = list(entity_type.state.__struct_fields__)
+                    _describe(entity_type, found)
                 else:
                     found.workflows.append(name)
         try:
@@ -179,7 +182,7 @@ class _Worker:
             )
         except EventMismatch as mismatch:
             found.problems.extend(what for what, _ in mismatch.problems)
-        return found
+        return msgspec.structs.replace(found, interface=interface_of(self._types.values()))
 
     async def fold(self, request: Fold) -> list[list[Folded]]:
         entity_type = self._types[request.type]
@@ -236,6 +239,14 @@ class _Worker:
         finally:
             for execution in executions:
                 execution.close()
+
+
+def _describe(entity_type: EntityType, found: Loaded) -> None:
+    fields = msgspec.structs.fields(entity_type.state)
+    found.entities[entity_type.name] = [each.name for each in fields]
+    found.states[entity_type.name] = schema_of(msgspec.defstruct("State", [(each.name, each.type) for each in fields]))
+    for name, view in entity_type.published.items():
+        found.views[f"{entity_type.name}.{name}"] = DeclaredView(view.version, value_schema(view.type))
 
 
 def _workflow_of(entity_type: EntityType) -> Workflow[Any, Any] | None:
