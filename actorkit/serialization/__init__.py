@@ -15,10 +15,14 @@ Pydantic:
 
 - ``models``: the stored layout of a model, and the hooks that msgspec calls for it.
 - ``model_types``: rewrites annotations that contain models, so that msgspec accepts them.
+- ``union_members``: tells models with equal fields apart in the digest of a call.
 - ``shapes``: preserves the types of the values in a model's ``Any`` fields.
 
 Changes of the code:
 
 - ``schemas``: describes an event class, and checks that it is compatible with a stored schema.
+- ``exchange``: checks and converts an argument, reply or presence value that another release has written.
+- ``call_schemas``: compares the types that two releases declare for a call.
+- ``rejections``: notices a renamed attribute of a rejection.
 - ``fingerprint``: digests the code that builds a state, so that outdated snapshots are ignored.
 """

@@ -76,10 +76,11 @@ class Exchange:
             return data
         return _encode(_Conversion(self).value(self.type, Raw(data), ""))
 
-    def check_names(self, data: bytes, *, trusts_omissions: bool = True) -> None:
+    def check_names(self, data: bytes, *, trusts_omissions: bool = True) -> bool:
         """Raise ``OtherRelease`` if a default might replace a renamed field of a converted value.
 
         With ``trusts_omissions``, a struct that is declared with ``omit_defaults`` may always lack fields.
+        Return whether the value has an unknown field.
         """
         names = _Names(self, trusts_omissions)
         names.value(self.type, Raw(data), "")
@@ -88,6 +89,7 @@ class Exchange:
                 f"another release wrote the unknown field {names.unknown!r} and no {names.lacking}. If the field was "
                 "renamed, keep its stored name, or declare both fields"
             )
+        return bool(names.unknown)
 
 
 class ExchangedEncoding(Encoding):
@@ -164,7 +166,7 @@ class _Walk:
             return data
         try:
             members = _decode_map(data)
-        except (TypeError, msgspec.ValidationError):  # Its keys are records.
+        except (TypeError, msgspec.DecodeError):  # Its keys are records.
             return self._pairs(type, bytes(data), path)
         shape = self._shape_of(type, members)
         if shape is None:
@@ -256,6 +258,10 @@ class _Conversion(_Walk):
                 f"up to {cls.event_version}. Keep a @downcasts function there until this release has gone"
             )
         record = self._exchange.schema[number]
+        if version == cls.event_version:
+            for name in record.assumed:
+                if name not in fields and name not in record.omitted:
+                    raise OtherRelease(f"another release's @downcasts function must return {cls.__name__}.{name} too")
         # An upcaster may leave old fields in its result, and rely on defaults. Neither is a sign of a rename.
         fields = {name: value for name, value in _upcast(cls, version, fields).items() if name in record.fields}
         tag = record.tag

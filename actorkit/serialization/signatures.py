@@ -13,6 +13,7 @@ import collections.abc
 import inspect
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property
 from hashlib import blake2b
@@ -263,12 +264,16 @@ class Signature:
 
     def _loss_in(self, arguments: bytes, decoded: tuple[Any, ...]) -> str:
         """Describe what decoding has dropped from the arguments, or return ""."""
+        has_unknown = False
         if self._exchange is not None:
             try:
-                self._exchange.check_names(arguments)
+                has_unknown = self._exchange.check_names(arguments)
             except UNDECODABLE as error:
                 return self._describe_error(error)
-        if Counter(_keys_in(arguments)) - Counter(_keys_in(self.encode(decoded))):
+        # This also sees into the types that only Pydantic knows, but fails for a dict whose keys are records.
+        with suppress(TypeError, msgspec.DecodeError):
+            has_unknown = bool(Counter(_keys_in(arguments)) - Counter(_keys_in(self.encode(decoded))))
+        if has_unknown:
             return "the node runs another release, which does not know all the fields that were sent"
         return ""
 

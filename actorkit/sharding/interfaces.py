@@ -33,8 +33,8 @@ _POLL_S: Final = 0.1
 
 TWO_STEPS: Final = (
     "Ship the change in two steps. First deploy a release that has both forms: the new field beside the old one, each "
-    "with a default, or a new method beside the old one, or both casters of an event. Then deploy one that uses only "
-    "the new form. Or stop all nodes before you start this release."
+    "with a default, or a new method beside the old one, or both casters of an event. Then deploy one that reads only "
+    "the new form; after that the old form can go. Or stop all nodes before you start this release."
 )
 
 

@@ -23,6 +23,7 @@ from actorkit.errors import (
     StepFailed,
     Unanswered,
     Unavailable,
+    UnreadableReply,
     UndecodableMessage,
 )
 from actorkit.ids import Trace
@@ -49,7 +50,7 @@ ERRORS: st.SearchStrategy[CallError] = st.one_of(
     st.builds(Overloaded, TEXT, limit=COUNT, retry_after_s=st.floats(0, 1e6), setting=TEXT),
     st.builds(
         lambda cls, target, why: cls(target, why),
-        st.sampled_from([Unavailable, HandlerFailed, RecoveryFailed, OutcomeUnknown]),
+        st.sampled_from([Unavailable, HandlerFailed, RecoveryFailed, OutcomeUnknown, UnreadableReply]),
         TEXT,
         TEXT,
     ),
@@ -115,6 +116,7 @@ def every_error(cls: type[CallError] = CallError) -> list[type[CallError]]:
 
 def test_no_way_in_which_a_call_can_end_was_forgotten() -> None:
     tried = {Rejected, IdempotencyKeyReused, RunCancelled, StepFailed, Overloaded, Unavailable, HandlerFailed}
+    tried.add(UnreadableReply)
     assert set(every_error()) == tried | {RecoveryFailed, OutcomeUnknown, RunEnded, RunTerminated, Unanswered}
 
 
