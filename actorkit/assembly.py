@@ -54,6 +54,7 @@ from actorkit.remoting.tls import TlsContexts
 from actorkit.remoting.transport import Transport
 from actorkit.retention.retention import Retention
 from actorkit.sharding.following import EventFeeds
+from actorkit.sharding.interfaces import check_interfaces, publish_interface
 from actorkit.sharding.region import Region, declared_types
 from actorkit.workflow.attempt.dependencies import Dependency, step_dependencies
 from actorkit.workflow.attempt.scope import current_attempt
@@ -202,6 +203,9 @@ async def open_store(store: Store, options: NodeOptions, shutdown: Shutdown) -> 
         _fences(store)
     if owns:
         await check_supported(store)
+    if not read_only:
+        # This comes first, because a release that is refused must not become known to the journal.
+        await check_interfaces(store, declared.values(), owns=owns)
     schemas, newer = await check_schemas(
         store,
         declared,
@@ -343,6 +347,7 @@ async def assemble(
     shutdown.add(Stage.CLUSTER_TASKS, lambda: asyncio.gather(*(task.stop() for task in tasks)))
     presences = PresenceHost(cluster, remoting, clock, settings.readmodel)
     clustering = Clustering(cluster, remoting, region, read_model, presences)
+    publish_interface(cluster, types)
     clustering.start()
     shutdown.add(Stage.JOINING, partial(_finish_joining, cluster, region, runtime, settings.sharding.drain_timeout_s))
     shutdown.add(Stage.LEAVING, cluster.leave)

@@ -114,7 +114,8 @@ def _first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None
     except UNDECODABLE as error:
         why = f"the call was executed before, but its stored reply is damaged ({error}). Run `actorkit journal verify`"
         return None, OutcomeUnknown(str(call.pid), why)
-    if call.key is not None and not call.handler.signature.is_digest_of(outcome.digest, call.args, call.pid.type):
+    digest = outcome.digest + outcome.digest_suffix
+    if call.key is not None and not call.handler.signature.is_digest_of(digest, call.args, call.pid.type):
         return None, IdempotencyKeyReused(
             f"The idempotency key {call.key!r} was already used on {call.pid} for another command or other arguments. "
             "Use a new key for each new command."

@@ -13,6 +13,8 @@ import msgspec
 
 from actorkit.errors import Rejected
 from actorkit.ids import Origin, Trace
+from actorkit.serialization.rejections import encode_declared
+from actorkit.serialization.signatures import DIGEST_BYTES
 from actorkit.serialization.untyped import restored, tagged
 
 
@@ -57,6 +59,8 @@ class CommandOutcome(_Outcome, frozen=True):
 
     transaction: bytes = b""
     """The encoded ``TransactionRecord``, if the command was part of a transaction. Other outcomes omit the field."""
+    digest_suffix: bytes = b""
+    """The rest of a long digest (``union_members.py``). It stands apart, so that 0.4.0 still recognizes the call."""
 
     def rejection(self) -> Rejected | None:
         return Rejected.rebuild(self.code, self.attributes, self.args) if self.code else None
@@ -142,7 +146,15 @@ def encode_outcome(digest: bytes, reply: bytes) -> bytes:
     """Encode the outcome of a command that has replied. ``reply`` is already serialized."""
     if not digest:
         return _KEYLESS_HEAD + reply + _KEYLESS_TAIL
-    return _encoder.encode(_Outcome(digest, msgspec.Raw(reply)))
+    outcome = _Outcome(digest, msgspec.Raw(reply))
+    if digest[DIGEST_BYTES:]:
+        outcome = _with_suffix_apart(outcome)
+    return _encoder.encode(outcome)
+
+
+def _with_suffix_apart(outcome: _Outcome) -> CommandOutcome:
+    digest, reply, code, args, attributes = msgspec.structs.astuple(outcome)
+    return CommandOutcome(digest[:DIGEST_BYTES], reply, code, args, attributes, digest_suffix=digest[DIGEST_BYTES:])
 
 
 def with_transaction(outcome: bytes, transaction: bytes, rejection: bytes) -> bytes:
@@ -160,4 +172,7 @@ def encode_rejection(digest: bytes, rejected: Rejected) -> bytes:
     """
     attributes = {name: tagged(value, name) for name, value in vars(rejected).items()}
     args = tuple(tagged(value, "an argument") for value in rejected.args)
-    return _encoder.encode(_Outcome(digest, code=rejected.code, args=args, attributes=attributes))
+    outcome = _Outcome(digest, encode_declared(rejected), rejected.code, args, attributes)
+    if digest[DIGEST_BYTES:]:
+        outcome = _with_suffix_apart(outcome)
+    return _encoder.encode(outcome)

@@ -17,8 +17,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
-from actorkit import ActorSystem, Event, PersistentActor, Rejected, State, applies, command, field, query
-from actorkit.errors import EventMismatch, HandlerFailed, Unavailable
+from actorkit import ActorSystem, Client, Event, PersistentActor, Rejected, State, applies, command, field, query
+from actorkit.errors import CallMismatch, EventMismatch, HandlerFailed, Unavailable
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.records import decode_outcome, encode_rejection
 from actorkit.testing import ActorSystems
@@ -155,6 +155,25 @@ async def test_a_release_that_does_not_know_all_of_a_call_does_nothing(tmp_path:
             "the node runs another release, which does not know all the fields that were sent",
             "Hotel.book: Object contains unknown field `note`",
         }
+
+
+class RenamedHotel(PersistentActor[Book, Booked], name="hotel"):
+    @command
+    def welcome(self, visitor: Guest) -> str:
+        return visitor.name
+
+
+async def test_a_client_with_incompatible_calls_does_not_connect(tmp_path: Path) -> None:
+    def connect() -> ActorSystem:
+        return ActorSystem(f"sqlite:///{tmp_path}/a.db", entities=(RenamedHotel,), owns=False, client=True)
+
+    def call() -> None:
+        with Client(connect) as client:
+            client(client.get(RenamedHotel, "h").welcome(Guest("Ann")))
+
+    async with nodes(tmp_path, Hotel):
+        with pytest.raises(CallMismatch, match=r"hotel.welcome.*visitor"):
+            await asyncio.to_thread(call)
 
 
 class Till(PersistentActor[Book, Booked], name="till"):
