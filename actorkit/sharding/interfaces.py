@@ -14,7 +14,7 @@ import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -73,7 +73,8 @@ def interface_of(types: Iterable[EntityType | None]) -> Interface:
             if not handler.signature.is_built_in:
                 interface.calls[f"{entity_type.name}.{name}"] = handler.signature.schemas
     for code in sorted(Rejected.registry):
-        attributes = declared_attributes(Rejected.registry[code])
+        cls: Any = Rejected.registry[code]
+        attributes = declared_attributes(cls)
         if attributes:
             interface.rejections[code] = attributes
     return interface

@@ -1,0 +1,236 @@
+"""One release reads the values of another as they were meant, or not at all."""
+
+from dataclasses import make_dataclass
+from enum import Enum
+from random import Random
+from typing import NamedTuple
+
+import msgspec
+import pytest
+from pydantic import BaseModel, create_model
+
+from actorkit import Event, PersistentActor, Rejected, State, added, applies, command, downcasts, upcasts
+from actorkit.errors import IdempotencyKeyReused
+from actorkit.persistence.records import decode_outcome, encode_outcome
+from actorkit.serialization.call_schemas import conflicts, value_schema
+from actorkit.serialization.exchange import OtherRelease
+from actorkit.serialization.signatures import Signature
+from actorkit.serialization.values import EXACT
+from actorkit.testing.checkers import Model
+
+pytestmark = [pytest.mark.thorough, pytest.mark.compiled]
+
+
+def echo_of(declared):
+    def echo(self, value: declared) -> declared: ...
+
+    return Signature("Echo", echo, {})
+
+
+def replied(value, writer, reader):
+    return echo_of(reader).reply.decode(echo_of(writer).reply.store(value)[0])
+
+
+def passed(value, writer, reader):
+    sender = echo_of(writer)
+    return echo_of(reader).decode_sent(sender.encode_sent((value,)), sender.digest((value,)))[0]
+
+
+def struct(*names, **options):
+    return msgspec.defstruct("Money", [(name, int, 0) for name in names], **options)
+
+
+def dataclass(*names):
+    return make_dataclass("Money", [(name, int, 0) for name in names])
+
+
+def model(*names):
+    return create_model("Money", **dict.fromkeys(names, (int, 0)))
+
+
+class Key(msgspec.Struct, frozen=True):
+    id: int
+
+
+class Other(msgspec.Struct, tag=True):
+    pass
+
+
+def nested(kinds, declared, value):
+    """Put a value into a container of each kind. Return the outermost type and value."""
+    for kind in kinds:
+        row = NamedTuple("Row", [("first", int), ("inner", declared)])  # noqa: UP014
+        box = msgspec.defstruct("Box", [("inner", declared)], tag=True)
+        declared, value = [
+            (list[declared], [value]),
+            (dict[int, declared], {1: value}),
+            (dict[Key, declared], {Key(1): value}),
+            (tuple[str, declared], ("a", value)),
+            (declared | None, value),
+            (row, row(1, value)),
+            (box | Other, box(value)),
+        ][kind]
+    return declared, value
+
+
+@pytest.mark.parametrize("record", [struct, dataclass, model])
+def test_a_value_is_refused_exactly_if_a_field_may_have_been_renamed(record, sim_seed):
+    random = Random(sim_seed)
+    for _ in range(40):
+        written = set(random.sample("abc", random.randint(1, 3)))
+        known = set(random.sample("abc", random.randint(1, 3)))
+        kinds = random.choices(range(7), k=random.randint(0, 3))
+        old = record(*sorted(written))
+        new = record(*sorted(known))
+        writer, value = nested(kinds, old, old(**dict.fromkeys(written, 7)))
+        reader, meant = nested(kinds, new, new(**dict.fromkeys(written & known, 7)))
+        is_renamed = bool(written - known and known - written)
+        assert bool(conflicts(value_schema(reader), value_schema(writer))) == is_renamed
+        if is_renamed:
+            with pytest.raises(OtherRelease, match="Money"):
+                replied(value, writer, reader)
+            with pytest.raises(TypeError, match="Money"):
+                passed(value, writer, reader)
+        else:
+            assert replied(value, writer, reader) == meant
+
+
+@pytest.mark.parametrize("send", [replied, passed])
+def test_a_field_that_has_moved_into_a_nested_record_is_refused(send):
+    inner = struct("a")
+    old = msgspec.defstruct("Outer", [("inner", inner), ("cents", int, 0)])
+    new = msgspec.defstruct("Outer", [("inner", struct("a", "cents"))])
+    with pytest.raises((TypeError, OtherRelease), match="cents"):
+        send(old(inner(), 7), old, new)
+
+
+def test_an_added_field_is_no_renamed_one():
+    old = struct("a")
+    new = msgspec.defstruct("Money", [("b", int, added(default=3))])
+    assert replied(old(7), old, new) == new(3)
+
+
+def test_a_stored_reply_that_omits_defaults_is_checked_too():
+    old = struct("a", omit_defaults=True)
+    with pytest.raises(OtherRelease):
+        echo_of(struct("b", omit_defaults=True)).decode_stored_reply(echo_of(old).reply.encode(old(7)))
+
+
+class Euros(Event, name="Paid"):
+    amount: int
+
+
+class Cents(Event, name="Paid", version=2):
+    amount: int
+
+
+upcasts(Cents, version=1)(lambda old: {"amount": old["amount"] * 100})
+downcasts(Cents, version=1)(lambda new: {"amount": new["amount"] // 100})
+
+
+@pytest.mark.parametrize("send", [replied, passed])
+@pytest.mark.parametrize("kind", range(7))
+def test_an_event_is_converted_wherever_it_stands(send, kind):
+    old, euros = nested([kind], Euros, Euros(7))
+    new, cents = nested([kind], Cents, Cents(700))
+    assert send(euros, old, new) == cents
+    assert send(cents, new, old) == euros
+
+
+def test_an_event_that_the_old_version_cannot_express_fails_only_there():
+    assert replied(Cents(750), Cents, Cents) == Cents(750)
+    with pytest.raises(OtherRelease, match="Paid"):
+        replied(Cents(750), Cents, Euros)
+
+
+def test_events_are_exchanged_with_a_node_that_knows_no_versions():
+    reply = echo_of(Cents).reply
+    assert reply.decode(msgspec.msgpack.encode(Cents(700))) == Cents(700)
+    assert msgspec.msgpack.decode(reply.encode(Cents(700)), type=Cents) == Cents(700)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_compatible"),
+    [
+        (int, int | None, True),
+        (list[int], tuple[int, ...], True),
+        (struct("a"), model("a"), True),
+        (Enum("Size", "S M"), Enum("Size", "S M L"), True),
+        (Enum("Size", "S M"), Enum("Size", "M S"), False),
+        (Enum("Size", {"S": "s"}), Enum("Size", {"S": "small"}), False),
+        (int, float, False),
+        (None, int, False),
+        (int | None, str | None, False),
+        (struct("a", "b", array_like=True), struct("b", "a", array_like=True), False),
+    ],
+)
+def test_a_type_may_only_gain_or_lose_values(old, new, is_compatible):
+    found = conflicts(value_schema(old), value_schema(new)) + conflicts(value_schema(new), value_schema(old))
+    assert (not found) == is_compatible
+
+
+def test_an_unknown_rejection_keeps_its_code():
+    rejection = Rejected.rebuild("of-another-release", {})
+    assert type(rejection) is Rejected
+    assert rejection.code == "of-another-release"
+
+
+class Pay(BaseModel):
+    cents: int
+
+
+class Refund(BaseModel):
+    cents: int
+
+
+class Batch(BaseModel):
+    orders: dict[str, list[Pay | Refund]]
+
+
+class Nothing(State):
+    @applies(Euros)
+    def paid(self, event: Euros) -> None: ...
+
+
+class Till(PersistentActor[Nothing, Euros]):
+    @command
+    def book(self, order: Pay | Refund | Batch) -> str:
+        return repr(order)
+
+    @command
+    def pay(self, paid: Euros) -> Euros:
+        self.emit(paid)
+        return paid
+
+
+class Anything(Model[int]):
+    def initial(self):
+        return 0
+
+    def step(self, state, operation):
+        return [state]
+
+
+async def test_the_checkers_accept_a_reply_with_an_event(simulated_cluster):
+    cluster = await simulated_cluster(Till, shards=2)
+    await cluster.get(Till, "t").pay(Euros(7))
+    await cluster.atomically(cluster.get(Till, "t").pay(Euros(7)))
+    cluster.check(Anything())
+
+
+@pytest.mark.parametrize("wrap", [lambda order: order, lambda order: Batch(orders={"a": [order]})])
+async def test_a_key_tells_models_with_equal_fields_apart(actor_system, wrap):
+    system = await actor_system(Till)
+    book = system.get(Till, "t").book
+    for call in book.options(idempotency_key="k"), lambda order: system.atomically(book(order), idempotency_key="t"):
+        assert await call(wrap(Pay(cents=5))) == await call(wrap(Pay(cents=5)))
+        with pytest.raises(IdempotencyKeyReused):
+            await call(wrap(Refund(cents=5)))
+
+
+def test_a_key_is_shared_with_releases_that_ignore_the_class_of_a_model():
+    signature = echo_of(Pay | Refund)
+    args = (Pay(cents=5),)
+    earlier = echo_of(Pay).digest(args, EXACT)
+    assert signature.is_digest_of(earlier, args)
+    assert decode_outcome(encode_outcome(signature.digest(args, EXACT), b"\xc0")).digest == earlier
