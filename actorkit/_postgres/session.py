@@ -26,6 +26,7 @@ from actorkit._postgres import packed
 from actorkit._postgres.address import Address, Host
 from actorkit._postgres.driver import FAILURES, ClosableConnection, Connection, asyncpg, identifier, literal
 from actorkit._postgres.dsn import PasswordSource
+from actorkit._postgres.optional_columns import resolve_columns
 from actorkit._postgres.settings import Timeouts
 from actorkit._postgres.tls import context_of
 from actorkit.errors import ConfigurationError, JournalUnavailable
@@ -203,6 +204,7 @@ class Session:
 
     async def _prepare(self, text: str) -> Any:
         if self._schema:
+            text = await resolve_columns(self.raw, text, self._schema)
             text = self._guard.join(part.replace("{schema}", self._schema) for part in text.split("{guard}"))
         return await self.raw.prepare(text, name="" if self.pooled else f"actorkit_{next(self._numbers)}")
 

@@ -171,8 +171,8 @@ def copy_to(source: str, target: str, in_use: bool) -> None:
 def verify(url: str) -> None:
     """Check the journal for corruption.
 
-    Reads the whole journal, and exits with status 1 if events are missing, duplicated, out of order or unreadable, or
-    if a transaction is half stored. It is safe to run while nodes are running.
+    Reads the whole journal, and exits with status 1 if events are missing, duplicated, out of order or unreadable, if
+    a record does not match its checksum, or if a transaction is half stored. Nodes may keep running.
     """
     found, pending = _verified(url)
     if found.faults:

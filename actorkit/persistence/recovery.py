@@ -13,7 +13,10 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.errors import ConfigurationError, EventError, JournalCorrupt
+from actorkit.errors import ConfigurationError, EventError, JournalCorrupt, UndecodableEvent
+from actorkit.journal.engine.checksums import (
+    DAMAGED,
+)
 from actorkit.journal.parts import EventReader, parts_of
 from actorkit.journal.protocols import EventPage, Store
 from actorkit.journal.removal import newest_origin
@@ -22,6 +25,10 @@ from actorkit.persistence.snapshots import restore_in_slices
 from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
 
 _SNAPSHOTS_TRIED: Final = 3
+_MISMATCH: Final = (
+    "it does not match its checksum, so it was damaged in the database. Run `actorkit journal verify`, and restore the "
+    "record from a backup"
+)
 
 
 class Recovery(msgspec.Struct):
@@ -45,7 +52,13 @@ class Recovery(msgspec.Struct):
     def fold(self, entity_type: EntityType, stream: str, page: EventPage) -> None:
         """Apply the next page of events to the state."""
         if page.sequences:
-            applied = entity_type.fold_page(self.state, stream, page, self.sequence)
+            try:
+                applied = entity_type.fold_page(self.state, stream, page, self.sequence)
+            except EventError as error:
+                payloads = dict(zip(page.sequences, page.payloads, strict=True))
+                if payloads.get(error.sequence, b"").startswith(DAMAGED):
+                    raise UndecodableEvent(stream, error.sequence, error.name, error.version, _MISMATCH) from None
+                raise
             self.is_deleted = page.kinds[-1][0] == DELETED.type
             self.sequence = page.sequences[-1]
             self.time_us = page.time_us

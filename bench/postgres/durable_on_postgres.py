@@ -42,7 +42,7 @@ async def _measure(server: PostgresServer) -> list[dict[str, Any]]:
             batches = [list(zip(*rows[n : n + BATCH], strict=True)) for n in range(0, len(rows), BATCH)]
             begin_s = time.perf_counter()
             for columns in batches:
-                await bare.execute(INSERT, *columns)
+                await bare.execute(INSERT, *columns[:11])
             return len(rows) / (time.perf_counter() - begin_s)
 
         many = await interleaved(lambda: commands(pools), theirs, rounds=ROUNDS)

@@ -142,7 +142,7 @@ END $$;
 _HAS_INTENT: Final = f"""(
     SELECT true FROM {{schema}}.note WHERE kind = {INTENT} AND shard = done.shard AND stream = done.stream LIMIT 1
 )"""  # noqa: S608 - our own constants
-_APPEND: Final = append_if_promised("append_with_notes", more_arguments=", $18", or_else=_HAS_INTENT)
+_APPEND: Final = append_if_promised("append_with_notes", more_arguments=", $19", or_else=_HAS_INTENT)
 _FIND: Final = f"""
     SELECT given.ordinality, found.* FROM unnest($1::note_key[]) WITH ORDINALITY AS given
         CROSS JOIN LATERAL (SELECT peer, time_us, body {_GIVEN} LIMIT 1) AS found
@@ -164,7 +164,9 @@ class PartitionAppender(PostgresAppender):
     def _write(self, plan: Plan) -> Awaitable[list[tuple[str, int]]]:
         if not plan.notes and not plan.has_promises:
             return super()._write(plan)
-        return self._connections.write(_APPEND, *plan.arguments(), *plan.promise_arguments(), _rows(plan.notes))
+        return self._connections.write(
+            _APPEND, *plan.arguments(), *plan.promise_arguments(), plan.checksums(), _rows(plan.notes)
+        )
 
 
 class PostgresCrossings:

@@ -16,13 +16,21 @@ from actorkit.journal.archive.index import without_mark
 from actorkit.journal.archive.log import StoredKeys
 from actorkit.journal.archive.segments import fingerprints_of
 from actorkit.journal.engine.checks import START_KEYS_MAX, STARTS_MAX_BYTES
+from actorkit.journal.engine.checksums import (
+    checked_outcome,
+    checked_page,
+    checked_payload,
+    checked_record,
+)
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.append import PostgresAppender
+from actorkit.journal.postgres.checksums import CRC
 from actorkit.journal.postgres.connections import Connections
 from actorkit.journal.postgres.names import names_of_type, stored_name, stored_names
 from actorkit.journal.records import (
     DELETED_TYPE,
     OUTCOME_MAX_BYTES,
+    UNDECIDED,
     AskedKey,
     EventPage,
     KeyCursor,
@@ -33,9 +41,10 @@ from actorkit.journal.records import (
     StreamStart,
 )
 
-_SELECT = """
-    SELECT log, stream.name, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
-    FROM record"""
+_SELECT = f"""
+    SELECT log, stream.name, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome,
+        {CRC}
+    FROM record"""  # noqa: S608 - our own constants
 _RECORD = f"{_SELECT} JOIN stream ON stream.id = record.stream"
 _LOGGED = f"{_SELECT} CROSS JOIN LATERAL (SELECT name FROM stream WHERE id = record.stream OFFSET 0) AS stream"  # noqa: S608
 """``_RECORD`` for many streams. A plain join that was planned for an empty journal would scan all streams."""
@@ -60,12 +69,14 @@ stream. So the query asks for the order that only ``record_key`` has. The planne
 ``generate_series`` at a thousand rows, which makes sorting look costly.
 """
 _FIND_KEY: Final = f"""
-    SELECT log, $1::bytea, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome
+    SELECT log, $1::bytea, coalesce(sequence, 0), type, version, payload, time_us, epoch, metadata, key, outcome,
+        {CRC}
     FROM ({_WITH_KEY.format(id="(SELECT id FROM stream WHERE name = $1)", key="$3")}) AS found
     WHERE time_us >= $2 ORDER BY log DESC LIMIT 1"""  # noqa: S608 - our own constants
 _IDS = "ARRAY(SELECT coalesce((SELECT id FROM stream WHERE name = each), 0) FROM unnest($1::bytea[]) AS each)"
 _FIND_KEYS: Final = f"""
-    SELECT DISTINCT ON (n) n, CASE WHEN octet_length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE outcome END
+    SELECT DISTINCT ON (n) n, CASE WHEN octet_length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE outcome END,
+        time_us, epoch, metadata, {CRC}
     FROM unnest($2::integer[], $3::bytea[]) WITH ORDINALITY AS asked(place, key, n)
     CROSS JOIN LATERAL ({_WITH_KEY.format(id=f"({_IDS})[place]", key="asked.key")}) AS found
     WHERE time_us >= ($4::bigint[])[n] ORDER BY n, log DESC"""  # noqa: S608 - our own constants
@@ -103,7 +114,7 @@ Records without an event have a null sequence, which comes first in descending o
 """
 
 _READ_EVENTS: Final = f"""
-    SELECT sequence, type, version, payload, time_us, (SELECT max(sequence) FROM record WHERE {_STREAM}) FROM (
+    SELECT sequence, type, version, payload, time_us, {CRC}, (SELECT max(sequence) FROM record WHERE {_STREAM}) FROM (
         SELECT *, sum(octet_length(payload)) OVER before AS bytes, row_number() OVER before AS n
         FROM (SELECT * FROM record WHERE {_STREAM} AND sequence > $2 ORDER BY sequence LIMIT $3) AS first
         WINDOW before AS (ORDER BY sequence)) AS page
@@ -115,7 +126,7 @@ FROM_ARCHIVE_MARK: Final = "FROM meta WHERE name = 'feature:archive'"
 _READ_STARTS: Final = f"""
     SELECT wanted.n, known.snapshot, known.keyed, known.head, event.sequence, event.type, event.version,
         CASE WHEN sum(octet_length(payload)) OVER (ORDER BY wanted.n, event.sequence) <= $3 THEN payload END,
-        event.time_us, known.id,
+        event.time_us, {CRC}, known.id,
         CASE WHEN coalesce(event.sequence, 1) = 1 AND known.keyed AND known.snapshot IS NULL AND known.head <= $2
             AND NOT EXISTS (SELECT {FROM_ARCHIVE_MARK})
         THEN ARRAY(SELECT key FROM record WHERE record.stream = known.id AND key IS NOT NULL
@@ -145,10 +156,10 @@ def _with_mark(query: str, *, columns: int) -> str:
     return f"({query}) UNION ALL SELECT {', '.join(['NULL'] * columns)} {FROM_ARCHIVE_MARK}"
 
 
-_FIND_KEY_MARKED: Final = _with_mark(_FIND_KEY, columns=11)
-_FIND_KEYS_MARKED: Final = _with_mark(_FIND_KEYS, columns=2)
+_FIND_KEY_MARKED: Final = _with_mark(_FIND_KEY, columns=12)
+_FIND_KEYS_MARKED: Final = _with_mark(_FIND_KEYS, columns=6)
 _READ_KEYS_MARKED: Final = _with_mark(_READ_KEYS, columns=3)
-_RECENT_KEYS_MARKED: Final = _with_mark(_RECENT_KEYS, columns=11)
+_RECENT_KEYS_MARKED: Final = _with_mark(_RECENT_KEYS, columns=12)
 _COUNT_KEYS_MARKED: Final = _with_mark(_COUNT_KEYS, columns=1)
 
 
@@ -165,7 +176,7 @@ class PostgresLog:
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
         rows = await self._read(_READ_EVENTS, stored_name(stream), max(after, 0), max(limit, 0), self._replay_max_bytes)
-        return _page_of(rows)
+        return _page_of(stream, rows)
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         fill = self._appender.expect_streams(streams)
@@ -174,7 +185,7 @@ class PostgresLog:
         for row in rows:
             found[row["n"] - 1] = row["id"], row["head"]
         fill(found)
-        return _starts_of(len(streams), rows)
+        return _starts_of(streams, rows)
 
     async def skim_events(self, stream: str, *, first: int, last: int) -> Skimmed:
         ((times_us, metadata),) = await self._read(_SKIM_EVENTS, stored_name(stream), first, last)
@@ -209,8 +220,10 @@ class PostgresLog:
             await self._read(_FIND_KEYS_MARKED, stored_names(streams), places, keys, times)
         )
         found: list[bytes | None] = [None] * len(asked)
-        for n, outcome in rows:
+        for n, outcome, time_us, epoch, metadata, crc in rows:
             found[n - 1] = outcome
+            if outcome != UNDECIDED:
+                found[n - 1] = checked_outcome(time_us, epoch, metadata, asked[n - 1][1], outcome, crc)
         return found, has_archive
 
     async def read_keys(self, cursors: Sequence[KeyCursor], *, limit: int) -> tuple[list[StoredKeys], bool]:
@@ -231,8 +244,8 @@ class PostgresLog:
 
 def recorded(row: Sequence[Any]) -> Recorded:
     """Convert a row with the columns of ``_RECORD`` to a record."""
-    log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome = row
-    return Recorded(
+    log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome, crc = row
+    record = Recorded(
         shard=log >> POSITION_BITS,
         position=log & POSITION_MASK,
         stream=stream.decode(),
@@ -246,30 +259,34 @@ def recorded(row: Sequence[Any]) -> Recorded:
         key=None if key is None else key.decode(),
         outcome=outcome,
     )
+    return checked_record(record, crc)
 
 
-def _page_of(rows: Sequence[Sequence[Any]]) -> EventPage:
+def _page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
     """Convert the rows of ``_READ_EVENTS`` to a page."""
     if not rows:
         return EventPage.of(())
-    sequences, types, versions, payloads, times, heads = zip(*rows, strict=True)
+    sequences, types, versions, payloads, times, checksums, heads = zip(*rows, strict=True)
     names = {type: type.decode() for type in set(types)}
     kinds = [(names[type], version) for type, version in zip(types, versions, strict=True)]
-    return EventPage(list(sequences), kinds, list(payloads), times[-1], more=sequences[-1] < heads[-1])
+    page = EventPage(list(sequences), kinds, list(payloads), times[-1], more=sequences[-1] < heads[-1])
+    return checked_page(stream, page, checksums)
 
 
-def _starts_of(count: int, rows: Sequence[Sequence[Any]]) -> list[StreamStart]:
-    """Convert the rows of ``_READ_STARTS`` to one result for each of the ``count`` streams that were asked for."""
-    starts = [StreamStart(EventPage.of(()), keyed=False)] * count
+def _starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> list[StreamStart]:
+    """Convert the rows of ``_READ_STARTS`` to one result for each of the ``streams`` that were asked for."""
+    starts = [StreamStart(EventPage.of(()), keyed=False)] * len(streams)
     for n, group in groupby(rows, key=itemgetter(0)):
         events: list[StoredEvent] = []
         snapshot, keyed, head = False, False, 0
         fingerprints = None
-        for _, snapshot, keyed, head, sequence, type, version, payload, time_us, _, keys in group:  # noqa: B007
+        for _, snapshot, keyed, head, sequence, type, version, payload, time_us, crc, _, keys in group:  # noqa: B007
             if keys is not None and len(keys) <= START_KEYS_MAX:
                 fingerprints = fingerprints_of(keys)
             if payload is not None:
-                events.append((sequence, type.decode(), version, payload, time_us))
+                name = type.decode()
+                checked = checked_payload(streams[n - 1], sequence, name, version, payload, crc)
+                events.append((sequence, name, version, checked, time_us))
         needs_own_read = snapshot or (head and not events)
         page = None if needs_own_read else EventPage.of(events, more=bool(events) and events[-1][0] < head)
         starts[n - 1] = StreamStart(page, bool(keyed), fingerprints)

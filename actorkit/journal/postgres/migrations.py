@@ -246,6 +246,11 @@ condition, which is always true, rules that out here. For ``run``, queries ask f
 check of a foreign key could not do that.
 """
 
+_CHECKSUMS: Final = """
+ALTER TABLE record ADD COLUMN IF NOT EXISTS crc integer;
+"""
+"""The column of ``actorkit.journal.engine.checksums``. Adding it reads no record, but briefly locks the table."""
+
 REVISIONS: Final = (
     _REPLICATION,
     _FEATURES,
@@ -259,6 +264,7 @@ REVISIONS: Final = (
     OLD_NODES,
     _RUN_ATTRIBUTES,
     LISTED_FEATURES,
+    _CHECKSUMS,
 )
 """Migrations that earlier releases can ignore. ``meta.revision`` counts them, and ``meta.schema`` stays as it is, so
 nodes of those releases still start. A node runs them when it opens the journal. If its database role lacks the

@@ -10,6 +10,10 @@ import struct
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
+from actorkit.journal.engine.checksums import (
+    command_checksum,
+    event_checksum,
+)
 from actorkit.journal.records import Append, NewEvent
 
 _BYTEA, _INT8, _INT4 = 17, 20, 23
@@ -103,6 +107,8 @@ class PackedRecords:
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
+        self.checksums: list[int] = []
+        """The checksum of each row. They are a separate argument, because earlier releases share ``batch_record``."""
 
     def __len__(self) -> int:
         return len(self._pieces) // _PIECES
@@ -139,10 +145,13 @@ class PackedRecords:
                     start, log, _BIGINT, stream_id, _BIGINT, sequence, version, append.time_us, _BIGINT, append.epoch
                 )
             else:
+                sequence = 0
                 numbers = _NUMBERS_WITHOUT_SEQUENCE.pack(
                     start, log, _BIGINT, stream_id, _NULL_BIGINT, version, append.time_us, _BIGINT, append.epoch
                 )
             self._pieces += numbers, type, payload, metadata_header, metadata, key_header, key, outcome_header, outcome
+            crc = event_checksum(append.stream, sequence, event.type, event.version, payload)
+            self.checksums.append(crc + command_checksum(append.time_us, append.epoch, metadata, key.decode(), outcome))
 
     def packed(self) -> bytes:
         return b"".join(self._pieces)

@@ -228,7 +228,7 @@ class Plan:
             return None
         if self._created or self._acknowledged or self._changes or self._schemas or self._runs:
             return None
-        return *self._shard_rows().rows()[0], *self._records.rows()[0]
+        return *self._shard_rows().rows()[0], *self._records.rows()[0], self._records.checksums[0]
 
     def arguments(self) -> tuple[Any, ...]:
         """Return the arguments of the SQL function ``append``."""
@@ -242,6 +242,10 @@ class Plan:
             for stream, type, phase, step, begun, changed, tries, why, shard in self._runs.values()
         ]
         return self._shard_rows(), self._acknowledged, self._created, self._records, self._changes, schemas, runs
+
+    def checksums(self) -> list[int]:
+        """Return the argument that follows ``arguments``, and ``promise_arguments`` if there are any."""
+        return self._records.checksums
 
     def checked_epochs(self) -> list[tuple[int, int]]:
         """Return the shards and epochs that the server checks for promises, in the order of its answer's indexes."""

@@ -6,9 +6,13 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from actorkit.errors import JournalUnavailable
+from actorkit.journal.engine.checksums import (
+    with_checksum,
+)
 from actorkit.journal.engine.packed_gaps import all_rows
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.parts import GapTables
+from actorkit.journal.postgres.checksums import and_checksums
 from actorkit.journal.postgres.connections import Connections, Contradiction
 from actorkit.journal.postgres.promises import has_promises
 from actorkit.journal.postgres.run_attributes import has_attribute_table
@@ -55,8 +59,9 @@ _TABLES: Final = {
             WITH given AS MATERIALIZED (
                 SELECT shard::bigint << {POSITION_BITS} | position AS log, * FROM unnest(
                     $1::integer[], $2::bigint[], $3::bytea[], $4::bigint[], $5::bytea[], $6::bigint[], $7::bytea[],
-                    $8::bigint[], $9::bigint[], $10::bytea[], $11::bytea[], $12::bytea[]) AS each(
-                    shard, position, name, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)),
+                    $8::bigint[], $9::bigint[], $10::bytea[], $11::bytea[], $12::bytea[], $13::integer[]) AS each(
+                    shard, position, name, sequence, type, version, payload, time_us, epoch, metadata, key, outcome,
+                    crc)),
             advanced AS (
                 UPDATE shard SET head = last.position
                 FROM (SELECT shard, max(position) AS position FROM given GROUP BY shard) AS last
@@ -66,6 +71,7 @@ _TABLES: Final = {
                 RETURNING id, name)
             INSERT INTO record
                 SELECT log, id, nullif(sequence, 0), version, time_us, epoch, type, payload, metadata, key, outcome
+                    {and_checksums("crc")}
                 FROM given JOIN (
                     SELECT * FROM created UNION ALL SELECT * FROM stream WHERE name = ANY($3)
                 ) AS known USING (name)""",  # noqa: S608
@@ -208,6 +214,8 @@ class PostgresRows:
         return [row[:] for row in await self._connections.read(_TABLES[table].read, *after, limit)]
 
     async def add_rows(self, table: str, rows: Sequence[Row]) -> None:
+        if table == "record":
+            rows = list(map(with_checksum, rows))
         try:
             await self._connections.write(_TABLES[table].add, *map(list, zip(*rows, strict=True)))
         except Contradiction as error:

@@ -18,6 +18,10 @@ from typing import Any
 
 from actorkit.errors import JournalCorrupt
 from actorkit.journal.engine.checks import leaves_record, note_run, outdated, refusals
+from actorkit.journal.engine.checksums import (
+    command_checksum,
+    event_checksum,
+)
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.engine.remembered import Acknowledged, KnownShard, KnownStream, forget_oldest
 from actorkit.journal.engine.run_attributes import note_attributes
@@ -47,8 +51,8 @@ from actorkit.logs import get_logger
 
 _log = get_logger("actorkit.journal")
 
-_RECORD = "record(log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)"
-_RECORD_COLUMNS = 11
+_RECORD = "record(log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome, crc)"
+_RECORD_COLUMNS = 12
 _LOAD_SHARDS = "SELECT json_group_array(json_array(shard, epoch, head)) FROM shard WHERE shard BETWEEN ? AND ?"
 _STORE_HEADS = """UPDATE shard SET head = changed.value FROM json_each(?) AS changed
     WHERE shard.shard = CAST(changed.key AS INTEGER)"""
@@ -297,15 +301,23 @@ def _add_rows(rows: list[object], append: Append, stream: KnownStream, shard: Kn
     id, epoch, time_us, metadata = stream.id, append.epoch, append.time_us, append.metadata
     events = append.events
     if not events:
-        rows += (log, id, None, "", 0, b"", time_us, epoch, metadata, append.key, append.outcome)
+        crc = event_checksum(stream.name, 0, "", 0, b"")
+        crc += command_checksum(time_us, epoch, metadata, append.key, append.outcome)
+        rows += (log, id, None, "", 0, b"", time_us, epoch, metadata, append.key, append.outcome, crc)
         shard.head += 1
         return
-    sequence = stream.sequence + 1
-    for event in events[:-1]:
-        rows += (log, id, sequence, event.type, event.version, event.payload, time_us, epoch, metadata, None, None)
-        log += 1
+    sequence = stream.sequence
+    stream.sequence += len(events)
+    key: str | None = None
+    outcome: bytes | None = None
+    for event in events:
         sequence += 1
-    event, key, outcome = events[-1], append.key, append.outcome
-    rows += (log, id, sequence, event.type, event.version, event.payload, time_us, epoch, metadata, key, outcome)
-    stream.sequence = sequence
+        if sequence == stream.sequence:
+            key = append.key
+            outcome = append.outcome
+        payload = event.payload
+        crc = event_checksum(stream.name, sequence, event.type, event.version, payload)
+        crc += command_checksum(time_us, epoch, metadata, key, outcome)
+        rows += (log, id, sequence, event.type, event.version, payload, time_us, epoch, metadata, key, outcome, crc)
+        log += 1
     shard.head += len(events)

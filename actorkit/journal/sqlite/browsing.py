@@ -16,6 +16,7 @@ from actorkit.journal.sqlite.database import SqliteDatabase
 from actorkit.journal.sqlite.errors import read_error
 from actorkit.journal.sqlite.links import READ_LINKED
 from actorkit.journal.sqlite.log import IS_DELETED
+from actorkit.journal.sqlite.record_rows import recorded
 from actorkit.journal.sqlite.setup import connect_read_only
 
 T = TypeVar("T")
@@ -99,7 +100,7 @@ class SqliteBrowser:
         return list(map(_pending, rows[:limit]))
 
     async def linked(self, link: bytes, *, since_us: int, limit: int) -> list[Recorded]:
-        return list(starmap(Recorded, await self._database.read(READ_LINKED, (link, since_us, limit))))
+        return list(map(recorded, await self._database.read(READ_LINKED, (link, since_us, limit))))
 
     async def failing(self, *, limit: int) -> list[PendingRow]:
         return list(map(_pending, await self._rows(_FAILING, (limit,))))

@@ -13,6 +13,7 @@ from typing import Final
 
 from actorkit.ids import LINK_BYTES, LINK_MARK
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
+from actorkit.journal.sqlite.record_rows import CONTENT
 
 _WITH_ORIGIN: Final = b"\x97"
 """The first byte of a record's metadata if it contains an ``Origin`` (a call's context and cause). All other metadata
@@ -34,8 +35,8 @@ _INDEX: Final = f"""INSERT OR IGNORE INTO link SELECT substr(metadata, -{LINK_BY
     WHERE row > (SELECT max(row) FROM record) - ? AND {_HAS_LINK.format(row="record")}"""  # noqa: S608
 
 READ_LINKED: Final = f"""
-    SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name, coalesce(sequence, 0), type,
-        version, payload, record.time_us, epoch, metadata, key, outcome
+    SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name, coalesce(sequence, 0),
+        {CONTENT}
     FROM link CROSS JOIN record ON record.log = link.log CROSS JOIN stream ON stream.id = record.stream
     WHERE link.link = ? AND link.time_us >= ? ORDER BY link.time_us, link.log LIMIT ?"""  # noqa: S608
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from itertools import starmap
 from operator import attrgetter
 from typing import Any
 
@@ -22,6 +21,12 @@ from actorkit.journal.archive.index import without_mark
 from actorkit.journal.archive.log import StoredKeys
 from actorkit.journal.archive.segments import fingerprints_of
 from actorkit.journal.engine.checks import START_KEYS_MAX, STARTS_MAX_BYTES
+from actorkit.journal.engine.checksums import (
+    checked_outcome,
+    checked_page,
+    checked_payload,
+    checked_record,
+)
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.records import (
     DELETED_TYPE,
@@ -37,6 +42,7 @@ from actorkit.journal.records import (
     StreamStart,
 )
 from actorkit.journal.sqlite.database import SqliteDatabase
+from actorkit.journal.sqlite.record_rows import CONTENT, recorded
 from actorkit.journal.sqlite.statements import KEYS_AT_ONCE, look_up
 
 _RANGE = "record.stream = start.stream AND sequence BETWEEN first AND first + ?3 - 1"
@@ -55,7 +61,7 @@ READ_EVENTS = f"""
             END, head
         FROM start WHERE first IS NOT NULL)
     SELECT head, max(time_us), json_group_array(sequence), json_group_array(type), json_group_array(version),
-        group_concat(length(payload), 's') || 's', CAST(group_concat(payload, '') AS BLOB)
+        json_group_array(crc), group_concat(length(payload), 's') || 's', CAST(group_concat(payload, '') AS BLOB)
     FROM page CROSS JOIN record ON record.stream = page.stream AND sequence BETWEEN first AND last"""  # noqa: S608
 """Reads the events of stream ?1 after sequence ?2: at most ?3 events and ?4 bytes, but always at least one event.
 
@@ -86,7 +92,7 @@ _READ_STARTS = f"""
                 THEN (SELECT group_concat(hex(key), ' ') FROM (SELECT key FROM record INDEXED BY record_key
                     WHERE record.stream = start.stream AND key IS NOT NULL LIMIT {START_KEYS_MAX + 1})) END))
             FROM start WHERE snapshot OR stream IS NOT NULL),
-        json_group_array(json_array(n, sequence, time_us, type, version)),
+        json_group_array(json_array(n, sequence, time_us, type, version, crc)),
         group_concat(length(payload), 's') || 's', CAST(group_concat(payload, '') AS BLOB)
     FROM event CROSS JOIN record USING (row) WHERE total <= ?"""  # noqa: S608 - our own constants
 """Reads the first events of many streams, and skips streams that have a snapshot. The last parameter limits the total
@@ -99,6 +105,7 @@ _READ_LOGS = f"""
     SELECT json_group_array(log >> {POSITION_BITS}), json_group_array(log & {POSITION_MASK}), json_group_array(name),
         json_group_array(coalesce(sequence, 0)), json_group_array(type), json_group_array(version),
         json_group_array(time_us), json_group_array(epoch), json_group_array(key), json_group_array(outcome IS NULL),
+        json_group_array(crc),
         group_concat(printf('%ds%ds%ds', length(payload), length(metadata), length(outcome)), ''),
         CAST(group_concat(payload || metadata || coalesce(outcome, ''), '') AS BLOB)
     FROM wanted CROSS JOIN record ON log > first AND log <= last CROSS JOIN stream ON stream.id = record.stream
@@ -108,11 +115,9 @@ ones could exceed SQLite's size limit for a row.
 """
 
 _RECORD = f"""SELECT record.log >> {POSITION_BITS}, record.log & {POSITION_MASK}, stream.name,
-    coalesce(record.sequence, 0), record.type, record.version, record.payload, record.time_us, record.epoch,
-    record.metadata, record.key, record.outcome FROM record JOIN stream ON stream.id = record.stream"""  # noqa: S608
+    coalesce(record.sequence, 0), {CONTENT} FROM record JOIN stream ON stream.id = record.stream"""  # noqa: S608
 
-_READ_STREAM = f"""SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, sequence, type, version, payload, time_us,
-    epoch, metadata, key, outcome FROM record
+_READ_STREAM = f"""SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, sequence, {CONTENT} FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?1) AND sequence > ?2 ORDER BY sequence LIMIT ?3"""  # noqa: S608
 
 _READ_LOG = f"{_RECORD} WHERE record.log > ? AND record.log <= ? ORDER BY record.log LIMIT ?"
@@ -122,7 +127,7 @@ _READ_LARGE = f"""WITH wanted(n, first, last) AS (VALUES {{wanted}}) {_RECORD} W
 
 _KEYED = "record.stream = (SELECT id FROM stream WHERE name = ?) AND record.key IS NOT NULL AND record.time_us >= ?"
 
-_NULLS = ", ".join(["NULL"] * len(Recorded.__struct_fields__))
+_NULLS = ", ".join(["NULL"] * (len(Recorded.__struct_fields__) + 1))
 
 _NEWEST_WITH_KEY = f"""{_RECORD} WHERE record.row = (
     SELECT row FROM record INDEXED BY record_key WHERE {_KEYED} AND key = ? ORDER BY row DESC LIMIT 1)"""  # noqa: S608
@@ -132,7 +137,8 @@ _FIND_KEY = f"SELECT * FROM ({_NEWEST_WITH_KEY}) UNION ALL SELECT {_NULLS} {MARK
 _FIND_KEYS = f"""
     WITH wanted(n, name, key, since_us) AS (VALUES {{wanted}})
     SELECT json_group_array(
-        json_array(n, CASE WHEN length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE hex(outcome) END))
+        json_array(n, CASE WHEN length(outcome) > {OUTCOME_MAX_BYTES} THEN '' ELSE hex(outcome) END,
+            time_us, epoch, hex(metadata), crc))
     FROM wanted CROSS JOIN record ON row = (
         SELECT row FROM record INDEXED BY record_key
         WHERE stream = (SELECT id FROM stream WHERE name = wanted.name) AND key = wanted.key
@@ -172,9 +178,10 @@ _SCAN_STREAMS = f"""
 _integers = msgspec.json.Decoder(list[int]).decode
 _texts = msgspec.json.Decoder(list[str]).decode
 _starts = msgspec.json.Decoder(list[tuple[int, int, int, int, str | None]]).decode
-_events = msgspec.json.Decoder(list[tuple[int, int, int, str, int]]).decode
+_events = msgspec.json.Decoder(list[tuple[int, int, int, str, int, int | None]]).decode
+_checksums = msgspec.json.Decoder(list[int | None]).decode
 _keys = msgspec.json.Decoder(list[tuple[int, int, str]]).decode
-_outcomes = msgspec.json.Decoder(list[tuple[int, str]]).decode
+_outcomes = msgspec.json.Decoder(list[tuple[int, str, int, int, str, int | None]]).decode
 
 
 class SqliteLog:
@@ -185,7 +192,7 @@ class SqliteLog:
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
         rows = await self._database.read(_READ_STREAM, (stream, after, max(limit, 0)))
-        return list(starmap(Recorded, rows))
+        return list(map(recorded, rows))
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
         rows = await self._database.read(
@@ -196,7 +203,7 @@ class SqliteLog:
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
         start = shard << POSITION_BITS
         rows = await self._database.read(_READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
-        return list(starmap(Recorded, rows))
+        return list(map(recorded, rows))
 
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
         wanted = [(shard << POSITION_BITS, *ends) for shard, ends in sorted(ranges.items())]
@@ -207,7 +214,7 @@ class SqliteLog:
         if len(records) < sum(max(last - first, 0) for first, last in keys):
             # The missing records are large, archived, removed, or not stored yet.
             for _, statement, parameters in look_up(_READ_LARGE, keys):
-                records += starmap(Recorded, await self._database.read(statement, tuple(parameters)))
+                records += map(recorded, await self._database.read(statement, tuple(parameters)))
         return sorted(records, key=attrgetter("shard", "position"))
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
@@ -231,7 +238,7 @@ class SqliteLog:
 
     async def find_key(self, stream: str, key: str, *, since_us: int) -> tuple[Recorded | None, bool]:
         rows, has_archive = without_mark(await self._database.read(_FIND_KEY, (stream, since_us, key)))
-        found = Recorded(*rows[0]) if rows else None
+        found = recorded(rows[0]) if rows else None
         return found, has_archive
 
     async def find_keys(self, asked: Sequence[AskedKey]) -> tuple[list[bytes | None], bool]:
@@ -242,8 +249,13 @@ class SqliteLog:
             if not rows:
                 # One of the names is not valid Unicode, so the statement has not run.
                 return [UNDECIDED] * len(asked), False
-            for n, outcome in _outcomes(rows[0][0]):
-                found[first + n] = bytes.fromhex(outcome)
+            for n, outcome, time_us, epoch, metadata, crc in _outcomes(rows[0][0]):
+                found[first + n] = UNDECIDED
+                if outcome:
+                    key = asked[first + n][1]
+                    found[first + n] = checked_outcome(
+                        time_us, epoch, bytes.fromhex(metadata), key, bytes.fromhex(outcome), crc
+                    )
         return found, has_archive
 
     async def read_keys(self, cursors: Sequence[KeyCursor], *, limit: int) -> tuple[list[StoredKeys], bool]:
@@ -260,7 +272,7 @@ class SqliteLog:
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]:
         rows, has_archive = without_mark(await self._database.read(_RECENT_KEYS, (stream, since_us, limit)))
-        found = [Recorded(*row) for row in rows]
+        found = list(map(recorded, rows))
         return found, has_archive
 
     async def count_keys(self, stream: str, *, since_us: int) -> tuple[int, bool]:
@@ -273,7 +285,8 @@ def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
     """Decode the result of ``READ_EVENTS``. Raises ``JournalCorrupt`` if the payloads do not match their lengths."""
     if not rows or rows[0][0] is None:
         return EventPage.of(())
-    head, time_us, sequences_json, types_json, versions_json, lengths, content = rows[0]
+    head, time_us, sequences_json, types_json, versions_json, checksums_json, lengths, content = rows[0]
+    checksums = _checksums(checksums_json)
     sequences, types, versions = _integers(sequences_json), _texts(types_json), _integers(versions_json)
     try:
         payloads = list(struct.Struct(f"<{lengths}").unpack(content))
@@ -293,12 +306,13 @@ def page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
         order = sorted(range(count), key=sequences.__getitem__)
         sequences, kinds = sorted(sequences), [kinds[number] for number in order]
         payloads = [payloads[number] for number in order]
-    return EventPage(sequences, kinds, payloads, time_us, more=sequences[-1] < head)
+        checksums = [checksums[number] for number in order]
+    return checked_page(stream, EventPage(sequences, kinds, payloads, time_us, more=sequences[-1] < head), checksums)
 
 
 def _records_of(row: Sequence[Any]) -> list[Recorded]:
     """Decode the result of ``_READ_LOGS``. Raises ``JournalCorrupt`` if the payloads do not match their lengths."""
-    *heads, times, epochs, keys, missing = map(msgspec.json.decode, row[:-2])
+    *heads, times, epochs, keys, missing, checksums = map(msgspec.json.decode, row[:-2])
     try:
         parts = struct.Struct(f"<{row[-2] or ''}").unpack(row[-1] or b"")
     except struct.error as error:
@@ -307,7 +321,8 @@ def _records_of(row: Sequence[Any]) -> list[Recorded]:
             "backup."
         ) from error
     outcomes = [None if is_missing else outcome for is_missing, outcome in zip(missing, parts[2::3], strict=True)]
-    return list(map(Recorded, *heads, parts[::3], times, epochs, parts[1::3], keys, outcomes))
+    records = map(Recorded, *heads, parts[::3], times, epochs, parts[1::3], keys, outcomes)
+    return list(map(checked_record, records, checksums))
 
 
 def starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[list[StreamStart], int]:
@@ -322,8 +337,9 @@ def starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> tuple[li
             "backup."
         ) from error
     found: dict[int, list[StoredEvent]] = {}
-    for (n, sequence, time_us, type, version), payload in zip(_events(events), payloads, strict=True):
-        found.setdefault(n, []).append((sequence, type, version, payload, time_us))
+    for (n, sequence, time_us, type, version, crc), payload in zip(_events(events), payloads, strict=True):
+        checked = checked_payload(streams[n], sequence, type, version, payload, crc)
+        found.setdefault(n, []).append((sequence, type, version, checked, time_us))
     for n, snapshot, keyed, head, keys in _starts(known):
         first = sorted(found.get(n, ()))
         alone = snapshot or (head and not first)

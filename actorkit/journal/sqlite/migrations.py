@@ -227,6 +227,9 @@ _RUN_ATTRIBUTES: Final = (
 )
 """The table of ``journal.engine.run_attributes``. The trigger also acts when an earlier release removes a run."""
 
+_CHECKSUMS: Final = ("ALTER TABLE record ADD COLUMN crc INTEGER",)
+"""The column of ``actorkit.journal.engine.checksums``. Adding it reads and writes no record."""
+
 REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     _FEATURES,
     _REMOVAL,
@@ -238,6 +241,7 @@ REVISIONS: Final[tuple[tuple[str, ...], ...]] = (
     OLD_NODES,
     _RUN_ATTRIBUTES,
     LISTED_FEATURES,
+    _CHECKSUMS,
 )
 """Migrations that earlier releases can ignore, each a tuple of statements. ``meta.revision`` counts them, and
 ``meta.schema`` stays as it is, so nodes of those releases keep running and still start.

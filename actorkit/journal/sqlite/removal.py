@@ -11,6 +11,7 @@ from actorkit.journal.engine.packed_gaps import with_packed
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK, log_ranges
 from actorkit.journal.records import Append, Gap, PendingOrigin, Recorded, Removal
 from actorkit.journal.sqlite.gap_pages import SqliteGapTables, overlaps_page
+from actorkit.journal.sqlite.record_rows import CONTENT, recorded
 from actorkit.journal.sqlite.statements import look_up
 
 if TYPE_CHECKING:
@@ -33,8 +34,7 @@ _READ_ORIGINS: Final = """SELECT time_us, stream, sequence FROM origin
     ORDER BY time_us, stream, sequence LIMIT ?"""
 
 _READ_OUTCOMES: Final = f"""
-    SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, 0, type, version, payload, time_us,
-    epoch, metadata, key, outcome FROM record
+    SELECT log >> {POSITION_BITS}, log & {POSITION_MASK}, ?1, 0, {CONTENT} FROM record
     WHERE stream = (SELECT id FROM stream WHERE name = ?1) AND sequence IS NULL
         AND log & {POSITION_MASK} > ?2 AND log & {POSITION_MASK} < ?3
     ORDER BY row LIMIT ?4"""  # noqa: S608 - our own constants
@@ -66,7 +66,7 @@ class SqliteRemovals:
 
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
         rows = await self._database.read(_READ_OUTCOMES, (stream, after, before, limit))
-        return await self._archive.outcomes(list(starmap(Recorded, rows)), stream, after, before, limit)
+        return await self._archive.outcomes(list(map(recorded, rows)), stream, after, before, limit)
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
         pages = sum(8 + 4 * (gap.last - gap.first + 1) for each in removals for gap in each.gaps)

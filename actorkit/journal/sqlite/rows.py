@@ -9,6 +9,9 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from actorkit.journal.engine.checksums import (
+    with_checksum,
+)
 from actorkit.journal.engine.packed_gaps import all_rows
 from actorkit.journal.engine.positions import POSITION_BITS
 from actorkit.journal.records import Row
@@ -34,9 +37,10 @@ _FIRST = """FROM owed AS first WHERE first.lane = 1 AND first.stream = owed.stre
 _TABLES: Final = {
     "record": _Table(
         add=f"""
-            INSERT INTO record(log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome)
+            INSERT INTO record(
+                log, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome, crc)
             VALUES (?1 << {POSITION_BITS} | ?2, (SELECT id FROM stream WHERE name = CAST(?3 AS TEXT)), nullif(?4, 0),
-                CAST(?5 AS TEXT), ?6, ?7, ?8, ?9, ?10, CAST(?11 AS TEXT), ?12)""",  # noqa: S608
+                CAST(?5 AS TEXT), ?6, ?7, ?8, ?9, ?10, CAST(?11 AS TEXT), ?12, ?13)""",  # noqa: S608
     ),
     "message": _Table(
         add="""
@@ -163,6 +167,7 @@ class SqliteRows:
 
 def _add(db: sqlite3.Connection, table: str, rows: Sequence[Row]) -> None:
     if table == "record":
+        rows = list(map(with_checksum, rows))
         names = [(row[2],) for row in rows]
         db.executemany("INSERT OR IGNORE INTO stream(name) VALUES (CAST(? AS TEXT))", names)
         shard, head = rows[-1][:2]

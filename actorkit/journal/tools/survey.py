@@ -6,7 +6,7 @@ It reports these faults:
   are not missing.
 - A record has an older epoch than a record before it.
 - Time goes back within a stream.
-- Stored data is not MessagePack.
+- Stored data is not MessagePack, or does not match its checksum.
 - An attribute belongs to no run, or is indexed so that searches miss it.
 
 Nodes may run meanwhile; records that they add are not checked. The check needs about 100 bytes of memory for each
@@ -25,6 +25,9 @@ import msgspec
 from actorkit._util.backoff import backoff_s
 from actorkit.errors import JournalCorrupt, JournalUnavailable
 from actorkit.journal.archive.reader import find_archive
+from actorkit.journal.engine.checksums import (
+    DAMAGED,
+)
 from actorkit.journal.engine.run_attributes import digest_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Row, ShardStatus, Store
@@ -189,8 +192,13 @@ def _faults_of(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterato
 
     If the record is an event, also note its sequence and time in ``streams``, to check the stream's next event.
     """
-    if record.outcome and (why := _unreadable(record.outcome)):
+    if record.payload.startswith(DAMAGED):
+        yield "it does not match its checksum: its entity, number, type or payload has changed"
+    outcome = (record.outcome or b"").removeprefix(DAMAGED)
+    if outcome and (why := _unreadable(outcome)):
         yield f"its stored outcome cannot be read: {why}"
+    elif record.outcome and record.outcome.startswith(DAMAGED):
+        yield "it does not match its checksum: its time, epoch, metadata, key or outcome has changed"
     if record.metadata and (why := _unreadable(record.metadata)):
         yield f"its metadata cannot be read: {why}"
     if not record.sequence:
@@ -201,7 +209,7 @@ def _faults_of(record: Recorded, streams: dict[str, _SurveyedStream]) -> Iterato
     if record.time_us < stream.time_us:
         yield f"it is {(stream.time_us - record.time_us) / 1e6:g} s older than the event before it"
     stream.sequence, stream.time_us = record.sequence, record.time_us
-    if record.type and (why := _unreadable(record.payload)):
+    if record.type and (why := _unreadable(record.payload.removeprefix(DAMAGED))):
         yield f"it cannot be read: {why}"
 
 

@@ -81,7 +81,7 @@ async def test_holes_show_in_the_sequences_however_large_they_are(journal: Sqlit
 
 
 async def test_payloads_that_are_not_of_their_lengths_are_corruption() -> None:
-    row = (2, 5, "[1,2]", '["a","a"]', "[1,1]", "3s2s", b"abcde")
+    row = (2, 5, "[1,2]", '["a","a"]', "[1,1]", "[null,null]", "3s2s", b"abcde")
     assert page_of("pool/a", [row]).payloads == [b"abc", b"de"]
     for content in (b"abcd", b"abcdef", b""):
         with pytest.raises(JournalCorrupt, match="pool/a from 1 "):

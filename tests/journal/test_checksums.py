@@ -1,0 +1,190 @@
+"""A record that has changed in the database is reported, and is never served."""
+
+import random
+from contextlib import asynccontextmanager
+from datetime import timedelta
+
+import pytest
+from msgspec.structs import replace
+
+from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, published, query
+from actorkit.errors import ActorkitError
+from actorkit.journal.archive import archive_journal
+from actorkit.journal.engine.checksums import DAMAGED, command_checksum, event_checksum
+from actorkit.journal.parts import parts_of
+from actorkit.journal.records import NewEvent
+from actorkit.journal.urls import journal_from_url
+from actorkit.testing.contract.kit import some_append, take_shards
+from tests.replication.kit import cli
+from tests.support.tiers import slow
+from tests.transactions.ledger import run_sql
+
+pytestmark = pytest.mark.asyncio
+
+
+class Paid(Event):
+    cents: int
+
+
+class Takings(State):
+    cents: int = 0
+
+    @applies(Paid)
+    def paid(self, event: Paid) -> None:
+        self.cents += event.cents
+
+
+class Till(PersistentActor[Takings, Paid], name="checked-till"):
+    @command
+    def pay(self, cents: int) -> int:
+        self.emit(Paid(cents))
+        return self.state.cents
+
+    @query
+    def total(self) -> int:
+        return self.state.cents
+
+    @published
+    def shown(self) -> int:
+        return self.state.cents
+
+
+@pytest.fixture(params=["sqlite", slow("postgresql")])
+def url(request, tmp_path):
+    if request.param == "sqlite":
+        return f"sqlite:///{tmp_path}/journal.db"
+    server = request.getfixturevalue("postgres")
+    return f"{server.url}&schema={server.new_schema()}"
+
+
+@asynccontextmanager
+async def opened(url):
+    store = journal_from_url(url)
+    await store.open(1)
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+async def fill(url):
+    async with ActorSystem(url, shards=1) as system:
+        await system.get(Till, "b").pay(9000)
+        await system.get(Till, "a").pay.options(idempotency_key="sale")(1000)
+
+
+async def damage(url, column="payload"):
+    await run_sql(url, f"UPDATE record SET {column} = (SELECT {column} FROM record WHERE log = 1) WHERE log = 2")
+
+
+async def check_reported(url):
+    result = await cli("journal", "verify", url)
+    assert result.exit_code == 1
+    assert "checksum" in result.output
+
+
+async def test_a_changed_amount_fails_verify_and_only_its_own_entity(url):
+    await fill(url)
+    assert (await cli("journal", "verify", url)).exit_code == 0
+    await damage(url)
+    await check_reported(url)
+    async with ActorSystem(url) as system:
+        assert await system.get(Till, "b").pay(1) == 9001
+        with pytest.raises(ActorkitError, match=r"checked-till/a.*checksum"):
+            await system.get(Till, "a").total()
+        with pytest.raises(ActorkitError, match="checksum"):
+            await system.state_at(Till, "a", version=1)
+        assert system.view(Till.shown).get("a") is None
+    await run_sql(url, "UPDATE record SET crc = NULL WHERE log = 2")
+    async with ActorSystem(url) as system:
+        assert await system.get(Till, "a").pay(1) == 9001
+
+
+@pytest.mark.thorough
+async def test_each_column_is_covered(url):
+    await fill(url)
+    await run_sql(url, "CREATE TABLE sound AS SELECT * FROM record WHERE log = 2")
+    for column in ("sequence", "version", "time_us", "epoch", "crc", "metadata", "key", "outcome", "type"):
+        if column in ("metadata", "key", "outcome"):
+            await damage(url, column)
+        elif column == "type":
+            await run_sql(url, "UPDATE record SET type = 'Said' WHERE log = 2")
+        else:
+            await run_sql(url, f"UPDATE record SET {column} = {column} + 1 WHERE log = 2")
+        await check_reported(url)
+        await run_sql(url, f"UPDATE record SET {column} = (SELECT {column} FROM sound) WHERE log = 2")
+    assert (await cli("journal", "verify", url)).exit_code == 0
+    await run_sql(url, "UPDATE stream SET name = 'checked-till/c' WHERE name = 'checked-till/a'")
+    await check_reported(url)
+
+
+@pytest.mark.thorough
+async def test_a_retry_does_not_get_a_changed_reply(url):
+    await fill(url)
+    await damage(url, "outcome")
+    async with opened(url) as store:
+        (outcome,) = await parts_of(store).bulk.find_keys([("checked-till/a", "sale", 0)])
+        assert outcome.startswith(DAMAGED)
+        assert (await store.find_key("checked-till/a", "sale", since_us=0)).outcome == outcome
+
+
+@pytest.mark.thorough
+async def test_a_copy_has_checksums_and_keeps_damage(url, tmp_path):
+    source = f"sqlite:///{tmp_path}/source.db"
+    await fill(source)
+    await run_sql(source, "UPDATE record SET crc = NULL")
+    assert (await cli("journal", "copy", source, url)).exit_code == 0
+    assert (await cli("journal", "verify", url)).exit_code == 0
+    await damage(url)
+    second = f"sqlite:///{tmp_path}/second.db"
+    assert (await cli("journal", "copy", url, second)).exit_code == 0
+    await check_reported(second)
+
+
+@pytest.mark.thorough
+async def test_every_read_marks_exactly_the_damaged_events_even_in_the_archive(url, tmp_path):
+    chance = random.Random(1)
+    events = [NewEvent(chance.choice("AB"), chance.randint(1, 2), chance.randbytes(3 + n**2 * 4)) for n in range(40)]
+    changed = tuple(chance.sample(range(1, 41), 12))
+    unchecked = tuple(chance.sample(range(1, 41), 12))
+    expected = [n in changed and n not in unchecked for n in range(1, 41)]
+
+    def marks(payloads):
+        return [payload.startswith(DAMAGED) for payload in payloads]
+
+    async with opened(url) as store:
+        await take_shards(store, [0])
+        await store.append([replace(some_append(n), events=tuple(events[n : n + 4])) for n in range(0, 40, 4)])
+        await run_sql(url, f"UPDATE record SET payload = substr(payload, 2) WHERE log IN {changed}")
+        await run_sql(url, f"UPDATE record SET crc = NULL WHERE log IN {unchecked}")
+        for after in range(40):
+            page = await store.read_events("pool/a", after=after, limit=3)
+            assert marks(page.payloads) == expected[after : after + 3]
+        (start,) = await store.read_starts(["pool/a"], limit=40)
+        assert marks(start.events.payloads) == expected
+        records = await store.read_stream("pool/a", after=0, limit=40)
+        assert marks(each.payload for each in records) == expected
+        assert await store.read_logs({0: (0, 40)}) == records
+        assert (await archive_journal(store, to=str(tmp_path / "archive"), older_than=timedelta(days=2))).records
+        assert await store.read_log(0, after=0, limit=40) == records
+
+
+@pytest.mark.slow
+async def test_a_node_works_before_and_during_the_revision(postgres, monkeypatch):
+    from actorkit.journal.postgres import setup
+
+    url = f"{postgres.url}&schema={postgres.new_schema()}"
+    monkeypatch.setattr(setup, "REVISIONS", setup.REVISIONS[:12])
+    await fill(url)
+    async with ActorSystem(url) as system:
+        tills = [system.get(Till, id) for id in "ab"]
+        assert await system.atomically(*(till.pay(1) for till in tills)) == (1001, 9001)
+        monkeypatch.undo()
+        assert (await cli("journal", "upgrade", url)).exit_code == 0
+        assert await system.atomically(*(till.pay(1) for till in tills)) == (1002, 9002)
+    assert (await cli("journal", "verify", url)).exit_code == 0
+
+
+async def test_the_stored_format_never_changes():
+    assert event_checksum("till/ä", 7, "Paid", 2, b"\x80") == 17039
+    assert command_checksum(1_700_000_000_000_000, 3, b"\x90", "sale", b"\xc0") == -1802174464
