@@ -320,6 +320,11 @@ async def assemble(
         system=system,
     )
 
+    # Retention subscribes before any part registers an entity type.
+    retention = Retention(region, region.services, run_sweeper=RunSweeper, read_run=read_run)
+    region.subscribe(registered=retention.add)
+    shutdown.add(Stage.RETENTION, retention.close)
+
     # 4. Build the parts that deliver calls to entities: the outbox relay and the host of workflow runs.
     relay = _relay(region, clock, settings)
     runner = RunHost(
@@ -366,8 +371,7 @@ async def assemble(
     shutdown.add(Stage.OUTBOX, relay.close)
     runner.start()
     shutdown.add(Stage.STEPS, runner.close)
-    retention = _start_retention(region, schemas, types, options.entities)
-    shutdown.add(Stage.RETENTION, retention.close)
+    _start_retention(retention, schemas, types)
     if not options.client:
         _start_inbox(region, store, relay, clock, settings)
 
@@ -458,16 +462,12 @@ def _start_partition_upkeep(region: Region, store: Store, clock: Clock) -> None:
         region.tasks.begin_endless(keep_sweeping(router, served, clock.wall_us), "actorkit.sweep")
 
 
-def _start_retention(
-    region: Region, schemas: KnownSchemas, types: Sequence[EntityType], listed: Sequence[type[Any]]
-) -> Retention:
-    """Start to sweep the types that have stored events or are ``listed``, and each other type at its first use."""
-    retention = Retention(region, region.services, run_sweeper=RunSweeper, read_run=read_run)
-    region.subscribe(registered=retention.add)
+def _start_retention(retention: Retention, schemas: KnownSchemas, types: Sequence[EntityType]) -> None:
+    """Start to sweep the types that need it even if this node never uses them."""
     for declared in types:
-        if schemas.has_events(declared.name) or declared.cls in listed:
+        # Another node may store the type's first events, and then hand their shard to this one.
+        if schemas.has_events(declared.name) or declared.cls.__keeps_deletion__:
             retention.add(declared)
-    return retention
 
 
 def _start_inbox(region: Region, store: Store, relay: AnyRelay, clock: Clock, settings: SystemSettings) -> None:

@@ -84,6 +84,8 @@ class Retention:
         self._types.add(entity_type.name)
         if keep is not None:
             self._expiring.add(entity_type.name)
+            if entity_type.cls.__keeps_deletion__:
+                self._warn_if_keys_outlast(entity_type.name, keep)
 
         history_sweeper = self._run_sweeper if entity_type.cls.__is_run__ else HistorySweeper
 
@@ -97,6 +99,16 @@ class Retention:
         for sweeper in chain.from_iterable(PerPartition(self._services.store, sweepers).all):
             self._sweepers.append(sweeper)
             self._tasks.keep_running(sweeper.run)
+
+    def _warn_if_keys_outlast(self, type: str, keep: timedelta) -> None:
+        window_s = self._services.settings.keys_window_s
+        if window_s > keep.total_seconds():
+            hint = (
+                f"keep_deleted is {keep}, but keys_window_s is {window_s:g}. A deleted entity's events stay until the "
+                "idempotency keys of its commands expire. Lower PersistenceSettings.keys_window_s, or raise "
+                "keep_deleted."
+            )
+            _log.warning("retention.delayed_by_keys", type=type, hint=hint)
 
     def _crashed(self, task: str, error: BaseException) -> None:
         if isinstance(error, JournalFailed):
