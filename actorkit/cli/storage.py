@@ -60,6 +60,7 @@ def archive(
     Nodes may keep running, and read archived records when they need them. If the command is interrupted, run it again.
 
     The command also rewrites segments that hold records which retention has removed, and later deletes the old files.
+    If that cleanup fails, it exits with status 1.
     """
 
     async def work(store: Store) -> None:
@@ -84,8 +85,9 @@ def archive(
             click.echo("No records to archive.")
         if not as_json:
             _print_cleanup(moved.cleanup)
-        for problem in moved.cleanup.problems:
-            click.echo(f"Warning: removed records remain in the archive. {printable(problem)}", err=True)
+        if moved.cleanup.problems:
+            summary = "Archiving has succeeded, but its cleanup has failed, so removed records remain in the archive."
+            raise click.ClickException("\n".join([summary, *map(printable, moved.cleanup.problems)]))
 
     with_journal(url, work)
 

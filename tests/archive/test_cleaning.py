@@ -35,6 +35,7 @@ from tests.archive.kit import (
 )
 from tests.archive.model import STREAMS, Killed, append_some, compare, dying
 from tests.compatibility.history import unpack_release
+from tests.replication.kit import cli
 from tests.support.tiers import slow_after
 
 pytestmark = pytest.mark.thorough
@@ -334,3 +335,17 @@ async def test_release_0_2_0_reads_a_cleaned_archive(store, url, cold, tmp_path)
         sys.executable, "-c", OLD_READER, url, cwd=unpack_release("0.2.0", released), stdout=asyncio.subprocess.PIPE
     )
     assert (await process.communicate())[0].splitlines()[-1] == b"3 [] 3"
+
+
+async def test_a_failed_cleanup_fails_the_command(backed_up, monkeypatch):
+    async def deny(self, name):
+        raise PermissionError("denied")
+
+    command = "journal", "archive", f"sqlite:///{backed_up}", "--older-than", "90d", "--json"
+    with monkeypatch.context() as patch:
+        patch.setattr(_Directory, "delete", deny)
+        result = await cli(*command)
+    assert result.exit_code == 1
+    assert "denied" in result.stderr
+    assert '"problems"' in result.stdout
+    assert (await cli(*command)).exit_code == 0

@@ -91,7 +91,7 @@ class Cleaner:
 
         Archive errors go into ``problems`` and are not raised: the process may lack permission to list or delete files.
         """
-        is_wanted = self._delete_unlisted or bool(await self._store.features() - {"archive", "partitions"})
+        is_wanted = self._delete_unlisted or bool(await self._store.features() & {"deletion", "retention"})
         try:
             place, instance = await self._index.identity()
             sharing = await Mark(self._files, place, f"{instance} {self._store.generation}", self._now_s).renew()
