@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 import structlog
 
-from actorkit._util.clock import Clock, Randomness
+from actorkit._util.clock import Clock, Randomness, SystemClock
 from actorkit.actor.runtime import ActorRuntime
 from actorkit.built_in import BUILT_IN_TYPES, FIRST_RUN_EVENT, JOB_TYPES
 from actorkit.cluster.cluster import Cluster
@@ -68,6 +68,8 @@ if TYPE_CHECKING:
 
 
 _log = structlog.get_logger("actorkit.node")
+_AHEAD_TOLERATED_S = 900.0
+"""A node starts although its clock is this far ahead of the database's. Entities soon outlast such a lead."""
 _NEWER_SHOWN = 20
 _NEWER = (
     "A newer program has stored events that this one cannot read. Entities with such events are unavailable on this "
@@ -235,6 +237,8 @@ async def assemble(
     fatal = options.fatal
 
     # 1. Read the state of the journal.
+    if options.owns:
+        await _check_clock(store, clock, settings.persistence.clocks_differ_max_s)
     if not options.client:
         await system.standby.start(home_of(store), is_home=router_of(store) is not None)
         shutdown.add(Stage.JOURNAL, system.standby.close)
@@ -391,6 +395,22 @@ async def assemble(
         console_url=console_url,
         tasks=tasks,
     )
+
+
+async def _check_clock(store: Store, clock: Clock, differ_max_s: float) -> None:
+    """Refuse a machine's clock that is far ahead of the database's. A clock of the user's own may differ on purpose."""
+    server = parts_of(store).server_clock
+    if server is None or type(clock) is not SystemClock:
+        return
+    # This clock is read first, so that a slow answer cannot make it seem ahead.
+    own_us = clock.wall_us()
+    ahead_s = (own_us - await server.server_time_us()) / 1e6
+    if ahead_s > max(differ_max_s, _AHEAD_TOLERATED_S):
+        raise ConfigurationError(
+            f"This machine's clock is {ahead_s:,.0f} s ahead of the database server's. Entities would keep that time, "
+            "because their time never decreases. Correct the wrong clock, or raise "
+            "PersistenceSettings.clocks_differ_max_s above the difference."
+        )
 
 
 async def _finish_joining(cluster: Cluster, region: Region, runtime: ActorRuntime, timeout_s: float) -> None:

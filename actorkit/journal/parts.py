@@ -520,6 +520,14 @@ class Fences(Protocol):
         ...
 
 
+class ServerClock(Protocol):
+    """The clock of a database server, with which a starting node compares its own."""
+
+    async def server_time_us(self) -> int:
+        """Return the server's time, in microseconds since 1970 UTC."""
+        ...
+
+
 class Promises(Protocol):
     """The appends of committed transactions that the owners of their streams have not stored yet.
 
@@ -847,6 +855,7 @@ class OwnParts:
     key_pages: KeyPages | None = None
     removed_ids: RemovedIds | None = None
     fences: Fences | None = None
+    server_clock: ServerClock | None = None
     promises: Promises | None = None
     run_attributes: RunAttributes | None = None
     gap_tables: GapTables | None = None
@@ -951,6 +960,12 @@ class StoreParts:
         """The part that cluster tasks need. A flat store declares it with ``keeps_fences = True``."""
         is_flat = getattr(self._store, "keeps_fences", False) is True
         part: Fences | None = self._store if is_flat else _own(self._store, "fences")
+        return part
+
+    @property
+    def server_clock(self) -> ServerClock | None:
+        """The clock of the database, if that runs on a server."""
+        part: ServerClock | None = _own(self._store, "server_clock")
         return part
 
     @property

@@ -21,6 +21,7 @@ from actorkit.journal.records import Presence
 
 _HEARTBEAT: Final = "SELECT * FROM {schema}.announce($1, $2, $3, $4, $5) WHERE {guard}"
 _HEADS: Final = "SELECT shard, epoch, head FROM shard WHERE shard = ANY($1::integer[])"
+_NOW: Final = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 _NEXT_FENCE: Final = """
     INSERT INTO {schema}.meta SELECT 'fence', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint WHERE {guard}
     ON CONFLICT (name) DO UPDATE SET value = greatest(meta.value + 1, excluded.value) RETURNING value"""
@@ -50,7 +51,7 @@ END $$;
 
 
 class PostgresMembers:
-    """The ``Members`` and ``Fences`` of a PostgreSQL journal."""
+    """The ``Members``, ``ServerClock`` and ``Fences`` of a PostgreSQL journal."""
 
     def __init__(self, connections: Connections, files: MemberFiles | None, acknowledged: Acknowledged) -> None:
         self._acknowledged = acknowledged
@@ -92,6 +93,10 @@ class PostgresMembers:
     async def next_fence(self, now_us: int) -> int:
         fence: int = (await self._connections.write(_NEXT_FENCE))[0][0]
         return fence
+
+    async def server_time_us(self) -> int:
+        time_us: int = (await self._connections.read(_NOW))[0][0]
+        return time_us
 
     def close(self) -> None:
         """Delete this process's lock files. A member that has not left keeps its lease."""

@@ -127,6 +127,7 @@ class SingleStore(ComposedStore):
             leases=PostgresLeases(writes=database.leases, reads=database.members),
             members=self._members,
             fences=self._members,
+            server_clock=self._members,
             schemas=schemas,
             removals=PostgresRemovals(general, schemas, gap_tables, self.archive),
             removed_ids=PostgresRemovedIds(general),
