@@ -103,7 +103,7 @@ def console(
                 databases=lambda: engines,
                 read_only=read_only or is_standby,
             )
-            app = Guard(store.secret, access, has_console=True).application()
+            app = Guard(store, access, has_console=True).application()
             app.router.add_get("/", _to_console)
             app.router.add_route("*", "/{path:.+}", Console(host).handle)
             runner = web.AppRunner(app, access_log=None, shutdown_timeout=_SHUTDOWN_S)

@@ -520,6 +520,18 @@ class Fences(Protocol):
         ...
 
 
+class TokenSalt(Protocol):
+    """The number that is mixed into the operator's token, so that the token can change without the secret."""
+
+    async def read_salt(self) -> int:
+        """Return the number, or 0 if none was written."""
+        ...
+
+    async def write_salt(self, salt: int) -> None:
+        """Replace the number."""
+        ...
+
+
 class ServerClock(Protocol):
     """The clock of a database server, with which a starting node compares its own."""
 
@@ -855,6 +867,7 @@ class OwnParts:
     key_pages: KeyPages | None = None
     removed_ids: RemovedIds | None = None
     fences: Fences | None = None
+    token_salt: TokenSalt | None = None
     server_clock: ServerClock | None = None
     promises: Promises | None = None
     run_attributes: RunAttributes | None = None
@@ -966,6 +979,12 @@ class StoreParts:
     def server_clock(self) -> ServerClock | None:
         """The clock of the database, if that runs on a server."""
         part: ServerClock | None = _own(self._store, "server_clock")
+        return part
+
+    @property
+    def token_salt(self) -> TokenSalt | None:
+        """The part with which the operator's token is rotated."""
+        part: TokenSalt | None = _own(self._store, "token_salt")
         return part
 
     @property

@@ -7,14 +7,41 @@ credential has to be distributed.
 from __future__ import annotations
 
 import hmac
+import secrets
 from functools import lru_cache
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
+from actorkit.errors import ConfigurationError
+from actorkit.journal.parts import parts_of
+from actorkit.journal.protocols import Store
 
-def operator_token(secret: bytes) -> str:
+
+def operator_token(secret: bytes, salt: int = 0) -> str:
     """Return the bearer token of a journal's nodes. It is empty for a single-process journal, which has no secret."""
-    return hmac.digest(secret, b"actorkit operations", "sha256").hex() if secret else ""
+    if not secret:
+        return ""
+    purpose = b"actorkit operations"
+    if salt:
+        purpose += b" %d" % salt
+    return hmac.digest(secret, purpose, "sha256").hex()
+
+
+async def read_token(store: Store) -> str:
+    """Return the journal's current token. Raises ``JournalError``."""
+    part = parts_of(store).token_salt
+    if part is None:
+        return operator_token(store.secret)
+    return operator_token(store.secret, await part.read_salt())
+
+
+async def rotate_token(store: Store) -> None:
+    """Give the journal a new token."""
+    part = parts_of(store).token_salt
+    if part is None:
+        raise ConfigurationError("Only the token of a SQLite or PostgreSQL journal can be rotated. Check the URL.")
+    # A counter would repeat a leaked token after a restore.
+    await part.write_salt(1 + secrets.randbits(62))
 
 
 def is_token(authorization: str, token: str) -> bool:

@@ -6,16 +6,20 @@ may view. The guard also bounds the size of answers, and turns errors into probl
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from typing import Final, Literal, NamedTuple, TypeAlias
 from urllib.parse import quote
 
 import structlog
 from aiohttp import HttpVersion11, web
 
-from actorkit.errors import ActorkitError, ConfigurationError
-from actorkit.operations.access import is_foreign_page, is_local, is_token, operator_token
+from actorkit._util.tasks import Tasks, log_crash
+from actorkit.errors import ActorkitError, ConfigurationError, JournalError
+from actorkit.journal.protocols import Store
+from actorkit.operations.access import is_foreign_page, is_local, is_token, read_token
 from actorkit.operations.sessions import Session, Signer
 from actorkit.problems import Problem
 
@@ -29,6 +33,7 @@ LIVE: Final = "/health/live"
 READY: Final = "/health/ready"
 CONSOLE: Final = "/console"
 
+_TOKEN_POLL_S: Final = 2.0
 _SIGN_IN: Final = f"{CONSOLE}/sign-in"
 _OPEN: Final = frozenset({LIVE, READY, _SIGN_IN, f"{CONSOLE}/sign-out"})
 _STATIC: Final = f"{CONSOLE}/static/"
@@ -61,15 +66,32 @@ def checked_access(given: str) -> Access:
 class Guard:
     """Decides who may use a server of one journal."""
 
-    def __init__(self, secret: bytes, access: Access, *, has_console: bool) -> None:
-        self._token = operator_token(secret)
-        self._signer = Signer(self._token)
+    def __init__(self, store: Store, access: Access, *, has_console: bool) -> None:
+        self._store = store
+        self._signer = Signer("")
         self._access = access
         self._has_console = has_console
 
     def application(self) -> web.Application:
         """An application without routes. The guard runs before any route or middleware that is added to it."""
-        return web.Application(middlewares=[self._check])
+        app = web.Application(middlewares=[self._check])
+        app.cleanup_ctx.append(self._with_token)
+        return app
+
+    async def _with_token(self, _: web.Application) -> AsyncIterator[None]:
+        """Read the token before the first request, and follow its rotations until the server stops."""
+        self._signer = Signer(await read_token(self._store))
+        tasks = Tasks("actorkit.token", log_crash)
+        tasks.keep_running(self._follow_token)
+        yield
+        await tasks.close()
+
+    async def _follow_token(self) -> None:
+        while True:
+            await asyncio.sleep(_TOKEN_POLL_S)
+            # Operators need the port most while the journal is away, so the last token stays valid.
+            with suppress(JournalError):
+                self._signer = Signer(await read_token(self._store))
 
     @web.middleware
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -91,7 +113,7 @@ class Guard:
         """Return ``None`` to let a request pass, or a redirect to the sign-in page. Raises ``Problem`` to reject it."""
         path, headers = request.path, request.headers
         is_page = self._has_console and (path == "/" or f"{path}/".startswith(f"{CONSOLE}/"))
-        session = _BEARER if is_token(headers.get("Authorization", ""), self._token) else None
+        session = _BEARER if is_token(headers.get("Authorization", ""), self._signer.token) else None
         if session is None and is_page:
             session = self._signer.session_of(request.cookies.get(self._signer.cookie_name, ""), time.time())
         is_near = self._access == "local" and _is_on_loopback(request) and not _names_a_proxy(request)

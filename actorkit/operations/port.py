@@ -89,7 +89,7 @@ class OperationsPort:
         self._histories = Turns()
         # Not the loop's default executor, which the program may have filled.
         self._encoders = ThreadPoolExecutor(2, "actorkit-operations")
-        app = Guard(node.store.secret, access, has_console=console is not None).application()
+        app = Guard(node.store, access, has_console=console is not None).application()
         app.middlewares.append(self._check_node)
         for prefix in ("", _NAMED):
             app.router.add_get(prefix + LIVE, self._live)

@@ -26,6 +26,7 @@ class Signer:
     """Makes and checks the cookies and CSRF tokens of one journal."""
 
     def __init__(self, token: str) -> None:
+        self.token: Final = token
         self._key = token.encode()
         self.cookie_name: Final = f"actorkit_console_{self._sign('cookie name', '')[:8]}"
         """Differs between journals, because a browser shares cookies between all ports of a host."""

@@ -57,6 +57,7 @@ class PartitionedStore(ComposedStore):
             leases=PartitionedLeases(partitions),
             members=home.members,
             fences=home.fences,
+            token_salt=home.token_salt,
             server_clock=home.server_clock,
             schemas=PartitionedSchemas(partitions),
             removals=PartitionedRemovals(partitions),

@@ -39,6 +39,7 @@ from actorkit.journal.postgres.schemas import PostgresSchemas
 from actorkit.journal.postgres.setup import Setup
 from actorkit.journal.postgres.snapshots import PostgresSnapshots
 from actorkit.journal.postgres.standby import PostgresStandby
+from actorkit.journal.postgres.token_salt import PostgresTokenSalt
 from actorkit.journal.records import Append, AppendResult, Capabilities, Feature, Posted, Row, StandbyState, Taken
 from actorkit.journal.settings import PostgresSettings
 from actorkit.journal.store import ComposedStore
@@ -127,6 +128,7 @@ class SingleStore(ComposedStore):
             leases=PostgresLeases(writes=database.leases, reads=database.members),
             members=self._members,
             fences=self._members,
+            token_salt=PostgresTokenSalt(general),
             server_clock=self._members,
             schemas=schemas,
             removals=PostgresRemovals(general, schemas, gap_tables, self.archive),

@@ -39,6 +39,7 @@ from actorkit.journal.sqlite.run_attributes import SqliteRunAttributes
 from actorkit.journal.sqlite.runs import SqliteRuns
 from actorkit.journal.sqlite.schemas import SqliteSchemas
 from actorkit.journal.sqlite.snapshots import SqliteSnapshots
+from actorkit.journal.sqlite.token_salt import SqliteTokenSalt
 from actorkit.journal.sqlite.upgrade import outdated_schema, upgrade
 from actorkit.journal.store import ComposedStore
 
@@ -111,6 +112,7 @@ class SqliteJournal(ComposedStore):
             snapshots=SqliteSnapshots(database),
             leases=SqliteLeases(database),
             members=members,
+            token_salt=SqliteTokenSalt(self._database),
             fences=members,
             schemas=SqliteSchemas(database, self),
             removals=SqliteRemovals(database, gap_tables, self.archive),
