@@ -523,6 +523,9 @@ class Fences(Protocol):
 class TokenSalt(Protocol):
     """The number that is mixed into the operator's token, so that the token can change without the secret."""
 
+    last_read: int | None
+    """The last result of ``read_salt``."""
+
     async def read_salt(self) -> int:
         """Return the number, or 0 if none was written."""
         ...

@@ -35,6 +35,14 @@ async def read_token(store: Store) -> str:
     return operator_token(store.secret, await part.read_salt())
 
 
+async def known_token(store: Store) -> str:
+    """Return the token that was last read, or else read it. A server's ``Guard`` keeps it current."""
+    part = parts_of(store).token_salt
+    if part is not None and part.last_read is not None:
+        return operator_token(store.secret, part.last_read)
+    return await read_token(store)
+
+
 async def rotate_token(store: Store) -> None:
     """Give the journal a new token."""
     part = parts_of(store).token_salt

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.thorough
 
 REQUIRED = {"log", "recent", "outbox", "runs", "snapshots", "leases", "members", "schemas"}
 MEMORY = REQUIRED | {"scan", "bulk", "key_pages", "removals", "removed_ids", "promises", "run_attributes", "fences"}
-DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser", "row_deletion"}
+DURABLE = MEMORY | {"gap_tables", "maintenance", "archive", "browser", "row_deletion", "token_salt"}
 FLAT = [name for name in dir(Store) if not name.startswith("_")]
 METHODS = [name for name in FLAT if inspect.isfunction(getattr(Store, name))]
 
@@ -111,7 +111,7 @@ async def test_the_parts_of_the_shipped_stores(tmp_path: Path, postgres: Postgre
     for store, expected in (
         (MemoryJournal(), MEMORY | {"crossings"}),
         (sqlite, DURABLE | {"local_file"}),
-        (PostgresJournal(postgres.url, schema=postgres.new_schema()), DURABLE | {"inbox", "standby"}),
+        (PostgresJournal(postgres.url, schema=postgres.new_schema()), DURABLE | {"inbox", "standby", "server_clock"}),
     ):
         parts = parts_of(store)
         await store.open(1)
