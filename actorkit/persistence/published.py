@@ -11,6 +11,7 @@ import types
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from functools import partial
+from hashlib import blake2b
 from typing import Any, Final, Generic, Self, TypeVar, Union, get_args, get_origin, overload
 
 import msgspec
@@ -19,6 +20,7 @@ from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
+from actorkit.serialization.fingerprint import view_fingerprint
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.signatures import hints_of
 
@@ -77,6 +79,7 @@ class Published(Generic[A, R_co]):
         """The indexes of the view; known once the class has been defined."""
         self._indexes = tuple(indexes)
         self._encoding: Encoding
+        self._identity = ""
         self.__doc__ = function.__doc__
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -115,6 +118,19 @@ class Published(Generic[A, R_co]):
         self.type = _declared_type(where, self.function, namespace)
         self._encoding = Encoding(self.type, f"The value that {where} publishes cannot be serialized")
         self.indexed = declared_indexes(where, self.type, self._indexes)
+        self._identity = ""
+
+    @property
+    def identity(self) -> str:
+        """A short hash of the version, and of the code and types behind the value. Nodes that agree share the values.
+
+        Do not read it while the class's module is being imported, because that may define helpers further down.
+        """
+        if not self._identity:
+            assert self.owner is not None
+            code = view_fingerprint(self.owner.entity_type.state, self.owner, self.function, storable(self.type))
+            self._identity = blake2b(code + str(self.version).encode(), digest_size=5).hexdigest()
+        return self._identity
 
     def shown(self, actor: Any, *, strictly: bool = False) -> Shown | None:
         """Compute and encode the value that ``actor`` publishes, or return ``None`` if the method returns ``None``.
@@ -183,8 +199,8 @@ def published(
 
     Args:
         function: The method, when the decorator is used without parentheses.
-        version: From 1 to 65,535. Raise it whenever you change the method. For the same state, the value of the higher
-            version wins.
+        version: From 1 to 65,535. A deploy recomputes the view if its code or its version has changed. So raise it
+            only for a change outside the code, such as in a file that the method reads.
         indexes: Indexes for `View.find`, such as `by("region")`, `by_each("tags")`, `by_range("price")` or
             `by_window("starts_at", "ends_at")`.
 

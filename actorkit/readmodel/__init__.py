@@ -24,7 +24,7 @@ Recovery:
 
 - ``positions``: records how much of each shard's log is published.
 - ``catching_up``: decides what a shard's new owner must read from the journal.
-- ``following``: has it read the views that another node's program lacks.
+- ``following``: has it read the views that another node's program lacks. ``followed_states`` is its cache.
 - ``missing``: the values that cannot be computed or decoded.
 - ``journal_reader``: replays entities to compute their published values.
 

@@ -1,6 +1,6 @@
 """Keeps the views current that a shard's owner does not publish, by following the shard's log.
 
-That is needed during a deploy that adds a view or raises its version: the new nodes must have the whole view to be
+That is needed during a deploy that adds a view or changes its code: the new nodes must have the whole view to be
 ready, while old nodes still own most shards. It ends when the owners run the same views.
 """
 

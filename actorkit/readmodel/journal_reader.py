@@ -26,6 +26,7 @@ from actorkit.persistence.history import actor_with
 from actorkit.persistence.published import Shown
 from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.settings import PersistenceSettings
+from actorkit.readmodel.followed_states import FollowedStates
 
 _log = structlog.get_logger("actorkit.readmodel")
 _STREAMS_AT_ONCE: Final = 1_000
@@ -50,6 +51,10 @@ class ReadViews(Protocol):
         """Return whether the entity is active on this node, or ``None`` while it is being activated."""
         ...
 
+    def follows(self, stream: str) -> bool:
+        """Return whether the entity is replayed after each change, because its owner lacks some views."""
+        ...
+
     def replayed(self, shard: int, pid: PersistenceId, view: str, sequence: int, shown: Shown | None) -> None:
         """Take a computed value."""
         ...
@@ -70,6 +75,7 @@ class JournalReader:
         *,
         partition: int,
         settings: PersistenceSettings,
+        followed: FollowedStates,
     ) -> None:
         """``types`` maps names to entity types, and may grow later."""
         self._store = store
@@ -77,6 +83,7 @@ class JournalReader:
         self._views = views
         self._partition = partition
         self._settings = settings
+        self._followed = followed
 
     # ----------------------------------------------------------------------------------------------- which entities
 
@@ -151,8 +158,9 @@ class JournalReader:
     async def read_together(self, streams: Sequence[str]) -> list[str]:
         """Replay the entities with short histories, many in one read. Return the others."""
         size = self._settings.openings_max
+        left = [stream for stream in streams if stream in self._followed]
+        streams = [stream for stream in streams if stream not in self._followed]
         groups = [streams[first : first + size] for first in range(0, len(streams), size)]
-        left: list[str] = []
         for first in range(0, len(groups), _GROUPS_AT_ONCE):
             reads = map(self._read_group, groups[first : first + _GROUPS_AT_ONCE])
             # No read may outlive this call, or it could publish its values after a fail-over.
@@ -216,8 +224,12 @@ class JournalReader:
         entity_type = self._types[pid.type]
         events = None if from_archive else without_archive(self._store)
         page_events = self._settings.recovery_page_events
+        stream = str(pid)
+        start = self._followed.take(stream)
         try:
-            recovery = await recover(self._store, entity_type, str(pid), page_events=page_events, events=events)
+            recovery = await recover(
+                self._store, entity_type, stream, page_events=page_events, events=events, start=start
+            )
         except (NeedsArchive, SegmentUnreadable):
             raise
         except (EventError, JournalCorrupt) as error:
@@ -229,6 +241,8 @@ class JournalReader:
         else:
             if is_wanted():
                 self._publish(entity_type, pid, recovery)
+                if self._views.follows(stream) and not recovery.is_deleted:
+                    self._followed.keep(stream, recovery)
 
     def _publish(self, entity_type: EntityType, pid: PersistenceId, recovery: Recovery) -> None:
         if recovery.sequence == 0:

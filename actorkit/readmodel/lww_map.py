@@ -2,7 +2,7 @@
 
 Taking the maximum is commutative, associative and idempotent, so the order, number and route of updates do not matter
 (Shapiro et al., "Conflict-free Replicated Data Types", 2011). The journal stores only one event for each sequence
-number of an entity, so equal value versions mean equal values. See ``value_versions``.
+number of an entity, and a map takes only the values of its own code. So equal value versions mean equal values.
 
 The map keeps the version of a deleted value too, so that a late update cannot bring an older value back. ``replica``
 decides when that is no longer needed.
@@ -45,7 +45,7 @@ class LwwMap(Generic[V]):
         number of subscribers.
         """
         self.view_version = view_version
-        """The version of the ``@published`` method in this program. It may differ on nodes of another release."""
+        """The version of the ``@published`` method."""
         self._entries: dict[str, Entry[V]] = {}
         self._value_versions: dict[str, int] = {}
         self._waiting: dict[str, dict[Callable[[], None], int]] = {}

@@ -1,8 +1,7 @@
 """The values that a view lacks although its shard is current: those that cannot be computed, or cannot be decoded.
 
-If a shard's owner cannot compute a value, it replicates a placeholder that no node can decode. A node that receives an
-undecodable value of another version of a view replays the entity itself. So every node either gets the value or knows
-that it lacks it, and a node with corrected code repairs its own view.
+If a shard's owner cannot compute a value, it replicates a placeholder that no node can decode. A node that receives one
+replays the entity itself. So every node either gets the value or knows that it lacks it.
 
 This module does no I/O.
 """
@@ -17,11 +16,11 @@ from actorkit.ids import PersistenceId, shard_of
 from actorkit.readmodel.catalog import Catalog
 from actorkit.readmodel.tables import Tables
 from actorkit.readmodel.value_versions import (
+    is_placeholder,
     sequence_of,
     value_version_in,
     value_version_of,
     versioned,
-    view_version_of,
 )
 
 _log = structlog.get_logger("actorkit.readmodel")
@@ -45,8 +44,8 @@ class Missing:
         self._shards = shards
         self._skipped: dict[str, int] = {}
         """The keys whose values cannot be had, each with the value version that the view held at that time."""
-        self._undecodable: dict[int, dict[str, bool]] = {}
-        """By shard, the keys to compute here. True means that following the shard's log will do that."""
+        self._undecodable: dict[int, dict[str, None]] = {}
+        """By shard, the keys of the placeholders whose values this node must compute."""
         self._logged: set[str] = set()
 
     def _held(self, key: str) -> int:
@@ -62,50 +61,43 @@ class Missing:
         skipped = self._skipped.copy().items()
         return {_entity_of(key) for key, held in skipped if key.startswith(prefix) and self._held(key) <= held}
 
-    def awaiting_replay(self, prefix: str, shards: Iterable[int], catalog: Catalog) -> Iterator[PersistenceId]:
+    def awaiting_replay(self, prefix: str, shards: Iterable[int]) -> Iterator[PersistenceId]:
         """Yield the entities whose values a view does not have yet, although these shards are up to date."""
         if not self._undecodable:
             return
         for shard in shards:
-            if prefix not in catalog.replica(shard).lacking:
-                yield from (_entity_of(key) for key in self._undecodable.get(shard, ()) if key.startswith(prefix))
+            yield from (_entity_of(key) for key in self._undecodable.get(shard, ()) if key.startswith(prefix))
 
-    def not_decoded(self, key: str, data: bytes, catalog: Catalog) -> None:
+    def not_decoded(self, key: str, data: bytes) -> None:
         """Record that another node's value cannot be decoded."""
-        type, view, _ = key.split("/", 2)
-        table = self._tables.get(type, view)
         stream = str(_entity_of(key))
-        assert table is not None
-        if view_version_of(value_version_in(data)) != table.values.view_version:
-            shard = shard_of(stream, self._shards)
-            keys = self._undecodable.setdefault(shard, {})
-            keys[key] = table.prefix in catalog.replica(shard).lacking
+        if is_placeholder(value_version_in(data)):
+            self._undecodable.setdefault(shard_of(stream, self._shards), {})[key] = None
             return
         self.skip(key)
-        if table.prefix not in self._logged:
-            self._logged.add(table.prefix)
+        view = key.split("/")[1]
+        if view not in self._logged:
+            self._logged.add(view)
             why = "Another node publishes a value of another type. Raise the version of the published method."
-            _log.error("readmodel.stream_skipped", stream=stream, view=view, why=why)
+            _log.error("readmodel.stream_skipped", stream=stream, view=view.partition("@")[0], why=why)
 
     @property
     def needs_replays(self) -> bool:
         """Whether a value waits to be computed by a replay of its own."""
-        return any(not all(keys.values()) for keys in self._undecodable.copy().values())
+        return any(self._undecodable.copy().values())
 
     def to_replay(self, catalog: Catalog) -> Iterator[tuple[int, list[str]]]:
         """Yield each shard with the entities that must be replayed, until the views show their values."""
         for shard, keys in list(self._undecodable.items()):
             replica = catalog.replica(shard)
-            for key, is_followed in list(keys.items()):
+            for key in list(keys):
                 data = replica.entries.get(key)
                 if data is None or sequence_of(self._held(key)) >= max(1, sequence_of(value_version_in(data))):
                     del keys[key]
-                elif is_followed and not key.startswith(tuple(replica.lacking)):
-                    keys[key] = False
             if not keys:
                 del self._undecodable[shard]
             elif catalog.is_complete(shard):
-                yield shard, [str(_entity_of(key)) for key, is_followed in keys.items() if not is_followed]
+                yield shard, [str(_entity_of(key)) for key in keys]
 
     def removed(self, keys: Iterable[str]) -> None:
         """Forget keys that have left the views."""

@@ -24,6 +24,9 @@ _log = structlog.get_logger("actorkit.readmodel")
 _POLL_S: Final = 0.05
 _DELETIONS_KEPT_S: Final = 10.0
 """How long a deleted key stays. A reader that resumes `View.changes` within this time still learns of the removal."""
+_TURN_PER_KEY_S: Final = 0.0002
+"""A deploy can outdate all keys of a view at once. The shards take turns to drop them, and each turn is this long."""
+_ALL_TURNS_MAX_S: Final = 120.0
 
 
 class Positions:
@@ -128,7 +131,10 @@ class Positions:
         if self._keeps_deletions():
             return
         now_s = self._clock.lease_s()
-        expired = self._catalog.replica(shard).expire(now_s, min(published_s, now_s - _DELETIONS_KEPT_S))
+        before_s = min(published_s, now_s - _DELETIONS_KEPT_S)
+        replica = self._catalog.replica(shard)
+        turn_s = min(_TURN_PER_KEY_S * len(replica.entries), _ALL_TURNS_MAX_S / self._catalog.shards)
+        expired = replica.expire(now_s, before_s, others_later_s=shard * turn_s)
         if expired:
             self._removed(expired)
             self._changed(shard)

@@ -33,6 +33,7 @@ from actorkit.persistence.published import Published, Shown
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.readmodel.catching_up import CatchingUp, Goal, read_model_tasks
 from actorkit.readmodel.documents import REMOVED
+from actorkit.readmodel.followed_states import FollowedStates
 from actorkit.readmodel.following import Following
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.missing import Missing, placeholder
@@ -97,8 +98,12 @@ class ReadModel:
         self._was_ready = False
         """True once the views were ready at a tick. The node then stays ready during replays of single entities."""
         self._is_reloading = False
+        self._followed_states = FollowedStates(clock.lease_s)
         self._readers = PerPartition(
-            store, lambda number: JournalReader(store, self._types, self, partition=number, settings=persistence)
+            store,
+            lambda number: JournalReader(
+                store, self._types, self, partition=number, settings=persistence, followed=self._followed_states
+            ),
         )
         self._catching_up = PerPartition(
             store,
@@ -247,7 +252,7 @@ class ReadModel:
         catalog = self.replicator.catalog
         if self._is_reloading or any(map(catalog.is_doubted, scope.shards)):
             return "The journal may have lost its newest events, and the view is being read again."
-        if any(scope.covers(str(pid)) for pid in self._missing.awaiting_replay(prefix, scope.shards, catalog)):
+        if any(scope.covers(str(pid)) for pid in self._missing.awaiting_replay(prefix, scope.shards)):
             return "The node is replaying entities whose values it could not decode."
         # A command fails if its values cannot be computed. So one old entity must not fail the tokens of its type.
         if any(map(scope.names, self._missing.skipped(prefix))):
@@ -354,7 +359,7 @@ class ReadModel:
 
     def _take(self, values: Mapping[str, bytes]) -> None:
         for key in self.tables.take(values):
-            self._missing.not_decoded(key, values[key], self.replicator.catalog)
+            self._missing.not_decoded(key, values[key])
         self._missing.removed(key for key, data in values.items() if data == REMOVED)
 
     def _tick(self) -> None:
@@ -377,6 +382,7 @@ class ReadModel:
         if catalog.followed:
             for following in self._following:
                 following.wake()
+        self._followed_states.expire()
         for table in self.tables:
             table.values.sweep()
         if self._loop.time() >= self._expire_totals_s:
@@ -456,26 +462,32 @@ class ReadModel:
     def is_active(self, pid: PersistenceId) -> bool | None:
         return self._ownership.is_active(pid)
 
+    def follows(self, stream: str) -> bool:
+        return shard_of(stream, self._store.shards) in self.replicator.catalog.followed
+
     def replayed(self, shard: int, pid: PersistenceId, view: str, sequence: int, shown: Shown | None) -> None:
         # The entity may have been deleted and forgotten during the read. That happens only to a key that is unknown
         # here, and not while this node reads the shard as its owner or for this view.
         replica = self.replicator.catalog.replica(shard)
-        prefix = f"{pid.type}/{view}/"
+        prefix = self.tables.prefix(pid.type, view)
         is_source = self._is_reading(shard) and (shard in self._owned or prefix in replica.lacking)
         if shown is None or is_source or prefix + pid.id in replica.entries:
             self.publish(shard, pid.type, view, pid.id, sequence, shown)
 
     def skip(self, pid: PersistenceId, view: str, sequence: int) -> None:
-        key = f"{pid.type}/{view}/{pid.id}"
+        prefix = self.tables.prefix(pid.type, view)
+        key = prefix + pid.id
         shard = shard_of(str(pid), self._store.shards)
         self._missing.skip(key)
-        if shard in self._owned:
+        # A node that follows the shard may become its owner, and must then tell its peers of the missing value.
+        if shard in self._owned or prefix in self.replicator.catalog.replica(shard).lacking:
             self.replicator.published(shard, key, placeholder(sequence))
 
     # ------------------------------------------------------------------------------------------------------ fail-overs
 
     def _begin_shard_reload(self, shard: int, keys: Iterable[str]) -> None:
         self._catching_up.of_shard(shard).forget(shard)
+        self._followed_states.clear()
         self._missing.forget(shard)
         for values, id in self.tables.located(keys):
             values.doubt(id)
@@ -495,6 +507,7 @@ class ReadModel:
         self._is_reloading = True
         for each in self._catching_up.all:
             each.forget()
+        self._followed_states.clear()
         self._missing.forget()
         self.replicator.forget()
         for table in self.tables:

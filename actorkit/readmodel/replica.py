@@ -6,7 +6,7 @@ document that is not partial contains everything that earlier ones did, except f
 **Deletions.** A deletion is a value without a payload, so that an older value cannot replace it. After a while the
 shard's owner removes the key. Two rules keep that safe for a node that has missed both the deletion and the removal.
 If it receives a complete document without a key of its own, it removes the key. If it becomes the owner itself, its
-partial document still has the old value, so nodes that know a later log position withhold the keys that they lack.
+partial document still has the old value, so nodes that know a log position withhold the keys that they lack.
 
 **Other views.** During a deploy, the document's writer may lack some of this program's views. This node then computes
 those from the journal, and the document neither adds nor removes their keys. The writer lets such keys expire, as it
@@ -84,7 +84,7 @@ class Replica:
         """The document's values that are not in the entries, because they may belong to deleted entities."""
         self._was_partial = False
         self._deletions: dict[str, float | None] = {}
-        """The keys of deletions and of other programs' views, each with the time at which ``expire`` first saw it."""
+        """The keys of deletions and of other programs' views, each with the time from which ``expire`` counts."""
 
     def put(self, key: str, data: bytes) -> bool:
         """Store a locally computed value. Return True if it is new, and this node writes the document."""
@@ -140,7 +140,9 @@ class Replica:
         """
         is_unsettled = is_whole or self._was_partial
         self._was_partial = document.is_partial
-        is_behind = is_whole and document.is_partial and 0 < document.position < (self.position or 0)
+        # A tenure begins with the keys that its writer had. Those of views that it lacks are older than its position.
+        is_beginning = is_whole or self.document is None or self.document.epoch != document.epoch
+        may_be_behind = is_beginning and document.is_partial and document.position > 0 and bool(self.position)
         self.document = document
         if is_whole:
             self._differing = {key: False for key in self.entries if key not in values}
@@ -156,8 +158,8 @@ class Replica:
                 self._differing.pop(key, None)
                 self._withheld.pop(key, None)
             if data == REMOVED:
-                self._take_removal(key, own, new)
-            elif key not in self.entries and (is_behind or key.startswith(own)):
+                self._take_removal(key, own, new, is_partial=document.is_partial)
+            elif key not in self.entries and (may_be_behind or key.startswith(own)):
                 self._differing[key] = True
                 self._withheld[key] = data
             elif self._keep(key, data):
@@ -168,10 +170,11 @@ class Replica:
             self._settle(own, new)
         return new
 
-    def _take_removal(self, key: str, own: tuple[str, ...], new: dict[str, bytes]) -> None:
+    def _take_removal(self, key: str, own: tuple[str, ...], new: dict[str, bytes], *, is_partial: bool = False) -> None:
         if key not in self.entries:
             return
-        if key.startswith(own):
+        # A partial document does not say which views its writer has. The key may have expired as another program's.
+        if is_partial or key.startswith(own):
             self._differing[key] = False
         else:
             self._remove(key)
@@ -194,10 +197,11 @@ class Replica:
                 del self._differing[key]
                 self._take_removal(key, own, new)
 
-    def expire(self, now_s: float, before_s: float) -> list[str]:
+    def expire(self, now_s: float, before_s: float, others_later_s: float = 0.0) -> list[str]:
         """Remove and return the keys whose deletions were known before ``before_s``.
 
-        A key that has come from another node's document stays, until that node removes it.
+        A key that has come from another node's document stays, until that node removes it. The keys of other programs'
+        views stay ``others_later_s`` longer.
         """
         document = self.document
         if not self._differing and not isinstance(document, Document):
@@ -206,6 +210,8 @@ class Replica:
         for key, seen_s in self._deletions.items():
             if seen_s is None:
                 self._deletions[key] = now_s
+                if not key.startswith(self._views):
+                    self._deletions[key] = now_s + others_later_s
             elif seen_s < before_s and (isinstance(document, Document) or key in self._differing):
                 expired.append(key)
         for key in expired:

@@ -25,7 +25,7 @@ from actorkit.readmodel.freshness import ASK_S, Freshness
 from actorkit.readmodel.messages import Digest, DigestRequest, Updates, Want
 from actorkit.readmodel.positions import Positions
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.tables import ReadModelCounters
+from actorkit.readmodel.tables import ReadModelCounters, without_identity
 from actorkit.remoting.events import Peer
 from actorkit.remoting.remoting import Remoting
 
@@ -98,6 +98,7 @@ class Replicator:
         It falls behind ``Store.generation`` when the journal may have lost commits.
         """
         self._tick = tick
+        self._prefixes = prefixes
         self._remoting = remoting
         self._store = store
         self._clock = clock
@@ -162,7 +163,11 @@ class Replicator:
 
     def set_peers(self, addresses: Iterable[str], *, older: Collection[str] = ()) -> None:
         """Set the addresses of the other nodes that are reachable, and of all members of earlier releases."""
+        had_older_members = self.has_older_members
         self._core.older = older
+        if older and not had_older_members:
+            for shard in range(self.catalog.shards):
+                self._repeat_for_older_members(shard)
         self._carry_out(self._core.set_peers(addresses, self._clock.lease_s()))
         self._copying = {address: each for address, each in self._copying.items() if address in self._core.peers}
 
@@ -177,7 +182,17 @@ class Replicator:
     def published(self, shard: int, key: str, data: bytes) -> None:
         """Record a locally computed value, and schedule sending it if this node writes the shard's CRDT document."""
         if self.catalog.put(shard, key, data):
+            if self._core.older:
+                self.catalog.put(shard, without_identity(key), data)
             self._flush_later(shard)
+
+    def _repeat_for_older_members(self, shard: int) -> None:
+        """Add each value under its former key. Release 0.3.0 cannot compute a view that the shard's owner lacks."""
+        if self.catalog.written_here(shard) is None:
+            return
+        for key, data in list(self.catalog.replica(shard).entries.items()):
+            if key.startswith(self._prefixes) and self.catalog.put(shard, without_identity(key), data):
+                self._flush_later(shard)
 
     def taken_over(self, shard: int, epoch: int) -> None:
         """Start to reload a newly acquired shard, if its partition may have lost commits."""
@@ -186,6 +201,8 @@ class Replicator:
     def begin(self, shard: int, epoch: int, position: int | None = None) -> None:
         """Start replicating a shard that this node has acquired under ``epoch``. See ``Catalog.begin``."""
         if self.catalog.begin(shard, epoch, position):
+            if self.has_older_members:
+                self._repeat_for_older_members(shard)
             self._flush_later(shard)
 
     def may_hand_off(self, shard: int, address: str) -> bool:

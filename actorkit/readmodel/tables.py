@@ -1,7 +1,10 @@
 """The last-writer-wins maps of one node, one for each ``@published`` method.
 
-Between nodes, a key is ``type/view/id`` and a value is a value version followed by an encoded payload. This module
-decodes such values into the objects that applications read.
+Between nodes, a key is ``type/view@identity/id`` and a value is a value version followed by an encoded payload. This
+module decodes such values into the objects that applications read.
+
+The identity is a hash of the code behind the view. So a release that changes that code has *another view*, and neither
+release ever decodes the other's values. Release 0.4.0 and earlier have no identity in their keys.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from actorkit.persistence.published import Published
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.settings import ReadModelSettings
-from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, value_version_in, view_version_of
+from actorkit.readmodel.value_versions import VALUE_VERSION_BYTES, is_placeholder, value_version_in
 
 _PROGRAMS_MAX: Final = 64
 
@@ -47,7 +50,7 @@ class ViewTable(NamedTuple):
     published: Published[Any, Any]
     values: LwwMap[Any]
     prefix: str
-    """The prefix of this view's keys when they are sent between nodes: ``type/view/``."""
+    """The prefix of this view's keys when they are sent between nodes: ``type/view@identity/``."""
 
 
 class Tables:
@@ -57,25 +60,27 @@ class Tables:
         self._settings = settings or ReadModelSettings()
         self._counters = counters
         self._by_prefix: dict[str, ViewTable] = {}
+        self._by_name: dict[tuple[str, str], ViewTable] = {}
         self._lacking: dict[int, Collection[str]] = {}
         """For the hash of each other program's views, the key prefixes of this program's views that it lacks."""
 
     def add(self, entity_type: EntityType) -> None:
         """Create a table for each ``@published`` method of an entity type."""
         for name, view in entity_type.published.items():
-            prefix = f"{entity_type.name}/{name}/"
+            prefix = f"{entity_type.name}/{name}@{view.identity}/"
             values: LwwMap[Any] = LwwMap(
                 view_version=view.version,
                 indexed=view.indexed,
                 waiting_max=self._settings.waiting_max,
                 subscribers_max=self._settings.subscribers_max,
             )
-            self._by_prefix.setdefault(prefix, ViewTable(view, values, prefix))
+            table = self._by_name.setdefault((entity_type.name, name), ViewTable(view, values, prefix))
+            self._by_prefix[table.prefix] = table
 
     @property
     def views(self) -> int:
-        """A hash of the names and versions of all views. It differs between programs that publish different views."""
-        views = sorted(f"{table.prefix}{table.published.version}" for table in self._by_prefix.values())
+        """A hash of the names and identities of all views. It differs between programs with different views."""
+        views = sorted(self._by_prefix)
         return int.from_bytes(blake2b("\n".join(views).encode(), digest_size=8).digest(), "big")
 
     @property
@@ -100,7 +105,11 @@ class Tables:
 
     def get(self, type: str, view: str) -> ViewTable | None:
         """Return the table of a ``@published`` method, or ``None`` if its type has not been added."""
-        return self._by_prefix.get(f"{type}/{view}/")
+        return self._by_name.get((type, view))
+
+    def prefix(self, type: str, view: str) -> str:
+        """Return the key prefix of a ``@published`` method whose type has been added."""
+        return self._by_name[type, view].prefix
 
     def take(self, values: Mapping[str, bytes]) -> list[str]:
         """Decode values from another node into the tables. Return the keys of those that could not be decoded.
@@ -123,7 +132,7 @@ class Tables:
         """Yield the map and the entity's id for each replicated key whose view this program has."""
         for key in keys:
             type, view, id = key.split("/", 2)
-            table = self.get(type, view)
+            table = self._by_prefix.get(f"{type}/{view}/")
             if table is not None:
                 yield table.values, id
 
@@ -132,9 +141,8 @@ class Tables:
             shown = table.published.decode(payload) if payload else None
         except ValueError:
             self._counters.values_refused += 1
-            # Another version of the view may have another type. The old value then stays, until this node has
-            # computed its own.
-            if view_version_of(value_version) == table.values.view_version:
+            # After a placeholder the old value stays, until this node has computed its own.
+            if not is_placeholder(value_version):
                 table.values.put(id, value_version, None)
             return False
         table.values.put(id, value_version, shown)
@@ -146,5 +154,11 @@ class Tables:
             table.values.close()
 
 
+def without_identity(key: str) -> str:
+    """Return a key as release 0.4.0 and earlier write it."""
+    type, view, id = key.split("/", 2)
+    return f"{type}/{view.partition('@')[0]}/{id}"
+
+
 def _short_hash(table: ViewTable) -> str:
-    return blake2b(f"{table.prefix}{table.published.version}".encode(), digest_size=5).hexdigest()
+    return blake2b(table.prefix.encode(), digest_size=5).hexdigest()

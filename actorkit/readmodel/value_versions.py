@@ -1,8 +1,10 @@
 """Value versions, which decide which of two published values of an entity is newer.
 
 A *value version* is the pair of the entity's sequence number and the version of the view. The sequence number only
-grows, and for the same sequence number a higher view version wins. So the pair orders all values of a key without any
-clock. In memory it is one integer. Between nodes it precedes the payload in big-endian order, so comparing the first
+grows, so the pair orders all values of a key without any clock. All real values of a key have the same view version.
+A *placeholder* for a value that cannot be computed has the view version 0, so that the real value replaces it.
+
+In memory the pair is one integer. Between nodes it precedes the payload in big-endian order, so comparing the first
 ``VALUE_VERSION_BYTES`` bytes of two values compares their versions.
 
 A deletion is a value without a payload. Its version keeps an older value from coming back.
@@ -28,9 +30,9 @@ def sequence_of(value_version: int) -> int:
     return value_version >> _VIEW_VERSION_BITS
 
 
-def view_version_of(value_version: int) -> int:
-    """Extract the view's version from an integer that ``value_version_of`` has packed."""
-    return value_version % (1 << _VIEW_VERSION_BITS)
+def is_placeholder(value_version: int) -> bool:
+    """Return whether this is the version of a stand-in for a value that could not be computed."""
+    return value_version % (1 << _VIEW_VERSION_BITS) == 0
 
 
 def versioned(value_version: int, payload: bytes) -> bytes:

@@ -10,6 +10,8 @@ This code is found by a walk that follows the names in bytecode. The object behi
 the walk includes every member of that name in the classes and modules that it has visited. Including too much only
 costs a slower recovery, and including too little is unlikely. The walk's only side effect is to import modules that the
 user's code would import.
+
+``view_fingerprint`` extends the walk to a ``@published`` method. It decides whether two nodes share a view's values.
 """
 
 from __future__ import annotations
@@ -19,14 +21,14 @@ import dis
 import inspect
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import Enum
 from functools import cache
 from hashlib import blake2b
 from importlib import import_module
 from importlib.util import find_spec, resolve_name
 from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
 
@@ -47,6 +49,15 @@ _FLAGS: Final = (
 _IS_NEVER_OWN: Final = sys.stdlib_module_names | {"actorkit", "msgspec"}
 _INSTALLED: Final = ("site-packages", "dist-packages")
 _NO_BEHAVIOUR: Final = frozenset({"__repr__", "__str__", "__rich_repr__", "__init_subclass__", "__annotate_func__"})
+_PYDANTIC_HOOKS: Final = (
+    "validators",
+    "root_validators",
+    "field_validators",
+    "model_validators",
+    "field_serializers",
+    "model_serializers",
+    "computed_fields",
+)
 
 
 @cache
@@ -57,6 +68,11 @@ def fingerprint(state: type[Any]) -> bytes:
     may define helper functions further down.
     """
     return _CodeWalk(state).digest()
+
+
+def view_fingerprint(state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> bytes:
+    """Return a hash of the code that computes a published value from events, and of the value's type."""
+    return _ViewWalk(state, entity, method, value_type).digest()
 
 
 class _CodeWalk:
@@ -161,6 +177,8 @@ class _CodeWalk:
             if name[:2] == name[-2:] == "__" and name not in _NO_BEHAVIOUR and isinstance(members[name], FunctionType):
                 self._feed(name)
                 self._visit(members[name])
+        for hook in (*_text_methods(cls), *_pydantic_hooks(cls)):
+            self._visit(hook)
         self._add_namespace(members)
         if issubclass(cls, Enum):
             self._visit(*((name, member.value) for name, member in cls.__members__.items()))
@@ -243,9 +261,12 @@ class _CodeWalk:
             self._visit(*(namespace[name] for namespace in self._namespaces if name in namespace))
             if name == "getattr":
                 # ``getattr`` computes names at run time. They are most likely those of the state's own methods.
-                for each in dir(self._state):
+                for each in self._computable_names():
                     if not each.startswith("__"):
                         self._follow(each)
+
+    def _computable_names(self) -> list[str]:
+        return dir(self._state)
 
     def _add_namespace(self, namespace: Mapping[str, Any]) -> None:
         """Add the members of a class, module or object, and visit those whose names the code has already used."""
@@ -256,6 +277,84 @@ class _CodeWalk:
 
     def _is_own(self, module: str) -> bool:
         return is_own_module(module, self._state)
+
+
+class _ViewWalk(_CodeWalk):
+    """Also hashes a published method, its value's type, and the versions of the packages that the code uses."""
+
+    def __init__(self, state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> None:
+        super().__init__(state)
+        self._entity = entity
+        self._packages: set[str] = set()
+        # The entity's class is not hashed, so that a subclass or a new command leaves the view as it is.
+        self._members: dict[str, list[Any]] = {}
+        for cls in entity.__mro__:
+            if self._is_own(cls.__module__):
+                for name, member in vars(cls).items():
+                    self._members.setdefault(name, []).append(member)
+        self._add_namespace(self._members)
+        self._visit(method, described(info_of(value_type)))
+        self._visit(self._members.get("__init__"), self._members.get("__getattr__"))
+
+    def digest(self) -> bytes:
+        super().digest()
+        for package in sorted(self._packages - _IS_NEVER_OWN):
+            self._feed(package, _versions_of(package))
+        return self._hash.digest()
+
+    def _instance(self, obj: Any) -> None:
+        super()._instance(obj)
+        if _top(obj.__class__.__module__) == "actorkit":
+            # A published method may call another one, which its decorator has wrapped.
+            self._visit(getattr(obj, "function", None))
+
+    def _computable_names(self) -> list[str]:
+        return [*super()._computable_names(), *sorted(self._members)]
+
+    def _is_own(self, module: str) -> bool:
+        if super()._is_own(module) or is_own_module(module, self._entity):
+            return True
+        self._packages.add(_top(module))
+        return False
+
+
+def _text_methods(cls: type[Any]) -> Iterator[FunctionType]:
+    """Yield the ``__str__`` and ``__repr__`` that the class's author wrote. Generated ones follow from the fields."""
+    for name in ("__str__", "__repr__"):
+        method = vars(cls).get(name)
+        if isinstance(method, FunctionType) and method.__globals__.get("__name__") == cls.__module__:
+            yield method
+
+
+def _pydantic_hooks(cls: type[Any]) -> Iterator[Any]:
+    """Yield the validators and serializers of a model. Pydantic calls them, so no code names them."""
+    decorators = getattr(cls, "__pydantic_decorators__", None)
+    if decorators is None:
+        return
+    for kind in _PYDANTIC_HOOKS:
+        for decorator in getattr(decorators, kind, {}).values():
+            yield decorator.func, getattr(decorator.info, "fields", ())
+    for field in getattr(cls, "model_fields", {}).values():
+        parts = [*field.metadata, field.annotation]
+        while parts:
+            part = parts.pop()
+            parts += get_args(part)
+            if not isinstance(part, type) and hasattr(part, "func"):
+                yield part.func
+
+
+@cache
+def _versions_of(package: str) -> tuple[str, ...]:
+    """Return the versions of the distributions that provide an installed package."""
+    from importlib import metadata  # It is slow to import, and most views use no other package.
+
+    if package not in sys.modules and find_spec(package) is None:
+        # Generated code, as that of a named tuple, claims a module that does not exist.
+        return ()
+    try:
+        return (metadata.version(package),)
+    except metadata.PackageNotFoundError:
+        return tuple(sorted(map(metadata.version, metadata.packages_distributions().get(package, ()))))
 
 
 @cache

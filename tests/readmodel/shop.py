@@ -1,4 +1,4 @@
-"""Items with views on a simulated cluster, in three releases of one program, and a meter for what the nodes do."""
+"""Items with views on a simulated cluster, in several releases of one program, and a meter for what the nodes do."""
 
 import asyncio
 from collections import Counter
@@ -68,6 +68,26 @@ class ItemInWords(Item, name="item"):
     @published(version=2)
     def units(self) -> str:
         return f"{self.state.units} units"
+
+
+class ItemInTenths(Item, name="item"):
+    @published
+    def units(self) -> int:
+        return 10 * self.state.units
+
+
+class ItemWithoutSeven(Item, name="item"):
+    @published
+    def units(self) -> int:
+        if self.entity_id == "i7":
+            raise ValueError("unlucky")
+        return self.state.units
+
+
+class ItemWithRestock(Item, name="item"):
+    @command
+    def restock(self) -> None:
+        self.emit(ItemStocked(100))
 
 
 def now():

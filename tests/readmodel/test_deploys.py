@@ -15,8 +15,11 @@ from tests.readmodel.shop import (
     FORGOTTEN_S,
     IDS,
     Item,
+    ItemInTenths,
     ItemInWords,
     ItemWithDouble,
+    ItemWithoutSeven,
+    ItemWithRestock,
     every,
     on,
     running,
@@ -116,6 +119,67 @@ async def test_each_node_shows_its_own_version_of_a_view_through_a_deploy_and_it
         for node in running(cluster):
             value = units if programs[node.name] is Item else f"{units} units"
             assert shown(node, programs[node.name].units) == dict.fromkeys(IDS, value), (number, node.name)
+
+
+async def test_a_deploy_of_an_unrelated_edit_replays_nothing(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 2)
+    with shop.metered() as counts:
+        for name in ("node-1", "node-2"):
+            await stop(cluster, name)
+            node = await start(cluster, name, ItemWithRestock)
+            await settled(cluster)
+            assert shown(node, ItemWithRestock.units) == dict.fromkeys(IDS, 1)
+    assert counts["replayed"] == 0
+
+
+@pytest.mark.parametrize("history", [200, 2_000])
+async def test_following_a_long_entity_of_another_release_costs_only_its_new_events(simulated_cluster, history):
+    cluster = await stocked(simulated_cluster, 2)
+    await stop(cluster, "node-2")
+    new = await start(cluster, "node-2", ItemInTenths)
+    await settled(cluster)
+    for _ in range(history // 200):
+        await cluster.get(Item, "i0").stock_singly(200)
+    await asyncio.sleep(1)
+    with shop.metered() as counts:
+        for units in range(history + 2, history + 12):
+            await cluster.get(Item, "i0").stock(1)
+            await asyncio.sleep(1)
+            assert shown(cluster.node("node-1"))["i0"] == units
+            assert shown(new, ItemInTenths.units)["i0"] == 10 * units
+    assert counts["records"] - counts["log_records"] == 10
+
+
+async def test_a_node_that_cannot_follow_keeps_its_last_value_and_reports_its_age(simulated_cluster):
+    cluster = await stocked(simulated_cluster, 2)
+    may_read = asyncio.Event()
+    await stop(cluster, "node-2")
+    await start(cluster, "node-2", ItemInTenths)
+    await settled(cluster)
+    old = cluster.node("node-1")
+    with held_reads(may_read):
+        await stock_all(cluster, IDS)
+        await asyncio.sleep(FORGOTTEN_S)
+        assert shown(old).keys() == set(IDS)
+        assert set(shown(old).values()) == {1, 2}
+        assert old.system.read_model_age_s >= FORGOTTEN_S
+        with pytest.raises(TimeoutError):
+            await on(old, old.system.view(Item.units).caught_up(deadline_s=1))
+        may_read.set()
+        await settled(cluster)
+    assert shown(old) == dict.fromkeys(IDS, 2)
+
+
+@pytest.mark.parametrize("names", [("node-1", "node-2"), ("node-2", "node-1")])
+async def test_a_value_that_a_new_release_cannot_compute_is_reported_on_its_later_nodes(simulated_cluster, names):
+    cluster = await stocked(simulated_cluster, 2)
+    cluster.allow_errors("readmodel.stream_skipped")
+    for name in names:
+        await stop(cluster, name)
+        node = await start(cluster, name, ItemWithoutSeven)
+        await settled(cluster)
+        assert "i7" not in shown(node, ItemWithoutSeven.units)
+        assert "item/i7" in node.system.view(ItemWithoutSeven.units).incomplete
 
 
 @pytest.mark.verifies("P6")

@@ -51,26 +51,22 @@ def test_of_a_value_that_does_not_fit_here_nothing_is_shown_rather_than_an_older
         (3, b"\xa4good", "good"),
         (4, b"", None),
     ):
-        tables.take({"letter/text/p": versioned(value_version_of(sequence, 1), payload)})
+        tables.take({table.prefix + "p": versioned(value_version_of(sequence, 1), payload)})
         assert table.values.version("p") == sequence
         entry = table.values.entries.get("p")
         assert (None if entry is None else entry.value) == shown
 
 
-def test_what_a_newer_program_publishes_does_not_replace_what_is_known_here_unless_it_fits() -> None:
+@pytest.mark.parametrize("payload", [b"\xa18", b"\x09", b""], ids=["another type", "the same type", "None"])
+def test_what_another_program_publishes_does_not_replace_what_is_known_here(payload: bytes) -> None:
     tables = tables_of(Purse)
     table = tables.get("purse", "balance")
     assert table is not None
-    tables.take(
-        {
-            "purse/balance/p": versioned(value_version_of(1, 1), b"\x07"),
-            "purse/cents/p": versioned(value_version_of(1, 1), b"\x07"),
-        }
-    )
-    tables.take({"purse/balance/p": versioned(value_version_of(2, 2), b"\xa18")})
+    tables.take({table.prefix + "p": versioned(value_version_of(1, 1), b"\x07")})
+    for other in tables_of(NewerPurse):
+        tables.take({other.prefix + "p": versioned(value_version_of(2, other.published.version), payload)})
+    tables.take({"purse/balance/p": versioned(value_version_of(3, 1), payload)})
     assert table.values.entries == {"p": (7, 1)}
-    tables.take({"purse/balance/p": versioned(value_version_of(3, 2), b"\x09")})
-    assert table.values.entries == {"p": (9, 3)}
 
 
 def test_what_is_published_has_a_digest_of_its_own_in_whatever_order_it_is_declared() -> None:

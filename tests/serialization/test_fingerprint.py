@@ -315,6 +315,12 @@ def test_methods_whose_names_are_made_up_count_too(shop: Any) -> None:
     assert shop(old, asking) != shop(old, asking, '"sales"', '"no sales"')
 
 
+@pytest.mark.parametrize("method", ["__str__", "__repr__"])
+def test_a_text_method_counts_although_no_code_names_it(shop: Any, method: str) -> None:
+    used = "def in_words", f"def {method}", "self.euros = 5", "self.euros = len(str(SUMMER))"
+    assert shop(*used) != shop(*used, "} off", "} less")
+
+
 @pytest.mark.slow
 def test_it_is_the_same_in_every_process_whether_compiled_there_or_before(tmp_path: Path) -> None:
     package = tmp_path / "shop"
