@@ -98,7 +98,7 @@ def run_blocking(
 
     def attempt() -> Outcome:
         try:
-            with explaining_misuse(once.attempt), begin() as (connection, table):
+            with explaining_misuse(once.attempt, lambda: once.is_committing), begin() as (connection, table):
                 return once.begin(table) or once.returned(table, call(connection, *args, **kwargs))
         except Rejected as rejection:
             with begin() as (_, table):

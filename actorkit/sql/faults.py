@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -12,6 +12,7 @@ from actorkit.workflow.model.failures import mark_permanent
 
 # The codes are PostgreSQL's SQLSTATEs and SQLite's names.
 _REFUSED: Final = re.compile(r"0A|22|23|3F|42(?!P01|P05)|SQLITE_(ERROR|READONLY|CONSTRAINT)")
+_VIOLATED: Final = re.compile(r"23|P0001|SQLITE_CONSTRAINT")
 _TRANSIENT: Final = re.compile(r"08|40|53|55P03|57|SQLITE_(BUSY|LOCKED)")
 _MISUSED: Final = re.compile(
     r"25001|25P02|2D000|PendingRollbackError|TransactionManagementError|RuntimeError: A durable atomic block"
@@ -35,11 +36,17 @@ def is_refused(error: Exception) -> bool:
 
 
 @contextmanager
-def explaining_misuse(attempt: Attempt) -> Generator[None]:
-    """End the retries of a step that goes on in an aborted transaction, or needs a transaction of its own."""
+def explaining_misuse(attempt: Attempt, is_committing: Callable[[], bool]) -> Generator[None]:
+    """End the retries of a step that goes on in an aborted transaction, needs one of its own, or cannot commit."""
     try:
         yield
     except Exception as error:
+        if attempt.number >= _MISUSES_MAX and is_committing() and _VIOLATED.match(_code(error)):
+            raise incurable(
+                f"Step {attempt.step!r} was rolled back, because it violates a deferred constraint. The database "
+                "checks that after the step has returned, so the step cannot catch the error. Correct the data, or "
+                f"check it in the step and raise Rejected. The error was: {error}"
+            ) from error
         is_misuse = _MISUSED.match(_code(error) or f"{type(error).__name__}: {error}")
         if not is_misuse or attempt.number < _MISUSES_MAX or _follows_transient(error):
             raise

@@ -23,7 +23,7 @@ from actorkit.workflow.model.outcomes import decode_rejection, encode_checked_re
 _ENDS_TRANSACTION: Final = re.compile(r"\s*(COMMIT|END|ABORT|ROLLBACK(?!(\s+\w+)?\s+TO\b))\b", re.IGNORECASE)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Once:
     """The operations of one attempt on the table."""
 
@@ -32,6 +32,8 @@ class Once:
     reply: Encoding
     failure: bytes
     """The encoded ``StepFailed`` if the step has no attempts left."""
+    is_committing: bool = False
+    """True once the outcome is in the table, so that only the commit can still fail."""
 
     def begin(self, table: Table) -> Outcome | None:
         """Return the step's outcome, or ``None`` if the function must run in this transaction."""
@@ -99,6 +101,7 @@ class Once:
             raise TimeoutError("The attempt was cancelled, so its transaction is rolled back.")
         if not table.store(self.entry, outcome):
             raise self.ended_early()
+        self.is_committing = True
         return outcome
 
     def _unstorable(self, error: Exception) -> HoldRun:

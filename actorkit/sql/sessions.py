@@ -22,6 +22,8 @@ _log = get_logger("actorkit.workflow")
 
 SESSION_OPTIONS: Final[dict[str, Any]] = {"join_transaction_mode": "create_savepoint", "expire_on_commit": False}
 """The session's ``commit`` and ``rollback`` act on a savepoint, so they cannot separate the effects from the row."""
+_CHECKED_COMMITS_MAX: Final = 100
+"""Each check of deferred constraints covers all of the step's rows so far, so a long loop of commits would be slow."""
 _COLLECTIONS: Final[tuple[type, ...]] = (list, set, dict, deque)
 _Note: TypeAlias = tuple[dict[Any, Any], Any, Any]
 """``session.info`` or the session's attributes, a key in them, and a copy of its value."""
@@ -53,17 +55,21 @@ class Confined:
         self._session = session
         self._connection = connection
         self._attempt = attempt
+        self._has_returned = False
         self._has_committed = False
         self._commits: list[list[_Note]] = []
         """For each ``session.commit()``, what the application had noted for its listeners."""
         self._choose = session.get_bind
         session.get_bind = self._get_bind
+        if connection.dialect.name == "postgresql":
+            event.listen(session, "before_commit", self._check_constraints)
         event.listen(session, "after_commit", self._check_committed)
         self._listeners = session.dispatch.after_commit
         session.dispatch.after_commit = self
 
-    def needs_commit(self) -> bool:
-        """Return False if the step has ended with a ``commit()`` of its own."""
+    def finish(self) -> bool:
+        """Note that the step has returned. Return False if it has ended with a ``commit()`` of its own."""
+        self._has_returned = True
         return bool(self._session.in_transaction() or (self._session.autobegin and not self._commits))
 
     def announce(self, session: Session) -> None:
@@ -98,6 +104,18 @@ class Confined:
     def _forget_intact(self) -> None:
         for notes in self._commits[-1:]:
             notes[:] = [(space, key, value) for space, key, value in notes if _ids(value) - _ids(space.get(key))]
+
+    def _check_constraints(self, session: Session) -> None:
+        """Raise the error of a deferred constraint, as a real commit would."""
+        if self._has_returned or session.in_nested_transaction() or len(self._commits) >= _CHECKED_COMMITS_MAX:
+            return
+        session.flush()
+        savepoint = self._connection.begin_nested()
+        try:
+            self._connection.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
+        finally:
+            # This defers the constraints again.
+            savepoint.rollback()
 
     def _check_committed(self, _: Session) -> None:
         if not self._has_committed:

@@ -33,6 +33,7 @@ CREATE_STATEMENTS: Final = (
 _CHECK_EVERY_S: Final = 86_400
 _ROW: Final = "journal = :journal AND step_key = :key"
 _COLUMNS: Final = "journal, step_key, run, history, keep_s, check_at_s"
+_VALUES: Final = ":journal, :key, :run, :history, :keep_s, :at_s"
 _TABLES_AT_ONCE: Final = 50
 _TIMEOUT_MAX_MS: Final = 2**31 - 1
 _LOCK_AND_LIMIT: Final = """
@@ -41,7 +42,8 @@ SELECT pg_try_advisory_xact_lock(:lock),
             NOT BETWEEN '1 ms' AND CAST(CAST(:timeout AS text) AS interval)
         THEN set_config('statement_timeout', :timeout, true) END,
     CASE WHEN current_setting('client_connection_check_interval', true) = '0' AND version() ~* 'linux'
-        THEN set_config('client_connection_check_interval', '1s', true) END"""
+        THEN set_config('client_connection_check_interval', '1s', true) END,
+    current_setting('transaction_isolation') = 'serializable'"""
 """Takes the step's lock. It also makes the server end a query that is too slow, or whose process has been killed."""
 
 ARGUMENTS: Final = "/arguments"
@@ -81,7 +83,11 @@ class NoTable(Exception):
 
 
 class Table:
-    """The table, within one open transaction."""
+    """The table, within one open transaction.
+
+    In a ``SERIALIZABLE`` transaction, a read locks a page of the index, so unrelated steps would abort each other.
+    ``ON CONFLICT`` finds a row without such a lock.
+    """
 
     def __init__(self, dialect: str, execute: Execute) -> None:
         if dialect not in ("postgresql", "sqlite"):
@@ -124,9 +130,12 @@ class Table:
     def claim(self, entry: Entry) -> Outcome | None:
         """Insert the step's row, which excludes all other attempts. If the step has an outcome, return that instead."""
         values = _values(entry)
-        # The primary key alone would be safe, but would make this attempt wait for a frozen one without a bound.
-        if self._is_postgres and not self._execute(_LOCK_AND_LIMIT, values)[0][0]:
-            raise TimeoutError("An earlier attempt of this step still has its transaction open.")
+        is_serializable = False
+        if self._is_postgres:
+            # The primary key alone would be safe, but would make this attempt wait for a frozen one without a bound.
+            [(has_lock, _, _, is_serializable)] = self._execute(_LOCK_AND_LIMIT, values)
+            if not has_lock:
+                raise TimeoutError("An earlier attempt of this step still has its transaction open.")
         places = self.places(entry.journal, entry.schemas)
         homes = self._homes(places)
         if not homes:
@@ -134,22 +143,17 @@ class Table:
         entry.schemas.update(place.schema for place in homes)
         others = [place for place in places if not place.is_empty and place != homes[0]]
         for (role, _), alike in groupby(enumerate(others), lambda each: (each[1].role, each[0] // _TABLES_AT_ONCE)):
-            selects = (f"SELECT {number} FROM {place.name} WHERE {_ROW}" for number, place in alike)
             with self._acting_as(role):
                 # The rollback releases the locks, of which the server has only a few thousand.
                 self._execute("SAVEPOINT actorkit", {})
-                found = self._execute(" UNION ALL ".join(selects), values)
+                found = self._execute(_search(dict(alike), by_inserting=is_serializable), values)
                 self._execute("ROLLBACK TO SAVEPOINT actorkit", {})
                 self._execute("RELEASE SAVEPOINT actorkit", {})
                 if found:
                     return self._stored(others[int(found[0][0])], values)
         for place in homes:
             with self._acting_as(place.role):
-                if not self._execute(
-                    f"INSERT INTO {place.name} ({_COLUMNS}) VALUES (:journal, :key, :run, :history, :keep_s, :at_s) "
-                    "ON CONFLICT DO NOTHING RETURNING 1",
-                    values,
-                ):
+                if not self._execute(_claim(place), values):
                     return self._stored(place, values)
         self._claimed = homes
         return None
@@ -159,11 +163,7 @@ class Table:
         values = {**outcome._asdict(), **_values(entry)}
         for place in self._claimed:
             with self._acting_as(place.role):
-                if not self._execute(
-                    f"UPDATE {place.name} SET result = :result, rejection = :rejection "
-                    f"WHERE {_ROW} AND result IS NULL AND rejection IS NULL RETURNING 1",
-                    values,
-                ):
+                if not self._complete(place, values):
                     return False
                 self._execute(
                     f"INSERT INTO {place.name} ({_COLUMNS}, result) "
@@ -195,6 +195,19 @@ class Table:
             self._execute(
                 f"UPDATE {place.name} SET has_ended = TRUE, check_at_s = :now_s + keep_s WHERE {rows}", values
             )
+
+    def _complete(self, place: Place, values: Mapping[str, object]) -> bool:
+        rows = self._execute(
+            f"INSERT INTO {place.name} AS claimed ({_COLUMNS}) VALUES ({_VALUES}) ON CONFLICT (step_key, journal) "
+            "DO UPDATE SET result = :result, rejection = :rejection "
+            "WHERE claimed.result IS NULL AND claimed.rejection IS NULL RETURNING length(coalesce(result, rejection))",
+            values,
+        )
+        if rows and rows[0][0] is None:
+            # The step has rolled its claim back, so there may be no transaction that would take back this new row.
+            self._execute(f"DELETE FROM {place.name} WHERE {_ROW}", values)
+            return False
+        return bool(rows)
 
     def _homes(self, places: list[Place]) -> list[Place]:
         """Return the table for new rows, and then the one that release 0.3.0 would read, if that is another."""
@@ -243,6 +256,19 @@ class Table:
                 "actorkit.sql.CREATE_STATEMENTS, and allow the login's role to SELECT, INSERT, UPDATE and DELETE "
                 f"all rows. The error was: {error.__cause__}"
             ) from error
+
+
+def _claim(place: Place) -> str:
+    return f"INSERT INTO {place.name} ({_COLUMNS}) VALUES ({_VALUES}) ON CONFLICT DO NOTHING RETURNING 1"
+
+
+def _search(places: Mapping[int, Place], *, by_inserting: bool) -> str:
+    """Return a query for the numbers of the tables that have the step's row. The caller must roll it back."""
+    if not by_inserting:
+        return " UNION ALL ".join(f"SELECT {number} FROM {place.name} WHERE {_ROW}" for number, place in places.items())
+    inserts = ", ".join(f"new{number} AS ({_claim(place)})" for number, place in places.items())
+    selects = " UNION ALL ".join(f"SELECT {number} WHERE NOT EXISTS (SELECT FROM new{number})" for number in places)
+    return f"WITH {inserts} {selects}"
 
 
 def _values(entry: Entry) -> dict[str, object]:

@@ -78,7 +78,7 @@ class Transaction(SqlTransaction[S]):
                 confined = Confined(session, connection, attempt)
                 with _guarded(connection, once):
                     result = function(*args, **kwargs, **{parameter: session})
-                    if confined.needs_commit():
+                    if confined.finish():
                         session.commit()
                 finished.append(partial(confined.announce, session))
                 return result
@@ -142,7 +142,7 @@ class AsyncTransaction(SqlTransaction[A]):
                         confined = Confined(session.sync_session, connection.sync_connection, attempt)
                         with _guarded(connection.sync_connection, once):
                             result = await function(*args, **kwargs, **{parameter: session})
-                            if confined.needs_commit():
+                            if confined.finish():
                                 await session.commit()
                         outcome = await connection.run_sync(lambda _: once.returned(table, result))
                 except Rejected as rejection:
@@ -151,7 +151,7 @@ class AsyncTransaction(SqlTransaction[A]):
                 return outcome
 
         async def run(*args: Any, **kwargs: Any) -> object:
-            with explaining_misuse(attempt):
+            with explaining_misuse(attempt, lambda: once.is_committing):
                 with suppress(NoTable):
                     return once.deliver(await transact(*args, **kwargs))
                 await self._with_table(partial(Table.create, journal=once.entry.journal))

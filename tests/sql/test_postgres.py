@@ -1,5 +1,6 @@
 """Steps among schemas, roles and time limits. Each ``Backup`` is like a restored backup of one journal."""
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -282,3 +283,16 @@ async def test_a_lower_statement_timeout_stays(on_postgres, configured, used):
     leave_on_connections(on_postgres, f"SET statement_timeout TO '{configured}'")
     async with on_postgres.system() as system:
         assert await system.get(sql_shows_its_limit, "r")() == used
+
+
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+async def test_unrelated_steps_do_not_abort_each_other(tenants, level):
+    tenants.sql(f"SET search_path TO acme; {';'.join(CREATE_STATEMENTS)}")
+    leave_on_connections(tenants, "SET search_path TO acme, public")
+    tenants.options["isolation_level"] = level
+    await pay(tenants, "0")
+    tenants.sql(f"{';'.join(CREATE_STATEMENTS)}; ANALYZE actorkit_step_outcomes")
+    tenants.script = [sets("SELECT pg_sleep(0.02)")] * 20
+    async with tenants.system(Backup()) as system:
+        await asyncio.gather(*(system.get(tenants.step("single"), str(id))(5) for id in range(20)))
+    assert tenants.calls == 20
