@@ -47,6 +47,8 @@ class Since:
     """Nodes send an entity's events to its followers on other nodes."""
     REPLACED_RUNS: Final = 2
     """Nodes that wait for a run know the messages about its replacement."""
+    KEY_SCOPES: Final = 3
+    """Nodes build step keys from the scope that a run's history has stored."""
     TRANSACTIONS: Final = 3
     """Nodes know the hops of transactions."""
     FAILING_MARKS: Final = 4
@@ -63,6 +65,8 @@ class Since:
     """Nodes list their projections."""
     WITHOUT_HOME: Final = 4
     """Pauses allow for nodes that start steps without a lease."""
+    KEYS_BY_WORK: Final = 5
+    """The step keys of a new run follow from its journal and its arguments too."""
     WARM_UP: Final = 5
     """Nodes know the messages of a warm-up."""
     ORDER_BY_NODE: Final = 5

@@ -429,8 +429,9 @@ def step(
 def step_key() -> str:
     """Return an idempotency key for the current step. It is the same in every attempt, on every node.
 
-    Pass it to the service that the step calls, so that retries take effect only once. The key follows from the run's id
-    and the step's place in the run, so a run that a restore has lost gets the same keys when it is started again.
+    Pass it to the service that the step calls, so that retries take effect only once. The key follows from the journal,
+    the run's id and arguments, and the step's place in the run. So a run that a restore has lost gets the same keys
+    when it is started again with the same arguments.
 
     Raises:
         RuntimeError: Called outside of a workflow's step.

@@ -1,4 +1,4 @@
-"""Release 0.2.0 and this one give an open step the same key, whichever of them began its run."""
+"""An earlier release and this one give an open step the same key, whichever of them began its run."""
 
 import asyncio
 import json
@@ -96,6 +96,15 @@ async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(rele
     begun = await keys(PROJECT, url, "keep begin reused new")
     assert begun["reused"] != removed["reused"]
     assert await keys(released, url, "keep finish reused new") == begun
+
+
+async def test_open_steps_keep_their_keys_in_0_4_0(tmp_path):
+    release = unpack_release("0.4.0", tmp_path / "release")
+    url = f"sqlite:///{tmp_path}/journal.db"
+    begun = await keys(release, url, "forever begin old")
+    continued = await keys(PROJECT, url, "forever begin old new loop")
+    assert continued["old"] == begun["old"]
+    assert await keys(release, url, "forever finish old new loop") == continued
 
 
 async def test_a_later_history_that_begins_beside_an_old_node_has_the_keys_of_that_node(released, tmp_path):

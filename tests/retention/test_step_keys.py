@@ -2,7 +2,7 @@
 
 import asyncio
 from copy import deepcopy
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import msgspec
 import pytest
@@ -221,6 +221,28 @@ async def test_a_replacement_repeats_its_keys_only_with_the_same_arguments(actor
     assert len({CHARGES[0][1], *first, *second}) == 5
 
 
+@workflow(name="keys.dated")
+async def dated(run: Run, what: str, at: list[datetime]) -> str:
+    return await charge(what)
+
+
+@workflow(name="keys.checkout")
+async def checkout(run: Run, what: str) -> tuple[str, str, str, str]:
+    kept = await run.get(pay, run.id)(what)
+    return await charge(what), run.new_id(), kept, await run.get(dated, run.id)(what, [run.now])
+
+
+@pytest.mark.verifies("P23")
+@pytest.mark.parametrize(("what", "shared"), [("tea", 4), ("jam", 0)])
+async def test_a_lost_id_repeats_its_keys_only_with_the_same_arguments(actor_system, what, shared):
+    async def later(system):
+        await asyncio.sleep(60)
+        return await system.get(checkout, "1")(what)
+
+    first, second = await lose_and_repeat(actor_system, MemoryJournal(), lambda s: s.get(checkout, "1")("tea"), later)
+    assert len(set(first) & set(second)) == shared
+
+
 async def test_a_rewind_changes_neither_ids_nor_keys(actor_system):
     async def rewound(system):
         BROKEN.add("x")
@@ -322,9 +344,9 @@ class TestOnDisk:
         third = await run_and_remove(journal)
         assert len({*first, *second, *third}) == 9
 
-    async def test_the_same_run_makes_other_ids_in_another_journal(self, tmp_path):
+    async def test_the_same_run_makes_other_ids_and_keys_in_another_journal(self, tmp_path):
         ids = set()
         for name in "ab":
             async with ActorSystem(f"sqlite:///{tmp_path}/{name}.db", entities=[Notebook], shards=1) as system:
-                ids.add((await system.get(order, "x")())[1])
-        assert len(ids) == 2
+                ids.update(await system.get(checkout, "x")("tea"))
+        assert len(ids) == 8

@@ -1,5 +1,6 @@
 import pytest
 
+from actorkit.workflow.per_node.versions import Versions
 from tests.sql.kit import Shop
 
 
@@ -38,3 +39,9 @@ def shop(request, is_async):
 def blocking(tmp_path):
     """A shop that also works on virtual time."""
     return Shop(f"sqlite+pysqlite:///{tmp_path}/shop.db")
+
+
+@pytest.fixture
+def keys_of_0_4_0(monkeypatch):
+    """Step keys ignore a run's arguments, as they do beside a node of an earlier release."""
+    monkeypatch.setattr(Versions, "owners_protocol", lambda _: 4)

@@ -15,7 +15,8 @@ from tests.sql.kit import Shop, db, held, raises, the_shop
 from tests.support.waiting import until
 from tests.workflow.tills import Till
 
-pytestmark = pytest.mark.thorough
+# With these keys, a run's arguments can stand for any values that differ after a restore.
+pytestmark = [pytest.mark.thorough, pytest.mark.usefixtures("keys_of_0_4_0")]
 
 
 @pytest.mark.verifies("P26")

@@ -189,7 +189,7 @@ asyncio.run(main())
 
 @pytest.mark.verifies("P26")
 @pytest.mark.parametrize("is_async", [False])
-async def test_this_release_and_0_3_0_find_each_others_outcomes(tenants, tmp_path):
+async def test_this_release_and_0_3_0_find_each_others_outcomes(tenants, tmp_path, keys_of_0_4_0):
     for schema in ("acme", "public"):
         tenants.sql(";".join([f"SET LOCAL search_path TO {schema}", *CREATE_STATEMENTS]))
     leave_on_connections(tenants, "SET search_path TO acme, public")

@@ -1,23 +1,57 @@
 """Derives the idempotency keys of a run's steps, and the seed of its random numbers and ids. Does no I/O.
 
 Neither may depend on anything that restoring a backup loses, such as a random number, a time, or the number of events
-in an earlier history. They follow from the run's id, from how often retention has removed that id, and from the chain
-of ``again`` and ``replace`` that led to the history.
+in an earlier history. They follow from the journal's id, from the run's id and first arguments, from how often
+retention has removed that id, and from the chain of ``again`` and ``replace`` that led to the history.
 
-Release 0.2.0 builds keys from ``Began.at``, and from the seed if the history is ``salted``. For the first history of a
-run, that gives the same keys as here. Other histories get a ``key_scope``, but only once no 0.2.0 node owns shards.
+``Began`` stores the seed and the ``key_scope``, so every release from 0.3.0 on computes the same keys for a history.
+Release 0.2.0 builds keys from ``Began.at``, and from the seed if the history is ``salted``. So a history gets a
+``key_scope`` only once no 0.2.0 node owns shards.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
+from datetime import datetime
 from hashlib import blake2b
+from typing import Any, cast
+
+import msgspec
 
 from actorkit.workflow.events import Began
+from actorkit.workflow.model.beginnings import Beginning
 
 
-def first_seed(journal: str, stream: str, removals: int) -> int:
-    """Return the random seed of a run's first history. It includes the journal's id, so outsiders cannot compute it."""
-    return _seed(f"{journal}\n{stream}\n{removals}".encode())
+def first_seed(journal: str, stream: str, removals: int, work: bytes) -> int:
+    """Return the random seed of a run's first history. It includes the journal's id, so outsiders cannot compute it.
+
+    ``work`` is the hash of the arguments. Without one, this is the seed of release 0.4.0.
+    """
+    return _seed(f"{journal}\n{stream}\n{removals}".encode() + work)
+
+
+def work_of_child(beginning: Beginning) -> bytes:
+    """Return the hash of a child run's arguments without datetimes, because ``run.now`` differs after a restore."""
+    has_time = False
+
+    def hashed(value: Any) -> bytes:
+        nonlocal has_time
+        if isinstance(value, datetime):
+            has_time = True
+            return b""
+        if isinstance(value, dict):
+            value = sorted(map(hashed, cast("dict[object, object]", value).items()))
+        elif isinstance(value, list | tuple):
+            value = list(map(hashed, cast("list[object]", value)))
+        return blake2b(msgspec.msgpack.encode(value), digest_size=16).digest()
+
+    # The encoding of every datetime has this byte.
+    if b"\xff" in beginning.arguments:
+        with suppress(TypeError, RecursionError, msgspec.MsgspecError):
+            timeless = hashed(msgspec.msgpack.decode(beginning.arguments))
+            if has_time:
+                return timeless
+    return beginning.digest
 
 
 def next_seed(seed: int, digest: bytes) -> int:
@@ -34,15 +68,16 @@ def seed_after_pause(seed: int) -> int:
     return next_seed(seed, b"pause")
 
 
-def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
+def key_scope(at: int, seed: int, *, is_seeded: bool, is_salted: bool) -> str:
     """Return the text that makes a history's step keys differ from those of other histories.
 
-    ``at`` is the sequence number at which the history begins. ``is_first_of_id`` means that the run's id has had no
-    earlier history.
+    ``at`` is the sequence number at which the history begins. The text is empty if that of commands is the same.
     """
-    if at == 1:
+    if at == 1 and is_seeded == is_salted:
         return ""
-    return "1" if is_first_of_id else f"1+{seed}"
+    if is_seeded:
+        return f"1+{seed}"
+    return "1"
 
 
 def scopes_of(began: Began, rules: int) -> tuple[str, str]:

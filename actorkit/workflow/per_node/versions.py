@@ -30,6 +30,7 @@ class Versions:
 
     def __init__(self, cluster: Cluster, types: Iterable[EntityType]) -> None:
         self._cluster = cluster
+        self._protocol = cluster.myself.protocol
         classes = (each.cls for each in types)
         workflows = (cls.workflow for cls in classes if issubclass(cls, RunEntity))
         self._own: dict[str, int] = {each.name: each.version for each in workflows if each is not None}
@@ -55,12 +56,13 @@ class Versions:
             write("workflow.version_lowered", workflow=workflow, asked=asked, nodes=sorted(set(versions)), hint=hint)
         return version
 
-    def has_old_owners(self) -> bool:
-        """Return True if a node of 0.2.0 or earlier owns shards. Such a node publishes no versions of its workflows."""
-        cluster = self._cluster
-        others = (member for member in cluster.members if member.node != cluster.myself.node)
-        owners = sum(member.owns and member.status is not Status.LEAVING for member in others)
-        return owners > len(cluster.facts_of_owners(_FACT))
+    def owners_protocol(self) -> int:
+        """Return the lowest protocol version among the nodes that may take over a run."""
+        lowest = self._protocol
+        for member in self._cluster.members:
+            if member.protocol < lowest and member.owns and member.status is not Status.LEAVING:
+                lowest = member.protocol
+        return lowest
 
     def may_mark_runs(self) -> bool:
         """Return False beside a member of 0.3.0, which would list the mark of a failing step as attributes."""

@@ -150,7 +150,7 @@ class RunHost:
             RunEnvironment(
                 self.live_run,
                 versions.of_new_run,
-                versions.has_old_owners,
+                versions.owners_protocol,
                 versions.may_mark_runs,
                 workers.problem,
                 self.pauses.announce,

@@ -93,8 +93,8 @@ class RunEnvironment:
 
     Its arguments are the workflow's name, the version on this node, and the version that the caller has.
     """
-    has_old_owners: Callable[[], bool]
-    """Returns True if a node of 0.2.0 or earlier may take over a run."""
+    owners_protocol: Callable[[], int]
+    """Returns the lowest protocol version among the nodes that may take over a run."""
     may_mark_runs: Callable[[], bool]
     pool_problem: Callable[[tuple[str, ...]], str]
     """Takes what a run waits for, and returns why no worker can run one of those steps, or an empty string."""

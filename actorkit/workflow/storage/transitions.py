@@ -16,6 +16,7 @@ from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import current_decision
 from actorkit.persistence.entity import entity_of
 from actorkit.persistence.housekeeping import delete_if_possible
+from actorkit.remoting.handshake import Since
 from actorkit.workflow.attempt.pools import Place, leave_messages
 from actorkit.workflow.events import (
     Began,
@@ -31,7 +32,7 @@ from actorkit.workflow.model.answers import closing_answers
 from actorkit.workflow.model.attributes import PARENT
 from actorkit.workflow.model.beginnings import Beginning, exact_digest
 from actorkit.workflow.model.causes import encode_cause
-from actorkit.workflow.model.identity import first_seed, key_scope, next_seed, seed_after_pause
+from actorkit.workflow.model.identity import first_seed, key_scope, next_seed, seed_after_pause, work_of_child
 from actorkit.workflow.model.lineage import mark_of
 from actorkit.workflow.model.messages import (
     ForkPlan,
@@ -156,30 +157,39 @@ class RunTransitions(PersistentActor[S, Any]):
         exact = digest if first_digest else exact_digest(self.workflow.signature, beginning)
         sent_digest = digest if version < beginning.version or exact != digest else b""
         removals = self.removals if is_first else state.removals
+        # Only the step of a run has both a key and a fence.
+        parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
+        environment = self._environment
+        protocol = environment.owners_protocol()
+        # A fail-over may lose the run. Whichever node begins it again must then choose the same keys.
+        work = b""
+        if is_first and protocol >= Since.KEYS_BY_WORK:
+            work = digest
+            if parent:
+                work = work_of_child(beginning)
         if not is_first:
             self._void_tickets(state.observers)
             seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
         elif removals is None:
             seed = self._random_seed()
         else:
-            seed = first_seed(self._environment.journal_id, entity.stream, removals)
-        # Only the step of a run has both a key and a fence.
-        parent = decision.call.trace.causation if decision.call.key is not None and decision.call.fence else ""
+            seed = first_seed(environment.journal_id, entity.stream, removals, work)
         started_by = mark_of(decision.call.trace) if parent or PARENT in (attributes or ()) else None
         if attributes or parent or state.began_attributes or state.set_attributes:
             attributes = state.attributes | (attributes or {}) | ({PARENT: parent} if parent else {})
             decision.attach(RunAttributes(attributes))
-        if not self._prepare_retention():
+        has_retention = self._prepare_retention()
+        if not has_retention:
             parent = ""
         if removals is None:
             salted = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
         else:
-            salted = removals > 0
+            salted = removals > 0 or (has_retention and bool(work))
         at = self.version + 1
         now_us = decision.time_us - (entity.ahead_us(decision.time_us) if self.version else 0)
-        scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
-        if scope and self._environment.has_old_owners():
-            scope = ""
+        scope = ""
+        if protocol >= Since.KEY_SCOPES:
+            scope = key_scope(at, seed, is_seeded=bool(work) or salted or not is_first, is_salted=salted)
         start = version, arguments, first_digest or exact, seed, at, now_us
         began = Began(
             *start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes, started_by=started_by
