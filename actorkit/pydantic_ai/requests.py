@@ -37,14 +37,14 @@ from pydantic_ai.durable_exec import (
 )
 
 from actorkit.pydantic_ai.results import as_sent
-from actorkit.workflow.function.step_inputs import request_of
+from actorkit.workflow.function.step_inputs import inputs_of
 from actorkit.workflow.function.variables import Memory, class_of
-from actorkit.workflow.model.outcomes import Request
+from actorkit.workflow.model.outcomes import Inputs
 
-_request: Final = partial(request_of, values_max=1_000_000)
+_request: Final = partial(inputs_of, values_max=1_000_000)
 
 
-def request_for(memory: Memory, params: object) -> Request | None:
+def request_for(memory: Memory, params: object) -> Inputs | None:
     """Returns the request of an operation; ``None`` for one that has no answer, such as the delivery of an event."""
     match params:
         case ModelRequestParams(messages=messages, run_context=ctx):
@@ -64,7 +64,7 @@ def request_for(memory: Memory, params: object) -> Request | None:
             return None
 
 
-def request_about(memory: Memory, messages: Sequence[ModelMessage]) -> Request:
+def request_about(memory: Memory, messages: Sequence[ModelMessage]) -> Inputs:
     """Returns the request of a step that is given these messages."""
     return _request(memory, [_conversation(messages)])
 

@@ -25,7 +25,7 @@ from actorkit.workflow.function.closures import closure_call, result_encoding
 from actorkit.workflow.function.endings import Failed
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
 from actorkit.workflow.model.failures import permanent_cause
-from actorkit.workflow.model.outcomes import Request, decode_rejection, encode_checked_rejection
+from actorkit.workflow.model.outcomes import Inputs, decode_rejection, encode_checked_rejection
 from actorkit.workflow.run_context import digest_of
 
 P = ParamSpec("P")
@@ -47,12 +47,12 @@ class _WithChanges(msgspec.Struct, array_like=True):
 
 
 async def run_step(
-    name: str, function: Callable[[], Awaitable[T]], returns: type[T], attempts: int, request: Request | None
+    name: str, function: Callable[[], Awaitable[T]], returns: type[T], attempts: int, request: Inputs | None
 ) -> T:
     """Runs a function as a step of the current run. A replay must make the same ``request``."""
     work = closure_call(name, function, attempts, None)
     step = this_execution().begin_step(name, digest_of(None), work, result_encoding(cast("Any", returns)))
-    step.request = request
+    step.inputs = request
     return cast("T", await step.future)
 
 
@@ -68,7 +68,7 @@ async def run_operation(
     name: str,
     body: Callable[[], Awaitable[object]],
     attempts: int,
-    request: Request | None = None,
+    request: Inputs | None = None,
     ctx: RunContext[Any] | None = None,
 ) -> Any:
     """Runs ``body`` as a step of the current run, and returns its JSON result.

@@ -199,7 +199,7 @@ class Run:
         work = closure_call(name, call, attempts, timeout_s, retry)
         begun = execution.begin_step(name, digest_of(about), work, result_encoding(returns))
         if about is None:
-            begun.request = captures.request()
+            begun.inputs = captures.inputs()
         else:
             begun.earlier_digests = partial(_earlier_digests, about)
         return cast("T", await begun.future)

@@ -203,7 +203,7 @@ class StepFunction(Generic[P, R]):
         captured = b""
         if captures is not None and transaction is not None:
             execution.look_at_clock()
-            hashes = captures.request().subjects, captures.exact_hashes(execution.loop.now_us)
+            hashes = captures.inputs().request.subjects, captures.exact_hashes(execution.loop.now_us)
             captured = msgspec.msgpack.encode((execution.loop.now_us, *hashes))
         begin: Callable[[], Coroutine[Any, Any, Any]] = partial(self._begin, kept, captured)
         if self._is_local and (variables := Captures(execution.memory, self.declared, self._declared_in).variables):
@@ -213,7 +213,7 @@ class StepFunction(Generic[P, R]):
             begin, self.attempts, self.timeout_s, self._slot, on, self.hold, self.retry, transaction, (signature, kept)
         )
         begun = execution.begin_step(self.name, signature.digest(bound), work, signature.reply)
-        begun.request = None if captures is None else captures.request()
+        begun.inputs = None if captures is None else captures.inputs()
         if signature.has_records or signature.name != self.name:
             begun.earlier_digests = partial(self._earlier_digests, bound)
         return begun.future

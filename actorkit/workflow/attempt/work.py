@@ -18,7 +18,7 @@ from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.transactional import StepTransaction
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.beginnings import Beginning
-from actorkit.workflow.model.outcomes import Request, StepOutcome, decode_rejection
+from actorkit.workflow.model.outcomes import Inputs, StepOutcome, decode_rejection
 from actorkit.workflow.model.step_names import transaction_label
 
 T = TypeVar("T")
@@ -146,7 +146,7 @@ class Step(Generic[T]):
         "outcome_future",
         "reason",
         "reply",
-        "request",
+        "inputs",
         "scopes",
         "trace",
         "value",
@@ -173,7 +173,7 @@ class Step(Generic[T]):
         For example, an argument may have a field with the default factory ``date.today``. That field had another value
         when the step first ran.
         """
-        self.request: Request | None = None
+        self.inputs: Inputs | None = None
         """The hashes of the undeclared inputs of a closure or of an LLM agent's step, which a replay compares."""
         self.work = work
         self.is_command = False

@@ -7,9 +7,9 @@ from functools import partial
 from types import CellType, CodeType, FunctionType, MethodType
 from typing import Any, Final
 
-from actorkit.workflow.function.step_inputs import fingerprint, request_of
+from actorkit.workflow.function.step_inputs import fingerprint, inputs_of
 from actorkit.workflow.function.variables import ATOMS, Memory, attributes, class_of, is_constant
-from actorkit.workflow.model.outcomes import Request
+from actorkit.workflow.model.outcomes import Inputs
 
 _FUNCTIONS_MAX: Final = 100
 
@@ -34,9 +34,9 @@ class Captures:
         self._functions: set[int] = set()
         self._add(function, is_subject=False)
 
-    def request(self) -> Request:
+    def inputs(self) -> Inputs:
         """Return the hashes of the captured values, which a replay compares with the stored hashes."""
-        return request_of(self._memory, self.subjects, self.others)
+        return inputs_of(self._memory, self.subjects, self.others)
 
     def exact_hashes(self, now_us: int) -> list[bytes]:
         """Return a hash of each captured value that includes its ids and timestamps.

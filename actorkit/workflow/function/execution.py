@@ -41,6 +41,7 @@ from actorkit.workflow.function.endings import Ending, Failed, function_ended, l
 from actorkit.workflow.function.finally_blocks import current_branch, in_finally
 from actorkit.workflow.function.guards import Guards
 from actorkit.workflow.function.permits import Permits
+from actorkit.workflow.function.recorded_ids import RecordedIds
 from actorkit.workflow.function.step_inputs import Matcher
 from actorkit.workflow.function.variables import Memory
 from actorkit.workflow.model.answers import Receipt
@@ -112,6 +113,7 @@ class FunctionExecution(Follower):
         "open",
         "outcome_count",
         "permits",
+        "recorded_ids",
         "rules",
         "seed",
         "started",
@@ -230,6 +232,8 @@ class FunctionExecution(Follower):
         self._main: asyncio.Task[Any] | None = None
         self._memory: Memory | None = None
         self._matcher: Matcher | None = None
+        self.recorded_ids: RecordedIds | None = None
+        """During a replay, the ids and times in the history so far."""
 
     @property
     def last_label(self) -> str:
@@ -294,9 +298,9 @@ class FunctionExecution(Follower):
             step = self.open.pop((outcome.name, outcome.number), None)
             if step is None or (step.digest != outcome.digest and not step.has_digest(outcome.digest)):
                 raise self.mismatch(self._difference(outcome, step))
-            if step.request is not None:
+            if step.inputs is not None:
                 self._matcher = self._matcher or Matcher()
-                if difference := self._matcher.difference(outcome, step.request):
+                if difference := self._matcher.difference(outcome, step.inputs, self.recorded_ids):
                     raise self.mismatch(difference)
             repeatable = step.is_repeatable(outcome)
             self._complete(step, outcome)
@@ -350,9 +354,20 @@ class FunctionExecution(Follower):
         return (step.name, step.number) in self.open
 
     def asked(self) -> list[Step[Any]]:
-        """Return the unfinished steps that the workflow function has requested since this method was last called."""
-        asked, self.newly_asked = self.newly_asked, []
-        return [step for step in asked if step.outcome is None]
+        """Return the unfinished steps that the workflow function has requested since this method was last called.
+
+        If one of them would repeat the work of an earlier step, fail the execution instead.
+        """
+        asked = [step for step in self.newly_asked if step.outcome is None]
+        self.newly_asked = []
+        if self._matcher is not None:
+            for step in asked:
+                if step.inputs is not None:
+                    difference = self._matcher.repetition(step.name, step.key, step.inputs)
+                    if difference is not None:
+                        self.ending = Failed(self.mismatch(difference))
+                        return []
+        return asked
 
     def abandoned(self) -> list[Step[Any]]:
         """Return the unfinished steps that the workflow has stopped awaiting since this method was last called.

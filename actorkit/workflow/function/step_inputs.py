@@ -1,9 +1,11 @@
 """Checks on replay that a step without declared arguments, such as a closure or an LLM request, has the same inputs.
 
-A ``Request`` has two kinds of hashes:
+A ``Request`` has three kinds of hashes:
 
 - The hashes of its *subjects* leave out what may differ on replay, such as timestamps, generated ids and an agent's
   instructions. If a subject is replaced by another value, the replay does not match.
+- Its *details* cover the ids and times in the subjects. Those may differ only if the replay can have generated them,
+  and so not if they come from the run's arguments or outcomes.
 - Its *exact* hash leaves nothing out, so it may differ on replay. But if the history has that hash for another step,
   the two steps have changed places, and the replay does not match.
 
@@ -15,7 +17,6 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
-import re
 from collections import Counter
 from collections.abc import Iterable
 from datetime import date, datetime, time, timedelta
@@ -25,15 +26,14 @@ from hashlib import blake2b
 from pathlib import PurePath
 from typing import Any, Final
 from uuid import UUID
+from zlib import crc32
 
-from actorkit.workflow.function.variables import Memory, class_of
-from actorkit.workflow.model.outcomes import Request, StepOutcome
+from actorkit.workflow.function.recorded_ids import GENERATED, RecordedIds, token
+from actorkit.workflow.function.variables import Memory, class_of, is_constant
+from actorkit.workflow.model.outcomes import Inputs, Request, StepOutcome
 
-_GENERATED: Final = re.compile(
-    r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
-    r"|\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d:\d\d)?",
-    re.ASCII,
-)
+_HASH_BYTES: Final = 8
+_CHECKSUMS_MAX: Final = 16
 _EPOCH_MIN_S: Final = 1e9
 _DEPTH_MAX: Final = 50
 VALUES_MAX: Final = 1_000
@@ -43,18 +43,37 @@ Otherwise a loop over a large collection would hash the whole collection in each
 """
 
 
-def request_of(
+def inputs_of(
     memory: Memory, subjects: Iterable[object], others: Iterable[object] = (), *, values_max: int = VALUES_MAX
-) -> Request:
+) -> Inputs:
     """Return the hashes of a step's inputs: ``subjects`` must be the same on replay, and ``others`` may differ.
 
     A subject that holds more than ``values_max`` values is not compared.
     """
     subjects = list(subjects)
     exact = [fingerprint(memory, each, exact=True, values_max=values_max) for each in subjects]
+    digests: list[bytes] = []
+    details: list[bytes] = []
+    ids: list[frozenset[bytes]] = []
+    for subject, detail in zip(subjects, exact, strict=True):
+        reducer = _Reducer(memory, False, values_max)
+        digests.append(reducer.digest(subject, None))
+        ids.append(frozenset(map(token, reducer.left_out)))
+        if not ids[-1]:
+            detail = b""
+        elif 1 < len(ids[-1]) <= _CHECKSUMS_MAX:
+            detail += b"".join(sorted(map(_checksum, ids[-1])))
+        details.append(detail)
+    if not any(details):
+        details.clear()
+    others = list(others)
     exact += [fingerprint(memory, each, exact=True) for each in others]
-    digests = tuple(fingerprint(memory, each, values_max=values_max) for each in subjects)
-    return Request(digests, blake2b(b"".join(exact), digest_size=8).digest())
+    request = Request(tuple(digests), blake2b(b"".join(exact), digest_size=_HASH_BYTES).digest(), tuple(details))
+    return Inputs(request, tuple(ids), all(map(is_constant, others)))
+
+
+def _checksum(id: bytes) -> bytes:
+    return crc32(id).to_bytes(4)
 
 
 def fingerprint(
@@ -65,11 +84,7 @@ def fingerprint(
     Unless ``exact`` is set, the hash ignores timestamps and UUIDs (also within text), durations, and floats that look
     like measurements.
     """
-    try:
-        plain = _Reducer(memory, exact, values_max).plain(value, ())
-    except OverflowError:
-        plain = if_too_large
-    return blake2b(json.dumps(plain).encode(), digest_size=8).digest()
+    return _Reducer(memory, exact, values_max).digest(value, if_too_large)
 
 
 class _Reducer:
@@ -79,6 +94,22 @@ class _Reducer:
         self._memory = memory
         self._exact = exact
         self._left = values_max
+        self.left_out: list[object] = []
+
+    def digest(self, value: object, if_too_large: object) -> bytes:
+        try:
+            plain = self.plain(value, ())
+        except OverflowError:
+            plain = if_too_large
+            self.left_out.clear()
+        return blake2b(json.dumps(plain).encode(), digest_size=_HASH_BYTES).digest()
+
+    def _leave_out(self, value: object) -> str:
+        self.left_out.append(value)
+        return "*"
+
+    def _without_ids(self, text: str) -> str:
+        return GENERATED.sub(lambda found: self._leave_out(found[0]), text)
 
     def plain(self, value: Any, within: tuple[int, ...]) -> object:
         self._left -= 1
@@ -108,19 +139,19 @@ class _Reducer:
         if issubclass(cls, enum.Enum):
             return self._atom(value.value) or value.name
         if issubclass(cls, (str, PurePath)):
-            return str(value) if self._exact else _GENERATED.sub("*", str(value))
+            return str(value) if self._exact else self._without_ids(str(value))
         if issubclass(cls, bytes):
-            data = value if self._exact or not value.isascii() else _GENERATED.sub("*", value.decode()).encode()
+            data = value if self._exact or not value.isascii() else self._without_ids(value.decode()).encode()
             return blake2b(data, digest_size=16).hexdigest()
         if issubclass(cls, int):
             return hex(value)
         if issubclass(cls, float):
             is_measured = abs(value) >= _EPOCH_MIN_S or round(value, 3) != value
             if is_measured and not self._exact:
-                return "*"
+                return self._leave_out(value)
             return hex(int(value)) if value.is_integer() else float.hex(value)
         if issubclass(cls, (datetime, time, timedelta, UUID)):
-            return str(value) if self._exact else "*"
+            return str(value) if self._exact else self._leave_out(value)
         return str(value) if issubclass(cls, (date, Decimal)) else None
 
 
@@ -158,15 +189,26 @@ class Matcher:
         """
         self._stored: dict[tuple[str, bytes], str] = {}
         """Like ``_asked``, but with the hashes that the history has stored for those steps."""
+        self._has_run_steps = False
 
-    def difference(self, outcome: StepOutcome, asked: Request) -> str | None:
+    def repetition(self, name: str, key: str, inputs: Inputs) -> str | None:
+        """Describe how a step without an outcome would repeat the work of another step, or return ``None``."""
+        earlier = self._stored.get((name, inputs.request.exact))
+        # A step may have brought an object, such as a client with a counter, back to an earlier state.
+        if earlier is None or (self._has_run_steps and not inputs.is_constant):
+            return None
+        return f"{earlier} is called with other arguments than the first time, and {key} would repeat it"
+
+    def difference(self, outcome: StepOutcome, inputs: Inputs, recorded: RecordedIds | None) -> str | None:
         """Describe how a step's inputs differ from those of its stored outcome, or return ``None`` if they match."""
         stored = outcome.request
+        asked = inputs.request
+        self._has_run_steps |= stored is asked
         if stored is None or stored == asked:
             return None
         old, new = Counter(stored.subjects), Counter(asked.subjects)
         # To capture one more variable, or one fewer, is harmless.
-        if old - new and new - old:
+        if (old - new and new - old) or (recorded is not None and _has_other_ids(stored, inputs, recorded)):
             return (
                 f"{outcome.key} is called with other arguments than the first time (the values that a closure "
                 "captures, or an agent's prompt, messages or tool call)"
@@ -179,3 +221,31 @@ class Matcher:
         self._asked.setdefault((outcome.name, asked.exact), outcome.key)
         self._stored.setdefault((outcome.name, stored.exact), outcome.key)
         return None
+
+
+def _has_other_ids(stored: Request, inputs: Inputs, recorded: RecordedIds) -> bool:
+    """Return True if a subject was replaced by one that differs in ids or times from the run's history."""
+    asked = inputs.request
+    if not stored.details or not asked.details:
+        return False
+    unmatched = list(zip(stored.subjects, stored.details, strict=True))
+    changed: list[tuple[bytes, frozenset[bytes], frozenset[bytes]]] = []
+    for subject, detail, ids in zip(asked.subjects, asked.details, inputs.ids, strict=True):
+        if (subject, detail) in unmatched:
+            unmatched.remove((subject, detail))
+        else:
+            changed.append((subject, ids, recorded.among(ids)))
+    has_new_subject = False
+    # A subject with more recorded ids has fewer candidates, so it chooses first.
+    for subject, ids, known in sorted(changed, key=lambda each: -len(each[2])):
+        candidates = [each for each in unmatched if each[0] == subject and _may_have(each[1], known)]
+        if candidates and known != ids:
+            unmatched.remove(candidates[0])
+        else:
+            has_new_subject = True
+    return has_new_subject and bool(unmatched)
+
+
+def _may_have(detail: bytes, ids: frozenset[bytes]) -> bool:
+    checksums = detail[_HASH_BYTES:]
+    return not checksums or all(_checksum(each) in checksums for each in ids)

@@ -42,6 +42,18 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One hash for each input that must be the same on replay."""
     exact: bytes
     """One hash of all inputs, including those that may differ on replay."""
+    details: tuple[bytes, ...] = ()
+    """For each subject that has ids or times, its exact hash and then their checksums. Release 0.4.0 stores none."""
+
+
+class Inputs(msgspec.Struct, frozen=True, gc=False):
+    """A ``Request`` with the facts that a replay needs, but that are not stored."""
+
+    request: Request
+    ids: tuple[frozenset[bytes], ...]
+    """For each subject, the ids and times that its hash leaves out, as ``recorded_ids.token`` encodes them."""
+    is_constant: bool
+    """False if a step may change one of the inputs."""
 
 
 class StepOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -14,6 +14,7 @@ from actorkit.journal.protocols import Journal
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Resumed, Rewound, RunHeld
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
+from actorkit.workflow.function.recorded_ids import RecordedIds
 from actorkit.workflow.model.causes import trace_of_run
 from actorkit.workflow.model.messages import HistorySummary
 from actorkit.workflow.model.outcomes import OVERTAKING, StepOutcome, decode_outcomes
@@ -145,6 +146,8 @@ async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionE
         outcome = await anext(outcomes, None)
         never_began = outcome is not None and outcome.is_cancel and not outcome.number
         execution = start(reader.began, never_began)
+        recorded = execution.recorded_ids = RecordedIds()
+        recorded.add(execution.name.encode() + reader.began.arguments)
         if never_began:
             outcome = await anext(outcomes, None)
         while outcome is not None and not execution.is_closed:
@@ -155,8 +158,10 @@ async def replay(reader: HistoryReader, start: Callable[[Began, bool], FunctionE
                 return
             is_overtaken = following is not None and following.number == OVERTAKING and following.is_cancel
             execution.deliver(outcome, runs=not is_overtaken)
+            recorded.add(outcome.reply or outcome.rejection)
             if execution.outcome_count % _OUTCOMES_AT_ONCE == 0:
                 await asyncio.sleep(0)
             outcome = following
+        execution.recorded_ids = None
     finally:
         await outcomes.aclose()

@@ -572,6 +572,9 @@ class StepDispatcher:
         took_us = None
         if pending.began_s is not None and rejection is not ABANDONED:
             took_us = int((self.services.loop.time() - pending.began_s) * 1e6)
+        request = None
+        if step.inputs is not None:
+            request = step.inputs.request
         self.outcomes.append(
             StepOutcome(
                 step.name,
@@ -580,7 +583,7 @@ class StepDispatcher:
                 now_us,
                 reply,
                 rejection,
-                step.request,
+                request,
                 took_us,
                 pending.failed,
                 step.compensates,
@@ -601,7 +604,7 @@ class StepDispatcher:
         """Return the step's idempotency key, which is the same in all its attempts and unique among all runs."""
         scope = self.saver.key_scopes[isinstance(step.work, FunctionCall)]
         if step.key in self.dropped:
-            first, asked = self.dropped[step.key], step.digest + (step.request.exact if step.request else b"")
+            first, asked = self.dropped[step.key], step.digest + (step.inputs.request.exact if step.inputs else b"")
             if first != asked and not step.has_digest(first):
                 # After a rewind, a step with other arguments is another step.
                 return step_key(self.stream, scope, step.name, step.number, asked)

@@ -4,7 +4,7 @@ import asyncio
 import time
 import uuid
 from dataclasses import dataclass, field, make_dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 
@@ -104,6 +104,38 @@ async def test_closures_that_have_changed_places_hold_the_run(across_a_deploy, b
 )
 async def test_a_replaced_value_holds_the_run(across_a_deploy, before, after):
     assert_names(await across_a_deploy(in_a_loop, [before], [after]), "Non-determinism", "echo#1", "other arguments")
+
+
+@pytest.mark.parametrize("body", [in_a_loop, with_partial, with_a_local_step, from_a_factory])
+@pytest.mark.parametrize("tickets", [[uuid.UUID(int=1), uuid.UUID(int=2)], [Ticket("a"), Ticket("b")]])
+async def test_a_new_step_does_not_repeat_the_work_of_a_stored_one(across_a_deploy, body, tickets):
+    assert_names(await across_a_deploy(body, tickets[:1], tickets[::-1]), "Non-determinism", "echo#1")
+    assert len(effects) <= 1
+
+
+@pytest.mark.parametrize("shape", [lambda each: each, lambda each: [each, uuid.uuid4()]], ids=["alone", "traced"])
+@pytest.mark.parametrize("index", [0, 1])
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda n: uuid.UUID(int=n),
+        lambda n: f"seller {n:032x}",
+        lambda n: datetime(2020, 1, n, tzinfo=UTC),
+        lambda n: datetime.fromisoformat(f"2020-01-0{n}"),
+        lambda n: timedelta(hours=n),
+        lambda n: n / 7,
+    ],
+)
+async def test_ids_and_times_from_the_history_must_not_change(across_a_deploy, make, index, shape):
+    async def load():
+        return [make(1), make(2)]
+
+    async def body(run, index):
+        value = shape((await run.step("load", load, returns=list[type(make(1))]))[index])
+        trace = uuid.uuid4()
+        return await run.step("echo", lambda: echo((value, trace)))
+
+    assert ("Non-determinism" in await across_a_deploy(body, 0, index)) == bool(index)
 
 
 async def test_times_generated_ids_clients_and_outer_variables_may_differ(across_a_deploy):
