@@ -154,6 +154,8 @@ class Progressed(_SparseEvent, name="Told"):
     """All that the function has passed to ``run.set_attributes`` in this history, if that has changed."""
     failing_us: int | None = None
     """The new ``RunState.failing_us``, if that has changed."""
+    withdraws: bool = False
+    """True the first time that readers may have seen parts which will never be stored."""
 
 
 class Rewound(_SparseEvent):

@@ -159,7 +159,7 @@ class Tail:
         "_replayed",
         "_size",
         "_source",
-        "_taken_back",
+        "taken_back",
         "first",
         "parts",
     )
@@ -173,7 +173,7 @@ class Tail:
         """The offset of the first unstored part. The parts before it are stored, or on their way to the journal."""
         self.parts: list[bytes] = []
         self._prefix = prefix
-        self._taken_back = 0
+        self.taken_back = 0
         self._changed = changed
         self._replayed = from_function
         """The number of stored parts that the function will publish again during its replay."""
@@ -194,7 +194,7 @@ class Tail:
     @property
     def revision(self) -> str:
         """A text that changes whenever unstored parts are withdrawn."""
-        return f"{self._prefix}.{self._taken_back}"
+        return f"{self._prefix}.{self.taken_back}"
 
     def add_from_function(self, part: bytes, outcome_count: int) -> None:
         """Add a part that the workflow function has published after ``outcome_count`` outcomes."""
@@ -233,7 +233,7 @@ class Tail:
         if source == self._source and len(self.parts) > self._begun + keep:
             self._size -= sum(map(len, self.parts[self._begun + keep :]))
             del self.parts[self._begun + keep :]
-            self._taken_back += 1
+            self.taken_back += 1
             self._changed()
 
     def ended(self, source: str, outcome_count: int, *, again: bool) -> None:
@@ -272,7 +272,7 @@ class Tail:
 class Channels:
     """The unstored parts of one run, as one ``Tail`` for each channel in which it has published."""
 
-    __slots__ = ("_revision", "changed", "outcome_count", "stored", "tails")
+    __slots__ = ("_revision", "changed", "outcome_count", "stored", "tails", "was_interrupted")
 
     def __init__(self, revision: str, changed: Callable[[str | None], None]) -> None:
         self._revision = revision
@@ -284,6 +284,8 @@ class Channels:
         The first counts the stored parts. The second says how many of them a replay will publish again.
         """
         self.tails: dict[str, Tail] = {}
+        self.was_interrupted = False
+        """True if an earlier execution may have shown parts without storing them."""
         self.outcome_count: Callable[[], int] = int
         """Returns the number of outcomes that the workflow function has received."""
 
@@ -310,6 +312,10 @@ class Channels:
         """Make the parts of the step ``source`` storable in all channels, or withdraw them if it runs ``again``."""
         for tail in self.tails.values():
             tail.ended(source, self.outcome_count(), again=again)
+
+    @property
+    def has_withdrawn(self) -> bool:
+        return any(tail.taken_back for tail in self.tails.values())
 
     @property
     def storable(self) -> bool:

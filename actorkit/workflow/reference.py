@@ -291,8 +291,8 @@ class RunReference(Generic[P, R]):
         interrupted or rewound step publishes everything again.
 
         Args:
-            after: The `resume_token` of the last part that the reader has received, or its `offset`. Only the token
-                detects parts that were replaced while the reader was away.
+            after: The `resume_token` of the last part that the reader has received, or its `offset`. After an offset,
+                all parts that may ever have been replaced come again.
             channel: The name of the channel.
 
         Raises:

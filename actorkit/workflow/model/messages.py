@@ -91,6 +91,8 @@ class RunProgress(msgspec.Struct, frozen=True):
     keeps_places: bool = False
     """True if a run of a paused workflow stays in the queues of its pools and limits."""
     knows_attempts: bool = False
+    withdraws: bool = False
+    """True if readers may have seen parts that will never be stored."""
 
 
 class ForkPlan(msgspec.Struct, frozen=True):
@@ -143,6 +145,7 @@ class HistorySummary(msgspec.Struct, frozen=True):
     is_stored_as_paused: bool = False
     resumes: int = 0
     heir: str = ""
+    never_withdrawn: dict[str, int] | None = None
 
 
 class RunStatus(msgspec.Struct, frozen=True):
@@ -210,4 +213,5 @@ def summary_of(state: RunState, version: int) -> HistorySummary:
         state.phase == Phase.PAUSED,
         state.resumes,
         state.heir,
+        state.never_withdrawn,
     )

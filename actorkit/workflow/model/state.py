@@ -112,6 +112,8 @@ class RunState(State):
     """Two counts for each named channel: all its stored parts, and those published by the workflow function itself."""
     cuts: tuple[Cut, ...] = ()
     """The offsets at which rewinds have cut the run's channels. This includes rewinds of its earlier histories."""
+    never_withdrawn: dict[str, int] | None = None
+    """The number of stored parts in each channel when the run may first have withdrawn unstored ones."""
     next: Beginning | None = None
     """The arguments with which the run restarts when the current history ends, if ``replace`` was called."""
     next_cause: bytes = b""
@@ -182,6 +184,8 @@ class RunState(State):
                 self.compensations[step] = compensation
             else:
                 self.compensations.pop(step, None)
+        if event.withdraws:
+            self._withdraw()
         if event.extends:
             self.extended_at = self.outcome_count
         if event.attributes is not None:
@@ -192,6 +196,7 @@ class RunState(State):
     @applies(Rewound)
     def rewind(self, event: Rewound) -> None:
         self._run()
+        self._withdraw()
         self.rewinds += (event.keep,)
         self.answered_after = min(self.answered_after, event.keep)
         if event.seed:
@@ -321,9 +326,15 @@ class RunState(State):
         self.signals, self.waits, self.compensations, self.tickets = [], (), {}, ()
         if event.terminated:
             self.next, self.next_signals = None, []
+            self._withdraw()
         if self.next is None:
             self.parents = list(dict.fromkeys(self.parents[:1] + self.watchers))
             self.watchers, self.observers, self.pause = [], {}, None
+
+    def _withdraw(self) -> None:
+        if self.never_withdrawn is None:
+            self.never_withdrawn = {channel: stored for channel, (stored, _) in self.channels.items()}
+            self.never_withdrawn[""] = self.published
 
     def _reseed(self, seed: int) -> None:
         self.seed = seed

@@ -113,7 +113,7 @@ class PartStreamer:
             reply, first, parts = await self._next(stream, channel, cursor, revision)
             if reply.life == _NO_RUN and revision not in ("", _NO_RUN):
                 raise Rejected(f"The rest of the parts of run {pid} cannot be read, because the run has been removed.")
-            if not revision and (reply.ended or reply.life == _NO_RUN):
+            if not revision and ((reply.ended and reply.stored) or reply.life == _NO_RUN):
                 # A bare offset beyond the end does not prove that the reader has any parts.
                 delivered = 0
             revision = reply.life
@@ -243,6 +243,14 @@ class PartStreamer:
         revision, offset = _revision(cuts, tail, era) if summary.began_at else _NO_RUN, request.offset
         if summary.began_at and _is_of_another_era(request.life, era):
             offset = 0
+        if not request.life:
+            # A bare offset does not say which attempt the reader has seen.
+            if era:
+                offset = 0
+            elif summary.never_withdrawn is not None:
+                # If nothing replaces the withdrawn parts, the last remaining one drops them.
+                last = max(published - has_ended, 0)
+                offset = min(offset, last, summary.never_withdrawn.get(channel, 0), *(cut.offset for cut in cuts))
         if request.life != revision or tail is None:
             # Parts that were not stored may have been replaced by another attempt or another execution.
             offset = min(offset, published, offset if request.confirmed < 0 else request.confirmed)

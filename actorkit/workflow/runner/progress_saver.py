@@ -44,6 +44,7 @@ class ProgressFields(TypedDict, total=False):
     tickets: tuple[tuple[str, int], ...]
     result: bytes
     rejection: bytes
+    withdraws: bool
     not_compensated: tuple[tuple[str, str], ...]
     again: Beginning
     leaves_limits: bool
@@ -254,6 +255,9 @@ class ProgressSaver:
             if phase == Phase.WAITING:
                 self._answers += self._unless_held
             self._collect(execution, more, phase == Phase.DONE)
+        channels = self._channels
+        if channels.was_interrupted or (channels.tails and channels.has_withdrawn):
+            more["withdraws"] = True
         if self._consumed:
             more["consumed"] = tuple(signal.number for signal in self._consumed)
             more["checksums"] = tuple(signal.checksum for signal in self._consumed)

@@ -15,7 +15,7 @@ from actorkit.errors import StepFailed
 from actorkit.persistence.calls import Call
 from actorkit.workflow.attempt.pools import Place
 from actorkit.workflow.attempt.retries import Failure, step_failed
-from actorkit.workflow.attempt.work import FunctionCall, Step, Wait
+from actorkit.workflow.attempt.work import FunctionCall, PartForwarding, Step, Wait
 from actorkit.workflow.events import Attempts
 from actorkit.workflow.function.deterministic_loop import DeterministicLoop
 from actorkit.workflow.function.execution import FunctionExecution
@@ -266,6 +266,8 @@ class StepDispatcher:
                 if record is None and is_new and not after_crash:
                     # Without a record, the step would count as interrupted.
                     record = pending.record(running=False)
+                elif isinstance(step.work, FunctionCall | PartForwarding):
+                    self.channels.was_interrupted = True
                 pending.restore(record, after_crash=after_crash)
                 if pending.failed_us:
                     self.notable[pending] = None
@@ -279,6 +281,7 @@ class StepDispatcher:
                 pending = self._enqueue(step)
                 if step.depends_on <= self._resumed_at:
                     pending.restore(None, after_crash=True)
+                    self.channels.was_interrupted |= isinstance(step.work, FunctionCall | PartForwarding)
 
     def _enqueue(self, step: Step[Any]) -> OpenStep:
         """Choose the class that carries out the step, and queue the step."""

@@ -49,6 +49,10 @@ def store_progress(state: RunState, progress: RunProgress, emit: Callable[[Any],
             emit(answer)
     if progress.attributes is not None:
         emit(Progressed(0, b"", RULES, attributes=dict(progress.attributes)))
+    if progress.withdraws and state.never_withdrawn is None:
+        is_silent_end = progress.result and not (progress.channels or state.published or state.channels)
+        if not is_silent_end:
+            emit(Progressed(0, b"", RULES, withdraws=True))
     for each in progress.channels:
         for n, parts in enumerate(_in_pieces(each.parts)):
             from_function, marks = (0, ()) if n else (each.from_function, each.marks)

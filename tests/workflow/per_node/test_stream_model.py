@@ -157,7 +157,8 @@ async def play(systems, program, events, rewinds, commit_s, away):
         assert reader.values == expected[reader.channel], f"reader {number}"
     for channel, values in expected.items():
         rest = [part async for part in system.get(show, "r").parts(after=1, channel=channel)]
-        assert rest == list(enumerate(values))[2:]
+        first = min([2, *(part.offset for part in rest)])
+        assert [part for part in rest if not part.is_placeholder] == list(enumerate(values))[first:]
 
 
 speeches = st.tuples(

@@ -105,8 +105,34 @@ async def test_a_token_detects_a_retry_and_repeats_nothing_without_one(actor_sys
     await run.result()
     rest = await received(run, after=last)
     assert rest == [(0, "x"), (1, "y")]
-    assert await received(run, after=rest[0].resume_token) == await received(run, after="0") == [(1, "y")]
-    assert await received(run, after=rest[1].resume_token) == await received(run, after=10**30) == []
+    assert await received(run, after=rest[0].resume_token) == [(1, "y")]
+    assert await received(run, after=rest[1].resume_token) == []
+    assert await received(run, after="0") == await received(run, after=10**30) == rest
+
+
+@pytest.mark.parametrize("intro", ["", "12"])
+@pytest.mark.parametrize("again", ["", "x", "wxyz"])
+@pytest.mark.parametrize("cause", ["retry", "restart"])
+async def test_a_reader_that_resumes_by_offset_never_joins_two_attempts(actor_system, intro, again, cause):
+    @workflow(name="readers-twice")
+    async def twice(run: Run) -> None:
+        await recite()
+        await recite()
+
+    scripts[:] = [intro, [*"a" * 60, None], again]
+    system = await actor_system()
+    await system.get(twice, "r").start()
+    reader = system.get(twice, "r").parts()
+    values = [(await anext(reader)).value for _ in range(len(intro) + 2)]
+    await reader.aclose()
+    if cause == "restart":
+        system = await restarted(actor_system, system)
+    await system.get(twice, "r").result()
+    rest = await received(system.get(twice, "r"), after=len(values) - 1)
+    for part in rest:
+        values[part.offset :] = [part.value]
+    assert "".join(values) == intro + again
+    assert len(rest) == max(len(again), 1)
 
 
 async def test_a_reader_is_told_that_its_run_was_removed(actor_system):
