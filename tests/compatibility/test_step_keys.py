@@ -93,13 +93,14 @@ async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(rele
     begun = await keys(released, url, "keep begin once loop")
     assert await keys(PROJECT, url, "keep finish once loop") == begun
 
-    begun = await keys(PROJECT, url, "keep begin reused new")
+    begun = await keys(PROJECT, url, "keep begin reused")
     assert begun["reused"] != removed["reused"]
-    assert await keys(released, url, "keep finish reused new") == begun
+    assert await keys(released, url, "keep finish reused") == begun
 
 
-async def test_open_steps_keep_their_keys_in_0_4_0(tmp_path):
-    release = unpack_release("0.4.0", tmp_path / "release")
+@pytest.mark.parametrize("version", ["0.4.0", pytest.param("0.3.0", marks=pytest.mark.long)])
+async def test_a_release_that_reads_key_scopes_keeps_the_keys_of_new_runs(tmp_path, version):
+    release = unpack_release(version, tmp_path / "release")
     url = f"sqlite:///{tmp_path}/journal.db"
     begun = await keys(release, url, "forever begin old")
     continued = await keys(PROJECT, url, "forever begin old new loop")

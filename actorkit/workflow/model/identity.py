@@ -11,15 +11,19 @@ Release 0.2.0 builds keys from ``Began.at``, and from the seed if the history is
 
 from __future__ import annotations
 
+import re
+from base64 import b64encode
 from contextlib import suppress
-from datetime import datetime
 from hashlib import blake2b
-from typing import Any, cast
+from typing import Final
 
-import msgspec
-
+from actorkit.serialization.signatures import Signature
 from actorkit.workflow.events import Began
 from actorkit.workflow.model.beginnings import Beginning
+
+# Both begin with the length of a text in MessagePack.
+_UTC_DATETIME: Final = re.compile(rb"[\xb4\xbb]\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{6})?Z")
+_ANY_DATETIME: Final = b"\xb42000-01-01T00:00:00Z"
 
 
 def first_seed(journal: str, stream: str, removals: int, work: bytes) -> int:
@@ -30,27 +34,13 @@ def first_seed(journal: str, stream: str, removals: int, work: bytes) -> int:
     return _seed(f"{journal}\n{stream}\n{removals}".encode() + work)
 
 
-def work_of_child(beginning: Beginning) -> bytes:
+def work_of_child(signature: Signature, beginning: Beginning) -> bytes:
     """Return the hash of a child run's arguments without datetimes, because ``run.now`` differs after a restore."""
-    has_time = False
-
-    def hashed(value: Any) -> bytes:
-        nonlocal has_time
-        if isinstance(value, datetime):
-            has_time = True
-            return b""
-        if isinstance(value, dict):
-            value = sorted(map(hashed, cast("dict[object, object]", value).items()))
-        elif isinstance(value, list | tuple):
-            value = list(map(hashed, cast("list[object]", value)))
-        return blake2b(msgspec.msgpack.encode(value), digest_size=16).digest()
-
-    # The encoding of every datetime has this byte.
-    if b"\xff" in beginning.arguments:
-        with suppress(TypeError, RecursionError, msgspec.MsgspecError):
-            timeless = hashed(msgspec.msgpack.decode(beginning.arguments))
-            if has_time:
-                return timeless
+    timeless, count = _UTC_DATETIME.subn(_ANY_DATETIME, beginning.arguments)
+    if count:
+        # The user's classes check their values, and may raise anything.
+        with suppress(Exception):
+            return signature.digest(signature.decode(timeless))
     return beginning.digest
 
 
@@ -68,16 +58,18 @@ def seed_after_pause(seed: int) -> int:
     return next_seed(seed, b"pause")
 
 
-def key_scope(at: int, seed: int, *, is_seeded: bool, is_salted: bool) -> str:
+def key_scope(at: int, seed: int, *, is_first_of_id: bool, has_work: bool) -> str:
     """Return the text that makes a history's step keys differ from those of other histories.
 
-    ``at`` is the sequence number at which the history begins. The text is empty if that of commands is the same.
+    ``at`` is the sequence number at which the history begins. ``is_first_of_id`` means that the run's id has had no
+    earlier history, and ``has_work`` that the seed includes the run's arguments.
     """
-    if at == 1 and is_seeded == is_salted:
+    if is_first_of_id and has_work:
+        # Nearly every run stores this text. It must differ only among runs of one id, so 48 bits are enough.
+        return b64encode(seed.to_bytes(8)[2:]).decode()
+    if at == 1:
         return ""
-    if is_seeded:
-        return f"1+{seed}"
-    return "1"
+    return "1" if is_first_of_id else f"1+{seed}"
 
 
 def scopes_of(began: Began, rules: int) -> tuple[str, str]:

@@ -166,7 +166,7 @@ class RunTransitions(PersistentActor[S, Any]):
         if is_first and protocol >= Since.KEYS_BY_WORK:
             work = digest
             if parent:
-                work = work_of_child(beginning)
+                work = work_of_child(self.workflow.signature, beginning)
         if not is_first:
             self._void_tickets(state.observers)
             seed = next_seed(state.began_seed or state.seed, b"" if first_digest else digest)
@@ -178,18 +178,17 @@ class RunTransitions(PersistentActor[S, Any]):
         if attributes or parent or state.began_attributes or state.set_attributes:
             attributes = state.attributes | (attributes or {}) | ({PARENT: parent} if parent else {})
             decision.attach(RunAttributes(attributes))
-        has_retention = self._prepare_retention()
-        if not has_retention:
+        if not self._prepare_retention():
             parent = ""
         if removals is None:
             salted = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
         else:
-            salted = removals > 0 or (has_retention and bool(work))
+            salted = removals > 0
         at = self.version + 1
         now_us = decision.time_us - (entity.ahead_us(decision.time_us) if self.version else 0)
         scope = ""
         if protocol >= Since.KEY_SCOPES:
-            scope = key_scope(at, seed, is_seeded=bool(work) or salted or not is_first, is_salted=salted)
+            scope = key_scope(at, seed, is_first_of_id=is_first and not salted, has_work=bool(work))
         start = version, arguments, first_digest or exact, seed, at, now_us
         began = Began(
             *start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes, started_by=started_by
