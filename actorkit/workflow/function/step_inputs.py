@@ -206,6 +206,11 @@ class Matcher:
         self._has_run_steps |= stored is asked
         if stored is None or stored == asked:
             return None
+        earlier = None
+        if stored.exact != asked.exact:
+            earlier = self._asked.get((outcome.name, stored.exact)) or self._stored.get((outcome.name, asked.exact))
+        if earlier is not None:
+            return f"{earlier} is called with other arguments than the first time, and has swapped with {outcome.key}"
         old, new = Counter(stored.subjects), Counter(asked.subjects)
         # To capture one more variable, or one fewer, is harmless.
         if (old - new and new - old) or (recorded is not None and _has_other_ids(stored, inputs, recorded)):
@@ -215,9 +220,6 @@ class Matcher:
             )
         if stored.exact == asked.exact:
             return None
-        earlier = self._asked.get((outcome.name, stored.exact)) or self._stored.get((outcome.name, asked.exact))
-        if earlier is not None:
-            return f"{earlier} is called with other arguments than the first time, and has swapped with {outcome.key}"
         self._asked.setdefault((outcome.name, asked.exact), outcome.key)
         self._stored.setdefault((outcome.name, stored.exact), outcome.key)
         return None
