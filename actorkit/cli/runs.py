@@ -20,6 +20,8 @@ from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
 from actorkit.node import ActorSystem
+from actorkit.journal.reading.run_search import attribute_index
+from actorkit.workflow.storage.listing import RunListing
 from actorkit.queries import run_actions
 from actorkit.queries.operators import described_pauses, pausable_workflows
 from actorkit.queries.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
@@ -244,6 +246,44 @@ def terminate_runs(wanted: _Filter, names: tuple[str, ...], reason: str, descend
     descendants in the background.
     """
     _act_on(wanted, names, key, partial(run_actions.terminate, reason=reason, descendants=descendants), "terminated")
+
+
+@runs.command("close")
+@_names
+@click.option("--reason", default="", help="A note to store with each run, such as how you have repaired it.")
+@_key
+@click.pass_obj
+def close_runs(wanted: _Filter, names: tuple[str, ...], reason: str, key: str | None) -> None:
+    """Close stuck runs that you have repaired.
+
+    They get the phase "refused", so retention can remove them.
+    """
+    _act_on(wanted, names, key, partial(run_actions.close, reason=reason), "closed", phases=(Phase.STUCK,))
+
+
+@runs.command("reindex")
+@click.pass_obj
+def reindex_runs(wanted: _Filter) -> None:
+    """Index the attributes that searches miss.
+
+    Use it if runs were stored while the journal had no table of attributes. Without options it checks all runs.
+    """
+    if wanted.runs.conditions:
+        raise click.UsageError("These options find only indexed runs. Select by --workflow, --phase or --since.")
+
+    async def work(store: Store) -> None:
+        if await attribute_index(store) is None:
+            raise click.ClickException("The journal has no table of run attributes. Run `actorkit journal upgrade`.")
+        listing = RunListing(store, wanted.runs, newest_first=True)
+        async with _client(wanted.journal) as system:
+            page = await listing.page()
+            count = await run_actions.reindex(system.runner, page.runs)
+            while page.next is not None:
+                page = await listing.page(after=page.next)
+                count += await run_actions.reindex(system.runner, page.runs)
+        click.echo(f"{count} indexed")
+
+    with_journal(wanted.journal, work)
 
 
 @runs.command("fork")

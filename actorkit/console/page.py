@@ -38,6 +38,7 @@ _NOTICES: Final = {
     "retry": "The run is being retried.",
     "signal": "The signal was sent.",
     "cancel": "The run is being cancelled.",
+    "close": "The run was closed.",
     "terminate": "The run was terminated.",
     "rewind": "The run was rewound.",
     "fork": "This is the new fork.",

@@ -28,6 +28,7 @@ from actorkit.workflow.storage.calls import run_call
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.listing import ListedRun
 from actorkit.workflow.storage.status import paused_text
+from actorkit.workflow.storage.stored_state import stored_state
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -141,6 +142,27 @@ async def terminate(run: Target, *, reason: str, descendants: bool) -> Sequence[
     """Ends a run without running its code. The nodes end its ``descendants`` afterwards."""
     method = RunEntity.terminate_tree if descendants else RunEntity.terminate
     return [f"not compensated: {each}" for each in await run.command(method, storable(reason))]
+
+
+async def close(run: Target, *, reason: str) -> Sequence[str]:
+    """Closes a stuck run whose steps an operator has compensated."""
+    await run.command(RunEntity.close, storable(reason))
+    return ()
+
+
+async def reindex(runner: RunHost, runs: Sequence[ListedRun]) -> int:
+    """Indexes those of the runs whose attributes the index lacks, and returns their number."""
+
+    async def repair(run: ListedRun) -> bool:
+        pid = PersistenceId(run.workflow, run.id)
+        if run.attributes or run.parent or run.fork_of:
+            return False
+        state = await stored_state(runner.region.services.store, RunEntity, str(pid))
+        if state.indexed_attributes:
+            await Target(runner, pid, None).command(RunEntity.reindex, run.step)
+        return bool(state.indexed_attributes)
+
+    return sum(await asyncio.gather(*map(repair, runs)))
 
 
 async def fork(run: Target, *, id: str | None, step: str | None, force: bool) -> Sequence[str]:

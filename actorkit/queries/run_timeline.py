@@ -410,6 +410,8 @@ def _entry_of(event: object, time: datetime, metadata: Metadata) -> TimelineEntr
             return TimelineEntry("run", "Resumed", time, metadata=metadata)
         case run_events.Rewound():
             return TimelineEntry("run", "Rewound", time, tone="warning", metadata=metadata)
+        case run_events.SignalConsumed() if event.closed:
+            return TimelineEntry("run", "Closed", time, note=event.closed, metadata=metadata)
         case run_events.NotCompensated():
             return TimelineEntry("compensation", event.step, time, "not compensated", "error", error=event.why)
         case run_events.Ended() if event.refusal:

@@ -215,6 +215,8 @@ class SignalConsumed(_SparseEvent, name="Heard"):
     """The seed of one history, or 0. If it is set, ``observer`` is also notified when a restart ends that history."""
     heir: str = ""
     """The stream of a fork that takes over the finished steps of this failed run. See ``forking``."""
+    closed: str = ""
+    """The note with which an operator has closed this stuck run. To release 0.4.0, the run stays stuck."""
 
 
 class Waits(_SparseEvent):

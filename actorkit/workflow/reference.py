@@ -363,6 +363,18 @@ class RunReference(Generic[P, R]):
         method = self._method(run_entity().terminate_tree if descendants else run_entity().terminate)
         return method.options(idempotency_key=idempotency_key)(storable(reason))
 
+    def close(self, reason: str = "", *, idempotency_key: str | None = None) -> Coroutine[Any, Any, None]:
+        """Close a `stuck` run whose steps you have compensated by hand. It becomes `refused`, and runs no code.
+
+        Args:
+            reason: Stored with the run, and added to its `why`.
+            idempotency_key: Makes a repeated call take effect once.
+
+        Raises:
+            Rejected: The run is not stuck.
+        """
+        return self._method(run_entity().close).options(idempotency_key=idempotency_key)(storable(reason))
+
     async def fork(
         self, id: str | None = None, *, step: str | None = None, force: bool = False, idempotency_key: str | None = None
     ) -> RunReference[P, R]:

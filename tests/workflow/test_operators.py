@@ -1,6 +1,7 @@
-"""The ways out for an operator: terminate and rewind."""
+"""The ways out for an operator: terminate, close and rewind."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -38,6 +39,35 @@ async def test_terminate_ends_a_run_without_its_code_and_lists_the_compensations
     assert system.runner.under_way == 0
     with pytest.raises(Rejected, match="stuck"):
         await run.terminate()
+
+
+@workflow(name="operators-stay", keep=timedelta(hours=1))
+async def stay(run: Run) -> None:
+    await run.do(act("hotel"), undo=take_back("hotel"))
+    await run.wait(Approval)
+
+
+async def test_a_closed_run_is_refused_lends_no_steps_to_a_fork_and_expires(actor_system):
+    system = await actor_system()
+    run = system.get(stay, "r")
+    await run.start()
+    await reaches(run, "waiting")
+    with pytest.raises(Rejected, match=r"waiting.*stuck"):
+        await run.close()
+    await run.terminate()
+    await asyncio.sleep(2 * 3600)
+    await run.close("phoned the hotel")
+    system = await restarted(actor_system, system)
+    run = system.get(stay, "r")
+    [listed] = (await system.runs(stay, phase="refused").page()).runs
+    assert_names(listed.why, "act#1", "phoned the hotel")
+    with pytest.raises(RunTerminated):
+        await run.result()
+    with pytest.raises(Rejected, match=r"compensated.*act#1"):
+        await run.fork(step="signal Approval")
+    await asyncio.sleep(2 * 3600)
+    assert (await run.status()).phase == ""
+    assert effects == ["hotel"]
 
 
 @step

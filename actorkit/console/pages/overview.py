@@ -184,7 +184,7 @@ def _of_runs(counts: Sequence[RunCount]) -> Iterator[Finding]:
     advice: dict[str, str] = {
         Phase.HELD: "The workflow's code or a step failed. Fix the cause, then retry or rewind.",
         Phase.PAUSED: "A paused run starts no step until it is resumed.",
-        Phase.STUCK: "A step was not compensated. Undo its effect by hand.",
+        Phase.STUCK: "A step was not compensated. Undo its effect by hand, and then close the run.",
     }
     for count in counts:
         if count.phase in advice:

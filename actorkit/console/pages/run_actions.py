@@ -56,6 +56,7 @@ _KINDS: Final = {
     ),
     "cancel": Kind(OPEN_PHASES, "cancelled", "The run stops and compensates its steps. This cannot be undone."),
     "terminate": Kind(OPEN_PHASES, "terminated", "The run ends at once, without compensation. This cannot be undone."),
+    "close": Kind((Phase.STUCK,), "closed", "Compensate the steps of a stuck run by hand first. It becomes refused."),
     "fork": Kind(
         PHASES,
         "forked",
@@ -185,6 +186,8 @@ def _action(page: Page, action: str, pids: Sequence[PersistenceId]) -> tuple[run
     if action == "terminate":
         details: dict[str, object] = {"reason": reason, "descendants": descendants}
         return partial(run_actions.terminate, reason=reason, descendants=descendants), details
+    if action == "close":
+        return partial(run_actions.close, reason=reason), {"reason": reason}
     if action == "pause":
         return partial(run_actions.pause, reason=reason), {"reason": reason}
     if action == "rewind":

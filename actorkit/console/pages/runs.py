@@ -184,6 +184,8 @@ async def run(page: Page) -> web.Response:
 
 
 def _actions(state: RunState) -> list[str]:
+    if state.phase == Phase.STUCK:
+        return ["close", "fork"]
     if state.is_over:
         return ["fork"]
     held = ["resume" if state.why.startswith(EXHAUSTED) else "retry", "rewind"] if state.phase == Phase.HELD else []

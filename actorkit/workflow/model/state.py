@@ -60,7 +60,7 @@ class Phase:
     REFUSED: Final = "refused"
     """The run was rejected, was cancelled or timed out, and its steps are compensated."""
     STUCK: Final = "stuck"
-    """The run was rejected, and a step could not be compensated. An operator has to look at it."""
+    """The run was rejected, and a step could not be compensated. An operator has to repair and close it."""
 
 
 OPEN_PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.PAUSED)
@@ -238,6 +238,9 @@ class RunState(State):
 
     @applies(SignalConsumed)
     def consume(self, event: SignalConsumed) -> None:
+        if event.closed:
+            self.phase = Phase.REFUSED
+            self.why = f"{self.why}; {event.closed}"
         if event.heir:
             self.heir = event.heir
         if event.watcher:

@@ -25,7 +25,7 @@ from actorkit.journal.protocols import Journal
 from actorkit.remoting.handshake import Since
 from actorkit.sharding.region import Region
 from actorkit.workflow.background_jobs import JOB_PREFIX
-from actorkit.workflow.events import FOREIGN, Began, Ended, Paused, Restarts, RunHeld, Segment, Waits
+from actorkit.workflow.events import FOREIGN, Began, Ended, Paused, Restarts, RunHeld, Segment, SignalConsumed, Waits
 from actorkit.workflow.model.attributes import FORK_OF, without_links
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.causes import trace_of_run
@@ -50,6 +50,8 @@ class _Original(HistoryReader):
 
     ended: Ended | None = None
     open_step = ""
+    is_closed = False
+    """True if an operator has compensated steps by hand."""
 
     def __init__(self, journal: Journal, pid: PersistenceId, summary: HistorySummary) -> None:
         super().__init__(journal, str(pid), summary)
@@ -71,6 +73,15 @@ class _Original(HistoryReader):
     def is_terminated(self) -> bool:
         return self.ended is not None and self.ended.terminated
 
+    @property
+    def compensated(self) -> set[str]:
+        """The keys of the steps that the run or an operator may have compensated."""
+        keys = {each.compensates for each in self.steps}
+        if self.is_closed:
+            keys.update(key for key, pending in self.compensations.items() if pending)
+            keys.update(each.key for each in self.steps[max(self.committed_after or 0, 0) :] if each.has_undo)
+        return keys
+
     def has_undo(self, outcome: StepOutcome) -> bool:
         return outcome.has_undo or outcome.key in self.compensations
 
@@ -78,6 +89,8 @@ class _Original(HistoryReader):
         super()._note(event)
         if isinstance(event, Ended):
             self.ended = event
+        elif isinstance(event, SignalConsumed) and event.closed:
+            self.is_closed = True
         elif isinstance(event, RunHeld):
             # Without an attempt, a hold names the last finished step.
             self.open_step = event.step if event.attempt else ""
@@ -216,7 +229,7 @@ def _has_built_on(region: Region, original: _Original, keep: int) -> bool:
     """Return True if a result or a lasting effect relies on the first ``keep`` outcomes."""
     if not original.has_failed or original.began.shares_steps:
         return True
-    compensated = {each.compensates for each in original.steps}
+    compensated = original.compensated
     repeated = [each for each in original.steps[keep : keep + 1] if each.key not in compensated and not each.rejection]
     if any(map(_is_start, repeated)):
         ends = f"{called_stream(repeated[0])} ends"
@@ -226,7 +239,7 @@ def _has_built_on(region: Region, original: _Original, keep: int) -> bool:
 
 def _lasting(original: _Original, keep: int) -> list[str]:
     """Return the later steps whose effect is known to remain."""
-    void = {each.compensates for each in original.steps}
+    void = original.compensated
     failed = {each.name for each in original.steps if is_failure(each)}
     stands = (each for each in original.steps[keep:] if not each.rejection and each.key not in void)
     known = (each for each in stands if original.has_undo(each) or is_sql(each))
@@ -306,7 +319,7 @@ async def _has_done_nothing(region: Region, fork: _Original) -> bool:
     failed = await _restarts(region, fork, keep, force=True)
     own = [each for each in fork.steps[keep:] if called_stream(each) not in failed]
     has_acted = any(each.compensates or (has_effect(region, each) and not each.rejection) for each in own)
-    return fork.has_failed and not has_acted and not _reversing(region, fork, keep, failed)
+    return fork.has_failed and not fork.is_closed and not has_acted and not _reversing(region, fork, keep, failed)
 
 
 def _taken_over(pid: PersistenceId, fork: str) -> Rejected:
@@ -321,7 +334,7 @@ async def _restarts(
 ) -> Restarts:
     """Return the child runs whose result is void, because they have failed or the original has compensated them."""
     started = dict.fromkeys(called_stream(each) for each in original.steps if _is_start(each) and not each.rejection)
-    dropped, compensated = original.steps[keep:], {each.compensates for each in original.steps}
+    dropped, compensated = original.steps[keep:], original.compensated
     undone = {called_stream(each) for each in dropped if _is_start(each) and each.key in compensated}
     awaited = {each.name for each in dropped if is_failure(each)}
     settled = {each.name for each in original.steps[:keep] if not each.rejection}
@@ -389,7 +402,7 @@ def _before_winding_up(ended: Ended | None, outcomes: list[StepOutcome], keep: i
 
 def _compensated(original: _Original, outcomes: list[StepOutcome], keep: int) -> list[str]:
     """Return the copied steps whose compensation may have run."""
-    keys, ended = {each.compensates for each in outcomes}, original.ended
+    keys, ended = original.compensated, original.ended
     if ended is not None and ended.refusal and all(each.took_us is None for each in outcomes):
         # Release 0.2.0 stored neither durations nor which steps are compensations.
         keys.update(each.key for each in outcomes if each.digest and not each.name.startswith("signal "))

@@ -313,6 +313,26 @@ class RunEntity(
         return pending
 
     @command
+    def close(self, reason: str) -> None:
+        """Make a stuck run ``refused``, because an operator has compensated its steps by hand."""
+        self._check_exists()
+        if self.state.phase != Phase.STUCK:
+            raise Rejected(f"Run {self._entity.pid} is {self.state.phase}, and only a stuck run can be closed.")
+        self.emit(SignalConsumed(0, closed=": ".join(filter(None, ("closed by an operator", storable(reason))))))
+        current_decision().attach(RunRow(RunNote(Phase.REFUSED, False, "", 0, storable(self.state.why))))
+
+    @command
+    def reindex(self, step: str) -> None:
+        """Store the attributes again. That needs a new row, which keeps the ``step`` of a finished run."""
+        state = self.state
+        self._check_exists()
+        self._index(state.failing_us)
+        if state.is_over:
+            current_decision().attach(RunRow(RunNote(state.phase, False, step, 0, storable(state.why))))
+        else:
+            self._wake()
+
+    @command
     def sweep(self, reason: str, number: int) -> None:
         """Make sure that this node is terminating the run's descendants, until ``swept``."""
         if number not in self.state.sweeps:

@@ -34,7 +34,7 @@ def test_events_and_handlers_keep_their_stored_names():
         *("start", "replace", "signal", "cancel", "terminate", "rewind", "go_on", "watch", "observe", "grant"),
         *("revoke", "expirable", "expire", "status", "ending", "situation", "advance", "placed", "ticket_dropped"),
         *("start_with", "request", "is_asked", "pause", "unpause"),
-        *("fork", "cancel_child", "terminate_tree", "sweep", "swept", "hand_over", "restart"),
+        *("fork", "cancel_child", "terminate_tree", "sweep", "swept", "hand_over", "restart", "close", "reindex"),
     }
 
 
