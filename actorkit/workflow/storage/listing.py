@@ -20,6 +20,9 @@ from actorkit.workflow.storage.failing import IS_FAILING
 
 PHASES: Final = (Phase.RUNNING, Phase.WAITING, Phase.HELD, Phase.PAUSED, Phase.DONE, Phase.REFUSED, Phase.STUCK)
 _PAGE_MAX: Final = 1_000
+_MOVING_PHASES: Final = (*OPEN_PHASES, Phase.STUCK)
+_SORTED_MAX: Final = 100_000
+"""The most open runs that ``async for`` sorts in memory."""
 _LAST_US: Final = to_unix_us(datetime.max.replace(tzinfo=UTC))
 
 
@@ -117,7 +120,8 @@ class RunListing:
     """The runs that match a filter. Iterate over all with ``async for``, or fetch one ``page``.
 
     A listing that is newest first has each run once, whatever the runs do while you page. The other order is by phase,
-    then by step, then oldest first. It warns if a run that moves between two pages could be missed or repeated.
+    then by step, then oldest first. There ``async for`` has each run once too, but ``page`` warns if a run that moves
+    between two pages could be missed or repeated.
     """
 
     def __init__(self, store: Store, wanted: RunFilter, *, newest_first: bool) -> None:
@@ -125,15 +129,46 @@ class RunListing:
         self._wanted = wanted
         self._phases: list[str] = [each for each in PHASES if each in (wanted.phases or PHASES)]
         self._newest_first = newest_first
+        has_open = any(phase in OPEN_PHASES for phase in self._phases)
+        self._can_move = not newest_first and has_open and (len(self._phases) > 1 or wanted.step is None)
 
     async def __aiter__(self) -> AsyncIterator[ListedRun]:
-        after = None
+        page = await self._page(_PAGE_MAX, None)
+        if self._can_move and page.next is not None:
+            async for run in self._each_once():
+                yield run
+            return
         while True:
-            page = await self.page(_PAGE_MAX, after=after)
             for run in page.runs:
                 yield run
-            if (after := page.next) is None:
+            if page.next is None:
                 return
+            page = await self._page(_PAGE_MAX, self._decode(page.next))
+
+    async def _each_once(self) -> AsyncIterator[ListedRun]:
+        """Read the runs that can move in the stable order, and sort them. Read the others in the order of the index."""
+        moving: dict[str, ListedRun] = {}
+        async for run in self._of_phases(_MOVING_PHASES, newest_first=True):
+            moving[run.id] = run
+            if len(moving) > _SORTED_MAX:
+                moving.clear()
+                async for each in self._of_phases(PHASES, newest_first=True):
+                    yield each
+                return
+        ordered = sorted(moving.values(), key=lambda run: (run.step, run.started_at, run.id))
+        for phase in self._phases:
+            if phase in _MOVING_PHASES:
+                for run in ordered:
+                    if run.phase == phase:
+                        yield run
+            else:
+                async for run in self._of_phases((phase,), newest_first=False):
+                    if run.id not in moving:
+                        yield run
+
+    def _of_phases(self, phases: tuple[str, ...], *, newest_first: bool) -> RunListing:
+        wanted = msgspec.structs.replace(self._wanted, phases=tuple(each for each in self._phases if each in phases))
+        return RunListing(self._store, wanted, newest_first=newest_first)
 
     async def page(self, limit: int = 100, *, after: str | None = None) -> RunPage:
         """Read one page of the listing.
@@ -149,23 +184,25 @@ class RunListing:
         if not 1 <= limit <= _PAGE_MAX:
             raise ValueError(f"A page has 1 to {_PAGE_MAX:,} runs, not {limit}. Use `async for` to get all of them.")
         cursor = None if after is None else self._decode(after)
+        page = await self._page(limit, cursor)
+        if self._can_move and page.next is not None and page.runs[0].phase in OPEN_PHASES:
+            warnings.warn(
+                f"The runs of {self._wanted.workflow} fill several pages in the order of phase and step, so a run "
+                "that moves on meanwhile may be missed or repeated. Pass newest_first=True, or use `async for`.",
+                stacklevel=2,
+            )
+        return page
+
+    async def _page(self, limit: int, cursor: _Cursor | None) -> RunPage:
         # One run more than the page shows whether there is a next page.
         if self._newest_first:
             before = None if cursor is None else (cursor.begun_us, cursor.stream)
             runs = await _newest(self._store, self._wanted, limit + 1, before)
         else:
             runs = await self._by_phase(limit + 1, cursor)
-            has_open = any(phase in OPEN_PHASES for phase in self._phases)
-            can_move = has_open and (len(self._phases) > 1 or self._wanted.step is None)
-            if can_move and cursor is None and len(runs) <= limit:
+            if self._can_move and cursor is None and len(runs) <= limit:
                 # A run may have moved between the reads of two phases. The order by start time is stable.
                 runs = sorted(await _newest(self._store, self._wanted, 2 * _PAGE_MAX, None), key=_place)[: limit + 1]
-            if can_move and len(runs) > limit and runs[0].entry.phase in OPEN_PHASES:
-                warnings.warn(
-                    f"The runs of {self._wanted.workflow} fill several pages in the order of phase and step, so a run "
-                    "that moves on meanwhile may be missed or repeated. Pass newest_first=True (--since in a command).",
-                    stacklevel=2,
-                )
         following = self._encode(runs[limit - 1].entry) if len(runs) > limit else None
         return RunPage(list(map(_listed, runs[:limit])), following)
 

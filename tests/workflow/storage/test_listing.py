@@ -118,6 +118,19 @@ async def test_a_run_that_ends_while_a_page_is_read_is_listed_once(system, monke
     assert await ids(system.runs(moving)) == ["m1", "m2", "m0"]
 
 
+@pytest.mark.parametrize(("sorted_max", "order"), [(9, 1), (2, -1)])
+async def test_a_loop_gets_each_run_once_while_runs_move(system, monkeypatch, sorted_max, order):
+    monkeypatch.setattr("actorkit.workflow.storage.listing._PAGE_MAX", 2)
+    monkeypatch.setattr("actorkit.workflow.storage.listing._SORTED_MAX", sorted_max)
+    warnings.simplefilter("error", UserWarning)
+    seen = []
+    async for run in system.runs(listed):
+        seen.append(run.id)
+        if run.phase == "waiting":
+            await system.get(listed, run.id).terminate()
+    assert seen == list(PHASES)[::order]
+
+
 async def has_ids(listing, expected):
     return await ids(listing) == expected
 
