@@ -15,7 +15,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.signatures import Signature
-from actorkit.workflow.function.variables import ATOMS, attributes
+from actorkit.workflow.function.factories import Declared
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
@@ -74,6 +74,8 @@ class Workflow(Generic[P, R]):
             )
         check_keep(function, keep)
         self.function = function
+        self.declared_as = Declared(function)
+        """What the function had captured at its declaration. Internal."""
         self.keep = keep
         self.name = name or function.__name__
         self.version = version
@@ -117,31 +119,6 @@ class Workflow(Generic[P, R]):
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
-
-
-def is_same(one: Any, other: Any, depth: int = 3) -> bool | None:
-    """Compare two functions and the values that they have captured. ``None`` means that only objects differ.
-
-    Two calls of a factory may each make a client or a cache, which are unequal but serve the same purpose.
-    """
-    one = attributes(one).get("__wrapped__", one)
-    other = attributes(other).get("__wrapped__", other)
-    if one is other:
-        return True
-    if isinstance(one, ATOMS) and isinstance(other, ATOMS):
-        return one == other
-    if isinstance(one, FunctionType) and isinstance(other, FunctionType):
-        if one.__code__ != other.__code__:
-            return False
-        parts = set(map(partial(is_same, depth=depth - 1), _captured(one), _captured(other))) if depth else {True}
-        return False if False in parts else all(parts) or None
-    # Each call of a factory makes these anew.
-    return (isinstance(one, Workflow | type) and repr(cast("object", one)) == repr(other)) or None
-
-
-def _captured(function: FunctionType) -> list[object]:
-    cells = [attributes(cell).get("cell_contents") for cell in function.__closure__ or ()]
-    return [*cells, *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
 
 
 def name_of(workflow: object) -> str:

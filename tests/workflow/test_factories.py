@@ -2,7 +2,9 @@
 
 import asyncio
 import gc
+import io
 import weakref
+from functools import partial
 
 import pytest
 from structlog.testing import capture_logs
@@ -75,6 +77,42 @@ async def test_two_different_workflows_of_one_name_are_refused(actor_system):
     assert await system.get(greeter("north", "factory-shared"), "1")() == "north"
     with pytest.raises(DeclarationError, match="factory-shared"):
         system.get(greeter("south", "factory-shared"), "2")
+
+
+class Client:
+    def __init__(self, tenant):
+        self.headers = {"key": tenant}
+        self.calls = 0
+
+    def send(self):
+        self.calls += 1
+
+
+def sender(client):
+    @step
+    async def send() -> None:
+        if isinstance(client, Client):
+            client.send()
+
+    @workflow(name="factory-tenants")
+    async def notify(run: Run) -> None:
+        await send()
+
+    return notify
+
+
+@pytest.mark.parametrize(
+    "make", [Client, lambda key: Client(key).send, lambda key: {key: 1}, lambda key: partial(print, key), io.StringIO]
+)
+async def test_a_workflow_with_another_tenants_client_is_refused(actor_system, make):
+    gc.collect()
+    system = await actor_system()
+    await system.get(sender(make("north")), "1")()
+    if make is not io.StringIO:
+        await system.get(sender(make("north")), "2")()
+    with pytest.raises(DeclarationError, match=r"factory-tenants.*send\.client") as raised:
+        system.get(sender(make("south")), "3")
+    assert "south" not in str(raised.value)
 
 
 def with_a_client(name):

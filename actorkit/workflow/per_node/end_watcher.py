@@ -25,7 +25,8 @@ from actorkit.remoting.events import Peer
 from actorkit.remoting.handshake import Since
 from actorkit.remoting.remoting import Remoting
 from actorkit.sharding.region import Region
-from actorkit.workflow.declaration import Workflow, is_same
+from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.function.factories import Comparison
 from actorkit.workflow.model.answers import Receipt
 from actorkit.workflow.model.follower import Follower
 from actorkit.workflow.per_node.answer_watcher import AnswerWatcher
@@ -127,13 +128,16 @@ class EndWatcher(Follower):
                 self._compare(getattr(kept, "workflow", None), workflow)
 
     def _compare(self, kept: Workflow[..., Any] | None, other: Workflow[..., Any]) -> None:
-        remedy = "Give each its own name=..., or pass what differs as an argument."
-        same = kept is not None and is_same(kept.function, other.function)
-        if same is False:
+        remedy = "Give each its own name=..., pass what differs as an argument, or call their factory only once."
+        comparison = Comparison("their class")
+        if kept is not None:
+            comparison = kept.declared_as.compare(other.function)
+        if comparison.difference:
             raise DeclarationError(
-                f"Two different workflows are named {other.name!r}, and a node can run only one of them. {remedy}"
+                f"Two workflows are named {other.name!r}, and a node can run only one of them. They differ in "
+                f"{comparison.difference}. {remedy}"
             ) from None
-        if same is None and other.name not in self._warned:
+        if comparison.has_twins and other.name not in self._warned:
             self._warned.add(other.name)
             _log.warning("workflow.declared_again", workflow=other.name, action=remedy)
 
