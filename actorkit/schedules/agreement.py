@@ -16,10 +16,13 @@ from typing import Final
 import msgspec
 
 from actorkit.cluster.member import Member
+from actorkit.persistence.events import added
+from actorkit.schedules.cron import SchedulePlan
 
 _DIGEST_LABEL: Final = "actorkit.schedules"
 """A digest of all declarations. Nodes of 0.2.0 publish and read only this label."""
 _SUMMARY_LABEL: Final = "actorkit.schedule-plans"
+_JOBS_LABEL: Final = "actorkit.schedule-jobs"
 _HASH_BYTES, _HASH_CHARS = 6, 8
 
 
@@ -30,6 +33,8 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, order=True):
     """A hash of the name and one of the plan for each schedule. They are short because every heartbeat has them."""
     owns: bool = True
     """Whether the node owns shards."""
+    jobs: str = added(default="")
+    """A hash of each pair of a workflow and its arguments. Nodes of 0.4.0 publish none."""
 
     def has(self, name: str) -> bool:
         return _name_hash(name) in _plans(self.hashes)
@@ -41,8 +46,10 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, order=True):
         """True if these may be the schedules of another release of the other node's service.
 
         Another service has a schedule of its own, and agrees on those that both declare. The same plan under another
-        name is a renamed schedule.
+        name is a renamed schedule, and so is the same workflow with the same arguments.
         """
+        if self.jobs and _jobs(self.jobs) <= _jobs(other.jobs) and not _names(other.hashes) < _names(self.hashes):
+            return True
         mine, theirs = _plans(self.hashes), _plans(other.hashes)
         known = set(theirs.values())
         return any(theirs.get(name, plan) != plan for name, plan in mine.items()) or known.issuperset(mine.values())
@@ -60,15 +67,20 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, order=True):
         return None
 
 
-def summary_of(digests: Mapping[str, bytes], *, owns: bool = True) -> Summary:
+def summary_of(digests: Mapping[str, bytes], *, owns: bool = True, jobs: str = "") -> Summary:
     """Summarize the digests of plans by name."""
-    return Summary("".join(_name_hash(name) + _plan_hash(digests[name]) for name in sorted(digests)), owns)
+    return Summary("".join(_name_hash(name) + _plan_hash(digests[name]) for name in sorted(digests)), owns, jobs)
 
 
-def labels_of(digests: Mapping[str, bytes]) -> dict[str, str]:
+def jobs_of(plans: Iterable[SchedulePlan]) -> str:
+    """Summarize what the plans run, whatever their times."""
+    return "".join(sorted({_plan_hash(plan.workflow.encode() + plan.arguments) for plan in plans}))
+
+
+def labels_of(digests: Mapping[str, bytes], jobs: str) -> dict[str, str]:
     """The member labels of a node that declares the plans with these digests."""
     whole = blake2b(msgspec.msgpack.encode(sorted(digests.items())), digest_size=8).hexdigest()
-    return {_DIGEST_LABEL: whole, _SUMMARY_LABEL: summary_of(digests).hashes}
+    return {_DIGEST_LABEL: whole, _SUMMARY_LABEL: summary_of(digests).hashes, _JOBS_LABEL: jobs}
 
 
 def nodes_by_summary(members: Sequence[Member]) -> dict[Summary | None, list[str]]:
@@ -76,11 +88,13 @@ def nodes_by_summary(members: Sequence[Member]) -> dict[Summary | None, list[str
     declaring = [member for member in members if _DIGEST_LABEL in member.labels]
     labels = (member.labels for member in declaring)
     known = {each[_DIGEST_LABEL]: each[_SUMMARY_LABEL] for each in labels if _SUMMARY_LABEL in each}
+    jobs = {each.labels[_DIGEST_LABEL]: each.labels[_JOBS_LABEL] for each in declaring if _JOBS_LABEL in each.labels}
     has_owner = any(member.owns for member in declaring)
     nodes: dict[Summary | None, list[str]] = {}
     for member in declaring:
         if (hashes := known.get(member.labels[_DIGEST_LABEL])) is not None:
-            nodes.setdefault(Summary(hashes, member.owns), []).append(member.node.name)
+            summary = Summary(hashes, member.owns, jobs.get(member.labels[_DIGEST_LABEL], ""))
+            nodes.setdefault(summary, []).append(member.node.name)
         elif member.owns or not has_owner:
             nodes.setdefault(None, []).append(member.node.name)
     return nodes
@@ -99,6 +113,16 @@ def is_in_force(name: str, digest: bytes, members: Sequence[Member]) -> bool:
 def _plans(hashes: str) -> dict[str, str]:
     pieces = [hashes[at : at + _HASH_CHARS] for at in range(0, len(hashes), _HASH_CHARS)]
     return dict(zip(pieces[::2], pieces[1::2], strict=False))
+
+
+@lru_cache(maxsize=32)
+def _names(hashes: str) -> frozenset[str]:
+    return frozenset(_plans(hashes))
+
+
+@lru_cache(maxsize=32)
+def _jobs(hashes: str) -> frozenset[str]:
+    return frozenset(hashes[at : at + _HASH_CHARS] for at in range(0, len(hashes), _HASH_CHARS))
 
 
 def _name_hash(name: str) -> str:

@@ -16,7 +16,8 @@ import msgspec
 from actorkit._util.unix_time import UNIX_EPOCH
 from actorkit.errors import ConfigurationError
 from actorkit.persistence.events import added
-from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line
+from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line, seconds_last
+from actorkit.logs import get_logger
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.models import dumped
 from actorkit.workflow.declaration import Workflow
@@ -24,6 +25,8 @@ from actorkit.workflow.run_context import digest_of
 
 P = ParamSpec("P")
 Overlap: TypeAlias = Literal["skip", "queue", "cancel", "allow"]
+
+_log = get_logger("actorkit.schedules")
 
 _ANY_TICK: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _CATCH_UP_MAX: Final = 1_000
@@ -101,6 +104,9 @@ class Cron:
                     f"not {value!r:.60}."
                 )
         line = read_line(self.expression)
+        remedy = seconds_last(line.expression)
+        if remedy:
+            _log.warning("schedule.ambiguous_expression", expression=line.expression, hint=remedy)
         if line.zone and self.zone is not _DEFAULT_ZONE and self.zone != line.zone:
             raise ConfigurationError(
                 f"The cron expression {line.expression!r} names the zone {line.zone!r:.60}, but zone= is "

@@ -24,7 +24,7 @@ from actorkit.persistence.commands import command
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.housekeeping import checkpoint_if_due
 from actorkit.persistence.state import State, applies
-from actorkit.schedules.agreement import Summary, labels_of, nodes_by_summary, summary_of
+from actorkit.schedules.agreement import Summary, jobs_of, labels_of, nodes_by_summary, summary_of
 from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.dialects import interval_s
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
@@ -74,7 +74,7 @@ class Catalog(PersistentActor[CatalogState, Declared], name="actorkit.schedules"
     ) -> dict[str, Summary] | None:
         """Apply one node's plans. Returns the names that other nodes oppose, each with such a node's summary."""
         old = self.state.digests
-        mine = summary_of({name: plan.digest for name, plan in plans.items()}, owns=owns)
+        mine = summary_of({name: plan.digest for name, plan in plans.items()}, owns=owns, jobs=jobs_of(plans.values()))
         before, now = self.state.summaries or (summary_of(old),), tuple(sorted({mine, *others}))
         new, opposed = dict(old), dict[str, Summary]()
         for name in sorted({*old, *plans}):
@@ -112,7 +112,7 @@ class Declarations:
             _check(name, plan)
         check_size("the declared schedules", msgspec.msgpack.encode(self._plans))
         self._digests = {name: plan.digest for name, plan in self._plans.items()}
-        self.labels = labels_of(self._digests)
+        self.labels = labels_of(self._digests, jobs_of(self._plans.values()))
 
     async def apply(self, cluster: Cluster, get: Callable[[type[Catalog], str], Catalog]) -> None:
         """Declare the schedules whenever the members have changed, until this node leaves."""
@@ -149,10 +149,12 @@ class Declarations:
         opposed = await catalog.declare(self._plans, others, owns or not others)
         if not opposed:
             return {}
+        # A catalog on a node of 0.4.0 returns the summaries without their jobs.
+        opponents = {(each.hashes, each.owns) for each in opposed.values()}
         return {
             "why": "these nodes declare the schedules differently, or look like another release that lacks them",
             "schedules": list(opposed),
-            "nodes": sorted({node for each in opposed.values() for node in nodes[each]}),
+            "nodes": sorted({node for each in others if (each.hashes, each.owns) in opponents for node in nodes[each]}),
             "hint": _REMEDY,
         }
 

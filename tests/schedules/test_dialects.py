@@ -5,6 +5,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 import pytest
+from structlog.testing import capture_logs
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -139,3 +140,25 @@ def test_any_line_is_refused_or_has_a_translation_that_reads_as_itself(fields):
     with suppress(ConfigurationError):
         cron = Cron(" ".join(map("".join, fields)))
     assert cron is None or Cron(cron.expression) == cron
+
+
+@pytest.mark.parametrize(
+    ("line", "readings"),
+    [
+        ("0 9 * * * 0", ["0 9 * * * SUN", "0 9 * * *"]),
+        ("TZ=UTC 30 2 * * 1-5 0 # nightly", ["30 2 * * 1-5 SUN", "30 2 * * 1-5"]),
+        ("* * * * * */10", ["* * * * * SUN", "*/10 * * * * *"]),
+    ],
+)
+def test_seconds_in_the_last_field_are_refused_with_both_readings(line, readings):
+    with pytest.raises(ConfigurationError) as raised:
+        Cron(line)
+    for reading in readings:
+        assert repr(Cron(reading).expression) in str(raised.value)
+
+
+def test_a_numbered_day_in_the_sixth_field_is_reported():
+    with capture_logs() as logs:
+        for line in ("0 0 9 * * 1-5", "0 0 9 * * MON-FRI", "0 30 9 * * 1-5"):
+            assert Cron(line).expression == line
+    assert [each["expression"] for each in logs] == ["0 0 9 * * 1-5"]

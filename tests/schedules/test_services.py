@@ -56,6 +56,21 @@ async def test_two_services_run_their_own_schedules_and_release_independently(si
     assert await firing(cluster) == {"bill", "purge", "digest"}
 
 
+async def test_a_renamed_schedule_with_new_times_waits_for_the_end_of_the_rollout(simulated_cluster):
+    async def exists(name):
+        return await cluster.get(Schedule, f"declared:{name}").status() is not None
+
+    old = {"old": Cron("0 0 1 7 *").runs(sched_idle, "eu")}
+    new = {"new": Cron("5 0 1 7 *").runs(sched_idle, "eu")}
+    cluster = await simulated_cluster(sched_idle.runs, nodes=2, schedules=old)
+    await deploy(cluster, "node-1", new)
+    assert await exists("old")
+    assert not await exists("new")
+    await deploy(cluster, "node-2", new)
+    assert await exists("new")
+    assert not await exists("old")
+
+
 def plans(versions):
     """A schedule's version is the minute of its yearly tick."""
     if versions is None:
