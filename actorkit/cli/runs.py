@@ -19,9 +19,8 @@ from actorkit.cli.options import Duration, JournalGroup
 from actorkit.errors import ConfigurationError, JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
-from actorkit.node import ActorSystem
 from actorkit.journal.reading.run_search import attribute_index
-from actorkit.workflow.storage.listing import RunListing
+from actorkit.node import ActorSystem
 from actorkit.queries import run_actions
 from actorkit.queries.operators import described_pauses, pausable_workflows
 from actorkit.queries.run_actions import FINISHED, KEY_MAX_CHARS, RESUMABLE, Action, Outcome
@@ -31,7 +30,7 @@ from actorkit.queries.runs import matching_runs
 from actorkit.workers import PoolStatus, list_pools
 from actorkit.workflow.model.attributes import FORK_OF, PARENT, without_links
 from actorkit.workflow.model.state import OPEN_PHASES, Phase
-from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, newest_runs
+from actorkit.workflow.storage.listing import PHASES, ListedRun, RunFilter, RunListing, newest_runs
 
 _SHOWN_MAX: Final = 1_000
 _OLDER_MAX_H: Final = 24 * 365 * 50

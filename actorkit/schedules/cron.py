@@ -15,9 +15,9 @@ import msgspec
 
 from actorkit._util.unix_time import UNIX_EPOCH
 from actorkit.errors import ConfigurationError
+from actorkit.logs import get_logger
 from actorkit.persistence.events import added
 from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line, seconds_last
-from actorkit.logs import get_logger
 from actorkit.serialization.encoding import check_size
 from actorkit.serialization.models import dumped
 from actorkit.workflow.declaration import Workflow

@@ -6,7 +6,6 @@ import inspect
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
 from functools import partial
-from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, TypeVar, cast, overload
 
 from actorkit._util.introspection import visible_names

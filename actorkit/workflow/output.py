@@ -159,9 +159,9 @@ class Tail:
         "_replayed",
         "_size",
         "_source",
-        "taken_back",
         "first",
         "parts",
+        "taken_back",
     )
 
     def __init__(self, first: int, from_function: int, prefix: str, changed: Callable[[], None]) -> None:

@@ -18,8 +18,9 @@ from actorkit.queries.run_activity import shown_phases
 from actorkit.queries.run_signals import awaited_signals
 from actorkit.queries.run_timeline import read_run
 from actorkit.workflow.model.state import RunState
+from actorkit.workflow.storage.environment import RunAttributes
 from tests.console.bank import HOSTILE, ConAccount, con_divide, con_pack
-from tests.console.desk import CARD, DeskRename, DeskVerdict, calls, desk_batch, desk_order, down, open_desk
+from tests.console.desk import CARD, DeskRename, DeskVerdict, calls, desk_batch, desk_bill, desk_order, down, open_desk
 from tests.console.kit import reaches
 from tests.console.visitor import links
 
@@ -324,3 +325,34 @@ async def test_the_command_line_pauses_and_resumes_all_open_runs_that_match(desk
         assert await run.result() == "eve"
     shown = await desk.runs("show", "desk_order/cli-1")
     assert re.search(rf"Pause requested by {getpass.getuser()}@\S+ \(cli\)\n.*Resumed by bob \(cli\)\n$", shown)
+
+
+@workflow
+async def desk_deposit(run: Run) -> None:
+    await run.do(desk_bill(run.id, CARD, "take"), undo=desk_bill(run.id, CARD, "give back"))
+    await run.wait(DeskVerdict)
+
+
+async def test_stuck_runs_are_closed_in_the_console_and_on_the_command_line(desk):
+    for id in ("d-1", "d-2"):
+        await (await desk.start(id, flow=desk_deposit)).terminate()
+    assert "Close…" in await desk.text("/run", id="desk_deposit/d-1")
+    form = await desk.form("close", id="desk_deposit/d-1")
+    for _ in range(2):
+        assert (await desk.visitor.post("/runs/action", form | {"reason": "paid back"})).status == 303
+    assert "paid back" in await desk.text("/run", id="desk_deposit/d-1")
+    assert "1 closed" in await desk.runs("--workflow", "desk_deposit", "close")
+    assert "Closed by bob" in await desk.runs("show", "desk_deposit/d-2")
+    assert await desk.listed("--workflow", "desk_deposit", "--phase", "refused") == ["d-1", "d-2"]
+
+
+async def test_reindex_makes_runs_from_before_the_index_searchable(desk, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(RunAttributes, "add_to", lambda _, append: append)
+        waiting = await desk.start("early-1", age="early")
+        await (await desk.start("early-2", age="early")).terminate()
+    assert await desk.listed("--attribute", "age=early") == []
+    assert "2 indexed" in await desk.runs("reindex")
+    assert await desk.listed("--attribute", "age=early") == ["early-2", "early-1"]
+    await reaches(waiting, "waiting")
+    assert "0 indexed" in await desk.runs("reindex")

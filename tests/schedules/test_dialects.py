@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 
 import pytest
-from structlog.testing import capture_logs
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 
 from actorkit import Cron
 from actorkit.errors import ConfigurationError

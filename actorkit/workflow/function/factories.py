@@ -91,11 +91,11 @@ def _parts_of(value: Any) -> dict[str, Any]:
     if issubclass(cls, type):
         return {"": _name_of(value)}
     own = attributes(value)
-    if cls is CellType:
-        return {"": each for each in own.values()}
+    if cls is CellType and own:
+        return {"": own["cell_contents"]}
     if type(own.get("declared_as")) is Declared:
         return {"": own["function"], ".name": own["name"]}
-    if "__wrapped__" in own:
+    if "__wrapped__" in own and cls is not FunctionType:
         return {"": own["__wrapped__"]}
     if cls is FunctionType:
         own = dict(zip(value.__code__.co_freevars, value.__closure__ or (), strict=True))

@@ -15,6 +15,7 @@ from click.testing import CliRunner
 from actorkit import ActorSystem, Rejected, Run, step, workflow
 from actorkit._util.unix_time import to_unix_us
 from actorkit.cli.main import main
+from actorkit.workflow.storage import listing as run_listing
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.filterwarnings("ignore:The runs of listed fill several pages")]
@@ -120,8 +121,8 @@ async def test_a_run_that_ends_while_a_page_is_read_is_listed_once(system, monke
 
 @pytest.mark.parametrize(("sorted_max", "order"), [(9, 1), (2, -1)])
 async def test_a_loop_gets_each_run_once_while_runs_move(system, monkeypatch, sorted_max, order):
-    monkeypatch.setattr("actorkit.workflow.storage.listing._PAGE_MAX", 2)
-    monkeypatch.setattr("actorkit.workflow.storage.listing._SORTED_MAX", sorted_max)
+    monkeypatch.setattr(run_listing, "_PAGE_MAX", 2)
+    monkeypatch.setattr(run_listing, "_SORTED_MAX", sorted_max)
     warnings.simplefilter("error", UserWarning)
     seen = []
     async for run in system.runs(listed):
