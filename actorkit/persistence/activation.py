@@ -156,17 +156,22 @@ class Activator:
         services.counters.recoveries += 1
         services.counters.events_replayed += recovery.events_read
         kept = None
+        may_publish = True
         if entity.predecessor is not None:
+            may_publish = not entity.predecessor.is_unpublishable
             inherit_keys(entity, entity.predecessor)
             kept = entity.predecessor.left_state
         entity.predecessor = None
         self._activated(entity)
         entity.restore(recovery, kept)
         # A call to an id without events must not make that id appear in views.
-        if recovery.sequence and entity.entity_type.published:
+        if recovery.sequence and entity.entity_type.published and may_publish:
             self._publish(entity, is_deleted=recovery.is_deleted)
         if reconciled is not None:
             take_over(entity, reconciled)
+        if entity.is_damaged:
+            entity.is_unpublishable = True
+            entity.discard_state()
         entity.handle_waiting()
 
     def _publish(self, entity: Entity, *, is_deleted: bool) -> None:
@@ -178,10 +183,12 @@ class Activator:
         pid = entity.pid
         for name, view in entity.entity_type.published.items():
             try:
-                value = None if is_deleted else view.shown(entity.actor)
+                value = None if is_deleted else entity.published_value(view)
             except Exception as error:  # noqa: BLE001 - a failing published method must not block the entity
                 services.counters.effects_failed += 1
                 _log.error("entity.not_published", entity=entity.stream, view=name, exc_info=error)
+                if entity.is_damaged:
+                    return
             else:
                 services.views.publish(entity.shard.number, pid.type, name, pid.id, entity.sequence, value)
 

@@ -298,7 +298,11 @@ class PersistentActor(Generic[S, E]):
         decision.reminders.clear()
         if decision.undo is not None:
             decision.undo.keep_fields(entity.state)
+        if decision.watch is not None:
+            decision.watch.pause()
         entity.entity_type.appliers[Deleted](entity.state, None)
+        if decision.watch is not None:
+            decision.watch.resume()
         entity.sequence += 1
         decision.attach(StartsStream.at(entity.sequence, deletes=True))
 

@@ -17,6 +17,7 @@ from actorkit.logs import here
 from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.direct_changes import ChangeChecks, Watch
 from actorkit.persistence.events import Event, unstorable
 from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
 from actorkit.persistence.stream_starts import Deleted
@@ -43,6 +44,7 @@ class Decider(Protocol):
     entity_type: EntityType
     state: Any
     sequence: int
+    checks: ChangeChecks | None
 
     def new_id(self) -> str:
         """Return a new unique id of 32 hexadecimal digits."""
@@ -99,11 +101,17 @@ class Decision:
         self.has_returned = False
         self.undo: UndoLog | None = None
         """Records the changes that the events make to the state, if they may have to be undone."""
+        self.watch: Watch | None = None
+        """Looks for changes that the running handler makes without an event, if this call is watched."""
         self.context: Any = None
         """The cached ``self.context`` of the handler. It is cleared afterwards, to break a reference cycle."""
 
     def emit(self, events: tuple[Event, ...]) -> None:
         """Encode events, and apply their decoded copies to the state. See ``PersistentActor.emit``."""
+        watch = self.watch
+        if watch is not None:
+            self._emit_unwatched(watch, events)
+            return
         entity = self.entity
         entity_type = entity.entity_type
         for event in events:
@@ -143,6 +151,15 @@ class Decision:
                 self.error = self.failure(error)
                 raise
             entity.sequence += 1
+
+    def _emit_unwatched(self, watch: Watch, events: tuple[Event, ...]) -> None:
+        watch.pause()
+        self.watch = None
+        try:
+            self.emit(events)
+        finally:
+            self.watch = watch
+            watch.resume(events)
 
     def count(self, size_bytes: int) -> None:
         """Add an event, a message or a reminder to the command's size. ``emit`` does the same inline."""
@@ -216,7 +233,17 @@ class Decision:
     def run(self, actor: Any) -> None:
         """Run the handler, and store its result in ``reply`` or ``error``."""
         call = self.call
+        entity = self.entity
+        checks = entity.checks
         try:
+            if checks is not None and call.handler.in_transactions:
+                key = id(call.handler)
+                unwatched = checks.unwatched.get(key, 0)
+                if unwatched:
+                    checks.unwatched[key] = unwatched - 1
+                else:
+                    function = entity.entity_type.functions[call.handler.name]
+                    self.watch = checks.watch(key, entity.entity_type, function, entity.state, call.args)
             reply = call.handler.invoke(actor, *call.args)
             for made in self.made:
                 if made.progress == "made":
@@ -242,6 +269,17 @@ class Decision:
         finally:
             self.has_returned = True
             self.context = None
+        if self.watch is not None:
+            self._end_watch(self.watch)
+
+    def _end_watch(self, watch: Watch) -> None:
+        self.watch = None
+        error = watch.end()
+        if error is not None:
+            if self.undo is not None:
+                self.undo.unknown(None, "changed the state without an event")
+            if not isinstance(self.error, HandlerFailed):
+                self.error = self.failure(error)
 
     def _as_sent(self, rejection: Rejected | Overloaded) -> CallError | None:
         """Return the rejection encoded and decoded again, so that local and remote callers get the same error."""

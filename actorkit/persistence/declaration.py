@@ -63,7 +63,7 @@ class EntityType:
             self.state_encoding = parent.state_encoding
             self.codec = parent.codec
         else:
-            self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored")
+            self.state_encoding = Encoding(state, f"A field of {state.__qualname__} cannot be stored", is_state=True)
             self.codec = EntityCodec(dict.fromkeys((*events, *state.appliers)))
         self.appliers = state.appliers | stream_start_appliers(state, self.state_encoding)
         """The function that applies an event to the state, by event class, including ``Deleted`` and ``Checkpoint``."""
@@ -167,7 +167,13 @@ class EntityType:
 
     def published_values(self, actor: Any, last_event: NewEvent) -> list[tuple[str, Any]]:
         """Return the name and the value of each ``@published`` method. After a deletion, every value is ``None``."""
-        return [(name, None if last_event is DELETED else view.shown(actor)) for name, view in self.published.items()]
+        if last_event is DELETED:
+            return [(name, None) for name in self.published]
+        entity = actor.__entity__()
+        values: list[tuple[str, Any]] = []
+        for name, view in self.published.items():
+            values.append((name, entity.published_value(view)))
+        return values
 
     def new_state(self) -> Any:
         return self.state()

@@ -33,18 +33,21 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
 from actorkit.persistence.deduplication import Deduplicator
+from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.persistence.fencing import FENCED_OFF
 from actorkit.persistence.kept_state import Change, KeptState
 from actorkit.persistence.key_filter import KeyFilter
 from actorkit.persistence.messages import Delivered, delivered
 from actorkit.persistence.output_gate import Answer, OutputGate
 from actorkit.persistence.ownership import ShardOwnership
+from actorkit.persistence.published import Published
 from actorkit.persistence.records import encode_rejection
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
 from actorkit.persistence.undo.log import UndoLog
+from actorkit.persistence.undo.policy import is_exact_copy
 
 _CALLS_AT_ONCE: Final = 100
 """The number of waiting calls that one entity handles before other work gets a turn of the loop."""
@@ -72,6 +75,8 @@ class Entity:
     waiting: deque[Call[Any]] | None
     """The calls that wait for a read of the journal, in order. ``None`` while calls are handled at once."""
     gate: OutputGate = field(init=False)
+    checks: ChangeChecks | None = None
+    """The same as ``services.checks``, for the ``Decision``."""
     stream: str = ""
     actor: Any = None
     """The instance of the user's class."""
@@ -93,6 +98,8 @@ class Entity:
     """The state that this activation has left to its successor."""
     is_damaged: bool = False
     """True if the state may not be the result of the events that this activation has recovered and emitted."""
+    is_unpublishable: bool = False
+    """True if a ``@published`` method changed the state at the activation. The successor then skips that step."""
     unlogged_at: int = 0
     """The version at which a handler last ran without a complete undo log. No undo may go back further."""
     held: Call[Any] | None = None
@@ -122,6 +129,7 @@ class Entity:
 
     def __post_init__(self) -> None:
         self.stream = str(self.pid)
+        self.checks = self.services.checks
         self.actor = self.entity_type.cls()
         self.actor.attach(self)
         self.gate = OutputGate(self, self.pid, self.shard, self.services)
@@ -347,6 +355,25 @@ class Entity:
             self._take_snapshot(answer, append)
         self.gate.commit(answer)
 
+    def published_value(self, view: Published[Any, Any]) -> Any:
+        """Run a ``@published`` method. If it changes the state, set ``is_damaged`` and raise ``DeclarationError``."""
+        checks = self.services.checks
+        key = id(view)
+        unwatched = checks.unwatched.get(key, 0)
+        if unwatched:
+            checks.unwatched[key] = unwatched - 1
+            return view.shown(self.actor)
+        watch = checks.watch(key, self.entity_type, view.function, self.state)
+        try:
+            shown = view.shown(self.actor)
+        finally:
+            error = watch.end()
+            if error is not None:
+                self.is_damaged = True
+        if error is not None:
+            raise error
+        return shown
+
     def _attach(self, answer: Answer, attachments: Sequence[Attachment]) -> bool:
         """Add attachments to an answer. End the activation and return False if one needs a feature that is off."""
         answer.attachments = attachments
@@ -458,7 +485,11 @@ class Entity:
         return self.go_back(self.state, version)
 
     def go_back(self, state: Any, version: int) -> bool:
-        """Continue with the state of an earlier version. Return False if the user's constructor raises an exception."""
+        """Continue with the state of an earlier version. Return False if the entity must be recovered instead."""
+        if self.is_damaged:
+            return False
+        if state is not self.state and not is_exact_copy(state):
+            return False
         try:
             # The old instance may have cached something from the discarded state.
             actor = self.entity_type.cls()
@@ -477,7 +508,7 @@ class Entity:
 
     def _take_snapshot(self, answer: Answer, append: Append) -> None:
         """Have the state as of this append stored when the answer is sent, and schedule the next snapshot."""
-        if self.displaced or is_large(self.state):
+        if self.displaced or is_large(self.state) or self.services.checks.doubts(self.entity_type):
             answer.effects = (*answer.effects, partial(self.rebuild_snapshot, self.sequence))
         else:
             answer.snapshot = self.services.snapshots.make(

@@ -7,6 +7,7 @@ and the state after it.
 from __future__ import annotations
 
 import sys
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from datetime import datetime
 from types import SimpleNamespace
@@ -191,4 +192,4 @@ def _with_text_keys(value: Any) -> Any:
 
 
 def _shown(value: Any) -> Any:
-    return models.shown(value) if is_model(value.__class__) else repr(value)
+    return models.shown(value) if is_model(value.__class__) or value.__class__ is deque else repr(value)

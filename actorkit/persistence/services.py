@@ -13,6 +13,7 @@ from actorkit._util.histogram import Histogram
 from actorkit.errors import JournalError, JournalFailed
 from actorkit.journal.protocols import Append, Appended, Store
 from actorkit.journal.writer import GroupCommit
+from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.persistence.features import JournalFeatures
 from actorkit.persistence.fencing import FenceChecks
 from actorkit.persistence.key_reads import KeyReads
@@ -112,6 +113,7 @@ class EntityServices:
     """The ``ActorSystem``, only for the deprecated ``self.context.system``."""
     stamps: Stamps = field(default_factory=Stamps)
     undo: UndoPolicy = field(default_factory=UndoPolicy)
+    checks: ChangeChecks = field(default_factory=ChangeChecks)
     memory: MemoryUse
     on_commit: list[OnCommit] = field(default_factory=list[OnCommit])
     """The functions to call when an append with messages, reminders or attachments is stored."""

@@ -6,6 +6,7 @@ of the type, so each kind of fault is logged once.
 
 A small state is encoded at once, by the command that makes a snapshot due. A large one takes many turns of the event
 loop, during which its entity goes on changing it. So it is *rebuilt*: a private copy is recovered from the journal.
+So is a state that a handler or a cache may have changed without an event.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from actorkit.journal.protocols import Store, StoredSnapshot
 from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovery import recover
-from actorkit.persistence.snapshots import OTHER_CODE, encode_large_snapshot, encode_snapshot
+from actorkit.persistence.snapshots import OF_THE_TYPE, encode_large_snapshot, encode_snapshot
 
 _LOGGED_MAX: Final = 1_000
 """The maximum number of distinct snapshot faults that one process logs."""
@@ -118,7 +119,7 @@ class SnapshotWriter:
 
     def ignored(self, entity_type: EntityType, stream: str, sequence: int, why: str) -> None:
         """Log that a stored snapshot was not used."""
-        if why != OTHER_CODE or self._is_new(entity_type, why):
+        if why not in OF_THE_TYPE or self._is_new(entity_type, why):
             _log.warning("entity.snapshot_ignored", entity=stream, sequence=sequence, why=why)
 
     def _is_new(self, entity_type: EntityType, fault: str) -> bool:

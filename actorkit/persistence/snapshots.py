@@ -17,12 +17,16 @@ import msgspec
 
 from actorkit.journal.protocols import Append, NewEvent, Recorded, StoredSnapshot
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.slices import decode_in_slices, encode_in_slices
+from actorkit.persistence.set_order import find_use_of_set_order
+from actorkit.persistence.slices import decode_in_slices, decoder_of, encode_in_slices
 from actorkit.persistence.state import State
-from actorkit.serialization.encoding import UNDECODABLE, encoder_of
+from actorkit.persistence.state_code import trusts_early_snapshots
+from actorkit.serialization.comparison import find_difference
+from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.fingerprint import fingerprint
-from actorkit.serialization.models import dumped, loaded
-from actorkit.serialization.values import find_alteration, find_shared_object, has_more_parts
+from actorkit.serialization.models import dumped_with_deques
+from actorkit.serialization.plain import Walk
+from actorkit.serialization.values import has_more_parts
 
 _CHECKSUM_BYTES = 16
 _BYTES_PER_EVENT = 100
@@ -33,6 +37,9 @@ OTHER_CODE: Final = "made by other code: the @applies methods, or code that they
 """The logged reason for ignoring a snapshot after the code that builds the state has changed."""
 OTHER_HISTORY: Final = "from another history: its last event differs from the journal's"
 UNDECODABLE_SNAPSHOT: Final = "undecodable"
+_UNCHECKED: Final = "made by actorkit 0.4.0 or earlier, which may have lost a part of this kind of state"
+OF_THE_TYPE: Final = (OTHER_CODE, _UNCHECKED)
+"""The reasons that apply to all entities of a type."""
 
 
 class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
@@ -45,9 +52,11 @@ class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
     event: bytes
     code: bytes
     state: bytes
+    is_exact: bool = False
+    """True if the state was checked as plain data. Releases up to 0.4.0 neither write nor read this field."""
 
 
-_encoder = msgspec.msgpack.Encoder(enc_hook=dumped)
+_encoder = msgspec.msgpack.Encoder(enc_hook=dumped_with_deques)
 _decoder = msgspec.msgpack.Decoder(SnapshotBody)
 _FORMAT = 1
 
@@ -72,7 +81,8 @@ def encode_state(state: Any) -> bytes:
     try:
         return encoder_of(state.__class__)(state)
     except Exception as error:
-        raise ValueError(f"{_unencodable_field(state)} cannot be encoded: {error}") from error
+        unknown = Walk(state, _LARGE_PARTS).find_unknown()
+        raise ValueError(f"{_unencodable_field(state)} cannot be encoded: {unknown or error}") from error
 
 
 def _unencodable_field(state: Any) -> str:
@@ -86,9 +96,8 @@ def _unencodable_field(state: Any) -> str:
 
 def describe_round_trip_loss(state: Any, encoded: bytes) -> str | None:
     """Describe how the state decoded from ``encoded`` would differ from ``state``; ``None`` if it would not."""
-    return find_alteration(
-        state, msgspec.msgpack.decode(encoded, type=state.__class__, dec_hook=loaded)
-    ) or find_shared_object(state)
+    cls: Any = state.__class__
+    return find_use_of_set_order(cls) or find_difference(state, decoder_of(cls)(encoded))
 
 
 def encode_snapshot(
@@ -96,7 +105,7 @@ def encode_snapshot(
 ) -> StoredSnapshot:
     """Encode a snapshot of ``state`` at the version ``sequence``. ``event`` is the hash of that version's event.
 
-    Raises ``ValueError`` if the state would be decoded as a different value. Exceptions from the state's ``__eq__``
+    Raises ``ValueError`` if the state would be decoded as a different value. Exceptions from the state's own code
     propagate.
     """
     encoded = encode_state(state)
@@ -104,7 +113,7 @@ def encode_snapshot(
         why = describe_round_trip_loss(state, encoded)
         if why is not None:
             raise ValueError(why)
-    body = _encoder.encode(SnapshotBody(_FORMAT, event, fingerprint(entity_type.state), encoded))
+    body = _encoder.encode(SnapshotBody(_FORMAT, event, fingerprint(entity_type.state), encoded, True))
     checksum = blake2b(body, digest_size=_CHECKSUM_BYTES).digest()
     return StoredSnapshot(stream, sequence, time_us, checksum + body)
 
@@ -119,10 +128,15 @@ def is_large(state: Any) -> bool:
 
 async def encode_large_snapshot(entity_type: EntityType, last: Recorded, state: Any) -> StoredSnapshot:
     """Like ``encode_snapshot``, but in slices. ``state`` is a private copy, and ``last`` is its last event."""
+    cls: Any = entity_type.state
+    why = find_use_of_set_order(cls)
+    if why is not None:
+        raise ValueError(why)
     pieces = await encode_in_slices(state, checks=entity_type.cls.__checks_snapshots__)
-    empty = _encoder.encode(SnapshotBody(_FORMAT, event_digest(last), fingerprint(entity_type.state), b""))
-    # The empty state at the end has the header "bin 8", which becomes "bin 32" with the real length.
-    pieces.insert(0, empty[:-2] + b"\xc6" + sum(map(len, pieces)).to_bytes(4))
+    empty = _encoder.encode(SnapshotBody(_FORMAT, event_digest(last), fingerprint(entity_type.state), b"", True))
+    # The empty state before the last byte has the header "bin 8", which becomes "bin 32" with the real length.
+    pieces.insert(0, empty[:-3] + b"\xc6" + sum(map(len, pieces)).to_bytes(4))
+    pieces.append(empty[-1:])
     return StoredSnapshot(last.stream, last.sequence, last.time_us, b"".join([await _checksum(pieces), *pieces]))
 
 
@@ -142,9 +156,10 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
         opened = _open(entity_type, stored, event, checksum)
         if isinstance(opened, str):
             return opened
-        return msgspec.msgpack.decode(opened, type=entity_type.state, dec_hook=loaded)
-    except UNDECODABLE:
+        state: State = entity_type.state_encoding.decode(opened)
+    except Exception:  # noqa: BLE001 - decoding runs the user's code, which may raise anything
         return UNDECODABLE_SNAPSHOT
+    return state
 
 
 async def restore_in_slices(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
@@ -156,7 +171,7 @@ async def restore_in_slices(entity_type: EntityType, stored: StoredSnapshot, eve
         if isinstance(opened, str):
             return opened
         state: State = await decode_in_slices(opened, entity_type.state)
-    except UNDECODABLE:
+    except Exception:  # noqa: BLE001 - decoding runs the user's code, which may raise anything
         return UNDECODABLE_SNAPSHOT
     return state
 
@@ -172,6 +187,8 @@ def _open(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | Non
         return OTHER_CODE
     if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:
         return OTHER_HISTORY
+    if not opened.is_exact and not trusts_early_snapshots(entity_type):
+        return _UNCHECKED
     return opened.state
 
 

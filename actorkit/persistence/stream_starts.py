@@ -6,9 +6,9 @@ Recovery begins at the newest of them.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import replace
 
 from actorkit.journal.protocols import Append, NewEvent, StreamOrigin
 from actorkit.journal.records import DELETED_TYPE
@@ -16,6 +16,7 @@ from actorkit.persistence.attachments import Attachment
 from actorkit.persistence.events import Event, EventCodec
 from actorkit.persistence.state import Apply, State
 from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.plain import overwrite
 
 
 class Deleted(Event, name=DELETED_TYPE):
@@ -74,11 +75,6 @@ _ENCODINGS: Final = {event: Encoding(event, event.event_name) for event in (Dele
 def stream_start_appliers(state: type[State], encoding: Encoding) -> dict[type[Event], Apply]:
     """Return the functions that apply ``Deleted`` and ``Checkpoint`` to a state. ``encoding`` decodes that state."""
     return {
-        Deleted: lambda target, _: _overwrite(target, state()),
-        Checkpoint: lambda target, event: _overwrite(target, encoding.decode(event.state)),
+        Deleted: lambda target, _: overwrite(target, state()),
+        Checkpoint: lambda target, event: overwrite(target, encoding.decode(event.state)),
     }
-
-
-def _overwrite(target: Any, source: Any) -> None:
-    for name in source.__struct_fields__:
-        force_setattr(target, name, getattr(source, name))

@@ -8,10 +8,11 @@ they are immutable, and their class alone shows that they survive the round trip
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
+from types import FunctionType
 from typing import Any, Final, get_origin
 from uuid import UUID
 
@@ -20,8 +21,10 @@ from msgspec import inspect
 from mypy_extensions import mypyc_attr
 
 from actorkit.errors import DeclarationError, ValueTooLarge
+from actorkit.serialization.codec import decoder_for, encoder_for
+from actorkit.serialization.containers import CONTAINERS
 from actorkit.serialization.model_types import Foreign, is_model, storable
-from actorkit.serialization.models import dumped, layout_of, loaded, parts_of_type, type_info, validated
+from actorkit.serialization.models import all_parts, dumped, layout_of, parts_of_type, validated
 from actorkit.serialization.shared_defaults import is_frozen, reject_shared_defaults
 from actorkit.serialization.values import find_alteration, is_deeper_than, named_values_in, values_in
 
@@ -75,20 +78,22 @@ class Encoding:
     The constructor raises ``DeclarationError``, starting with ``error_prefix``, if the type cannot be serialized.
     """
 
-    def __init__(self, declared: Any, error_prefix: str) -> None:
+    def __init__(self, declared: Any, error_prefix: str, is_state: bool = False) -> None:
         try:
             declared = storable(declared)
-            self.decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(declared, dec_hook=loaded).decode
+            parts = all_parts(declared)
+            self.decode: Callable[[bytes], Any] = decoder_for(declared, parts)
             """Decode a value. Raises one of ``UNDECODABLE`` if the bytes are not a value of the type."""
-            parts = list(_parts_of_type(declared))
         except (TypeError, NameError, DeclarationError) as error:
             raise _caused(DeclarationError(f"{error_prefix}: {error}"), error)
         for part in parts:
+            if is_state and isinstance(part, inspect.CustomType) and part.cls in CONTAINERS:
+                continue
             if isinstance(part, inspect.CustomType) and not issubclass(get_origin(part.cls) or part.cls, Foreign):
                 raise DeclarationError(f"{error_prefix}: {_why_unserializable(part.cls)}")
             if isinstance(part, inspect.StructType | inspect.DataclassType):
                 reject_shared_defaults(part.cls, _IMMUTABLE)
-        self.encode: Callable[[Any], bytes] = _encoder_for(parts)
+        self.encode: Callable[[Any], bytes] = encoder_for(parts)
         """Encode a value without checking that it decodes unchanged. Use it only for results of ``keep`` or ``store``.
         Raises ``TypeError``, ``ValueError`` or ``OverflowError`` if the value cannot be serialized.
         """
@@ -185,29 +190,10 @@ def _too_deep(name: str) -> ValueTooLarge:
 @cache
 def encoder_of(declared: Any) -> Callable[[Any], bytes]:
     """Return the function ``Encoding.encode`` for a type that is already known to be serializable."""
-    return _encoder_for(_parts_of_type(declared))
-
-
-def _encoder_for(parts: Iterable[inspect.Type]) -> Callable[[Any], bytes]:
-    """Return the encoder for a type. Datetimes are written as strings, because MessagePack drops their UTC offset."""
-    return _encode_with_zones if any(isinstance(part, inspect.DateTimeType) for part in parts) else _encode
-
-
-def _encode_with_zones(value: Any) -> bytes:
-    try:
-        value = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=dumped)
-    except TypeError:
-        # ``to_builtins`` fails for a dict with records as keys. Such a value can still hold datetimes in UTC.
-        pass
-    return _encode(value)
+    return encoder_for(all_parts(declared))
 
 
 # ----------------------------------------------------------------------------------- types and values that are rejected
-
-
-def _parts_of_type(declared: Any) -> Iterator[inspect.Type]:
-    """Yield the type and every type nested in it. Raises ``TypeError`` or ``NameError`` for an invalid type."""
-    return parts_of_type(type_info(declared))
 
 
 def _has_no_fixed_depth(part: inspect.Type) -> bool:
@@ -225,6 +211,8 @@ def _depends_on_schema(part: inspect.Type) -> bool:
 
 def _why_unserializable(cls: Any) -> str:
     name = getattr(cls, "__qualname__", str(cls))
+    if cls in CONTAINERS:
+        return f"{name} cannot be serialized outside of a state. Use a list or a dict here"
     if hasattr(cls, "__fields_set__"):
         return f"{name} is a Pydantic 1 model. Derive it from the BaseModel of Pydantic 2, or make it a dataclass"
     return (
@@ -278,6 +266,8 @@ def _exact_classes(info: inspect.Type) -> frozenset[type[Any]]:
     A value must have exactly such a class. Instances of subclasses need the full check.
     """
     if isinstance(info, inspect.StructType):
+        if isinstance(getattr(info.cls, "__eq__", None), FunctionType):
+            return frozenset()
         # actorkit marks those of its own records that it builds from checked values.
         is_own = getattr(info.cls, "__equality_is_exact__", False)
         is_exact = is_own or all(_is_exact(field.type, models=True) for field in info.fields)

@@ -11,6 +11,7 @@ after a program has declared a model.
 from __future__ import annotations
 
 import json
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import deepcopy
@@ -24,12 +25,14 @@ from typing import (
     cast,
     get_args,
     get_origin,
+    get_type_hints,
 )
 
 import msgspec
 from msgspec import NODEFAULT, inspect
 
 from actorkit.errors import DeclarationError
+from actorkit.serialization.containers import CONTAINERS, class_of, containers_in, elements_type, empty, fill
 from actorkit.serialization.model_types import (
     Choice,
     Foreign,
@@ -64,8 +67,17 @@ def dumped(value: Any) -> Any:
         raise TypeError(str(error)) from error
 
 
+def dumped_with_deques(value: Any) -> Any:
+    """The ``enc_hook`` for a type that declares a ``deque``."""
+    if value.__class__ is deque:
+        return [value.maxlen, list(value)]
+    return dumped(value)
+
+
 def shown(value: Any) -> Any:
     """Convert a Pydantic model to its field values, without the stored type markers. The ``enc_hook`` for display."""
+    if value.__class__ is deque:
+        return list(value)
     stored = dumped(value)
     del stored[CLASS_KEY]
     stored.pop(_UNSET_KEY, None)
@@ -76,6 +88,8 @@ def shown(value: Any) -> Any:
 
 def loaded(cls: Any, stored: Any, *, strict: bool = True) -> Any:
     """Build a Pydantic model from its stored dict, without running validators. This is msgspec's ``dec_hook``."""
+    if getattr(cls, "__origin__", cls) in CONTAINERS:
+        return _container(cls, stored, strict)
     if is_model(cls):
         return layout_of(cls).load(stored, strict)
     if issubclass(cls, Choice):
@@ -83,6 +97,15 @@ def loaded(cls: Any, stored: Any, *, strict: bool = True) -> Any:
     if issubclass(cls, Foreign):
         return cls.adapter.validate_json(json.dumps(stored))
     raise NotImplementedError
+
+
+def _container(declared: Any, stored: Any, strict: bool) -> Any:
+    maxlen = None
+    if class_of(declared) is deque:
+        maxlen, stored = stored
+    container = empty(declared, maxlen)
+    fill(container, _converted(stored, elements_type(declared), strict))
+    return container
 
 
 def _chosen(choice: type[Choice], stored: Any, strict: bool) -> Any:
@@ -331,3 +354,24 @@ def parts_of_type(start: Any, *, within_models: bool = True) -> Iterator[inspect
         elif isinstance(info, inspect.Type):
             yield info
             left += [getattr(info, name) for name in info.__struct_fields__ if name != "cls"]
+
+
+def all_parts(declared: Any) -> list[inspect.Type]:
+    """Describe a type and every type nested in it, also inside a container such as ``deque[Order]``."""
+    parts: list[inspect.Type] = []
+    pending = [declared]
+    for each in pending:
+        found: list[Any] = list(parts_of_type(type_info(each)))
+        parts += found
+        if any(getattr(part, "cls", None) in CONTAINERS for part in found):
+            annotations = [hint for part in found if hasattr(part, "fields") for hint in hints_of(part.cls).values()]
+            for annotation in (each, *annotations):
+                pending += [inner for inner in map(elements_type, containers_in(annotation)) if inner not in pending]
+    return parts
+
+
+def hints_of(record: Any) -> dict[str, Any]:
+    """Return the annotations of a record class that msgspec reads. Pydantic handles the containers in its models."""
+    if is_model(record):
+        return {}
+    return get_type_hints(class_of(record), include_extras=True)

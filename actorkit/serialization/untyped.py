@@ -16,6 +16,8 @@ from uuid import UUID
 
 import msgspec
 
+from actorkit.serialization import zones
+
 _PLAIN: Final = (str, int, float, bool, bytes, type(None))
 _CODES: Final[tuple[type[Any], ...]] = (
     *(tuple, set, frozenset),
@@ -48,6 +50,8 @@ def tagged(value: Any, name: str) -> Any:
         code = _CODES.index(cls)
         if code < _COLLECTIONS:
             parts = [tagged(each, f"{name}[...]") for each in cast("Iterable[Any]", value)]
+        elif cls is datetime:
+            parts = zones.written(value)
         else:
             parts = msgspec.to_builtins(value)
         return msgspec.msgpack.Ext(code, _encode(parts))
@@ -63,4 +67,6 @@ def restored(code: int, data: memoryview) -> Any:
     """Decode an extension from ``tagged``, as msgspec's ``ext_hook``. Raises ``ValueError`` for an unknown code."""
     if not 0 <= code < len(_CODES):
         raise ValueError(f"The MessagePack extension type {code} is unknown.")
+    if _CODES[code] is datetime:
+        return msgspec.convert(zones.read(msgspec.msgpack.decode(data)), datetime)
     return cast("object", msgspec.msgpack.decode(data, type=_CODES[code], ext_hook=restored))

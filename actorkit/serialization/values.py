@@ -11,12 +11,14 @@ default, and the trailing zeros of a ``Decimal``.
 from __future__ import annotations
 
 import enum
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, partial
 from itertools import chain, repeat
 from operator import attrgetter
+from types import FunctionType
 from typing import Any, Final, cast
 from uuid import UUID
 
@@ -75,13 +77,19 @@ def _is_small_and_same(original: Any, decoded: Any) -> bool:
         if cls is dict:
             original, decoded = original.items(), decoded.items()
         return len(original) == len(decoded) <= _SHORT_MAX and all(map(_is_small_and_same, original, decoded))
-    if not issubclass(cls, msgspec.Struct):
+    if not _compares_all_fields(cls):
         return False
     for field in _deep_fields(cls):
         one, other = getattr(original, field), getattr(decoded, field)
         if one is not other and not _is_small_and_same(one, other):
             return False
     return bool(original == decoded)
+
+
+@cache
+def _compares_all_fields(cls: Any) -> bool:
+    """Return whether a class has msgspec's own ``==``. Any other may skip fields."""
+    return type(cls.__eq__) is not FunctionType and issubclass(cls, msgspec.Struct)
 
 
 def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str | None:
@@ -101,7 +109,7 @@ def _altered(original: Sequence[Any], decoded: Sequence[Any], name: str) -> str 
             for one, other in zip(originals, copies, strict=True):
                 is_alike = one == other if type(other) in _SUBCLASS_IS_ENOUGH else is_same_model(cls, type(other))
                 if type(other) is not cls and not is_alike:
-                    return _describe_difference(name, one, other)
+                    return describe_difference(name, one, other)
         if (why := _altered_of(cls, originals, copies, name)) is not None:
             return why
     return None
@@ -123,7 +131,9 @@ def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name:
         return why
     if fields := fields_of(cls):
         # If the records are equal, so are their numbers and strings. Only the other fields need a check.
-        names = _deep_fields(cls) if original == decoded else [field for field, _ in fields]
+        names = (
+            _deep_fields(cls) if _compares_all_fields(cls) and original == decoded else [field for field, _ in fields]
+        )
         for field in names:
             get = attrgetter(field)
             why = _altered([*map(get, original)], [*map(get, decoded)], f"{name}.{field}" if name else field)
@@ -135,7 +145,7 @@ def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name:
     for one, other in zip(original, decoded, strict=True):
         # NaN does not equal itself, and is not altered.
         if seen(one) != seen(other) and one == one:
-            return _describe_difference(name, one, other)
+            return describe_difference(name, one, other)
     return None
 
 
@@ -170,7 +180,7 @@ def _local_time(value: datetime | time) -> tuple[object, ...]:
     return value.replace(tzinfo=None, fold=0), zone, value.fold if zone is None else 0
 
 
-def _describe_difference(name: str, original: Any, decoded: Any) -> str:
+def describe_difference(name: str, original: Any, decoded: Any) -> str:
     return (
         f"{name or 'the value'} is {repr(original)[:_SHOWN_CHARS]}, but would be read back as "
         f"{repr(decoded)[:_SHOWN_CHARS]}{_remedy(original.__class__, decoded.__class__)}"
@@ -180,6 +190,8 @@ def _describe_difference(name: str, original: Any, decoded: Any) -> str:
 def _remedy(original: type[Any], decoded: type[Any]) -> str:
     if (original, decoded) == (tuple, list):
         return ". Declare it as tuple[...] to keep it"
+    if original is decoded is datetime:
+        return ". Use a zoneinfo.ZoneInfo or a UTC offset in whole minutes"
     if original is decoded:
         return ""
     if issubclass(original, decoded):
@@ -191,51 +203,16 @@ def _remedy(original: type[Any], decoded: type[Any]) -> str:
     return ""
 
 
-def find_shared_object(value: Any) -> str | None:
-    """Describe a mutable object that occurs twice in ``value``, or return ``None`` if there is none.
-
-    Such an object would be decoded as two separate objects, so a later change would reach only one of them.
-    """
-    return SharedObjects().find("", [value])
-
-
-class SharedObjects:
-    """The search of ``find_shared_object``, for a value that is given in parts."""
-
-    def __init__(self) -> None:
-        self._known: dict[str, set[int]] = {}
-
-    def find(self, name: str, values: Sequence[Any]) -> str | None:
-        """Describe a mutable object in ``values`` that was seen before, or return ``None``. ``name`` is their path."""
-        pending = [(name, values)]
-        while pending:
-            name, some = pending.pop()
-            for cls, originals in _by_class(some):
-                if not _is_immutable(cls) and (why := self.add(name, originals)) is not None:
-                    return why
-                pending += _inside(cls, originals, name)
-        return None
-
-    def add(self, name: str, objects: Sequence[Any]) -> str | None:
-        """Like ``find``, but only for these mutable objects, and not for the values in them."""
-        ids = {*map(id, objects)}
-        places = [place for place, others in self._known.items() if not ids.isdisjoint(others)]
-        if len(ids) < len(objects) or places:
-            return f"{name} is the same object as {(*places, name)[0]}, but would be read back as a separate copy"
-        self._known.setdefault(name, set()).update(ids)
-        return None
-
-
 def has_more_parts(values: Sequence[Any], limit: int) -> bool:
     """Return whether ``values`` and the values nested in them are more than ``limit``. Visits no more than that."""
     pending = [values]
     limit -= len(values)
     while pending and limit >= 0:
         for cls, some in _by_class(pending.pop()):
-            is_collection = issubclass(cls, dict | list | tuple | set | frozenset)
+            is_collection = issubclass(cls, dict | list | tuple | set | frozenset | deque)
             limit -= sum(map(len, some)) if is_collection else len(some) * len(_deep_fields(cls))
             if limit >= 0:
-                pending += [inner for _, inner in _inside(cls, some, "")]
+                pending += _inside(cls, some)
     return limit < 0
 
 
@@ -244,19 +221,13 @@ def _by_class(values: Sequence[Any]) -> list[tuple[Any, list[Any]]]:
     return [(cls, [each for each in values if type(each) is cls]) for cls in classes - _ATOMS]
 
 
-def _inside(cls: Any, values: Sequence[Any], name: str) -> list[tuple[str, Sequence[Any]]]:
-    """Return the paths and the values directly inside instances of a class, as far as they may be mutable."""
+def _inside(cls: Any, values: Sequence[Any]) -> list[Sequence[Any]]:
+    """Return the values directly inside instances of a class, as far as they may contain further values."""
     if issubclass(cls, dict):
-        return [(f"{name}[...]", [*chain.from_iterable(each.values() for each in values)])]
-    if issubclass(cls, list | tuple):
-        return [(f"{name}[...]", [*chain.from_iterable(values)])]
-    return [(f"{name}.{each}" if name else each, [*map(attrgetter(each), values)]) for each in _deep_fields(cls)]
-
-
-@cache
-def _is_immutable(cls: Any) -> bool:
-    """Return whether instances of this class are immutable at the top level. Their elements may be mutable."""
-    return cls.__struct_config__.frozen if issubclass(cls, msgspec.Struct) else cls.__hash__ is not None
+        return [[*chain.from_iterable(each.values() for each in values)]]
+    if issubclass(cls, list | tuple | deque):
+        return [[*chain.from_iterable(values)]]
+    return [[*map(attrgetter(each), values)] for each in _deep_fields(cls)]
 
 
 # ----------------------------------------------------------------------------------------------------- canonical values

@@ -14,13 +14,12 @@ import warnings
 from collections.abc import Sequence
 from typing import Any, Final
 
-import msgspec
-
 from actorkit.journal.protocols import StoredEvent
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.snapshots import describe_round_trip_loss, encode_state
+from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import UNDECODABLE
-from actorkit.serialization.models import loaded
+from actorkit.serialization.plain import is_private
 from actorkit.testing.rendering import differences, indented, shown
 
 _CALLER: Final = 5
@@ -42,7 +41,7 @@ def encoded_state(entity_type: EntityType, state: Any) -> bytes:
     except ValueError as error:
         raise AssertionError(f"{name} cannot be stored as a snapshot: {error}\n{indented(shown(state))}") from error
     try:
-        msgspec.msgpack.decode(encoded, type=entity_type.state, dec_hook=loaded)
+        entity_type.state_encoding.decode(encoded)
     except UNDECODABLE as error:
         raise AssertionError(
             f"{name} holds a value that its declared types do not allow, so its snapshots cannot be read: {error}\n"
@@ -51,13 +50,9 @@ def encoded_state(entity_type: EntityType, state: Any) -> bytes:
     return encoded
 
 
-def same_state(entity_type: EntityType, one: bytes, other: bytes) -> bool:
-    """Sets and dicts may be encoded in another order and still be the same."""
-    if one == other:
-        return True
-    decoder = msgspec.msgpack.Decoder(entity_type.state, dec_hook=loaded)
-    same: bool = decoder.decode(one) == decoder.decode(other)
-    return same
+def _differing_field(one: Any, other: Any) -> str:
+    """The path of a difference between two states, or "". Caches and private attributes may differ."""
+    return (find_difference(one, other, only_public=True) or "").partition(" is ")[0]
 
 
 def check_foldings(entity_type: EntityType, stream: str, history: Sequence[StoredEvent], live: Any, call: str) -> Any:
@@ -68,20 +63,27 @@ def check_foldings(entity_type: EntityType, stream: str, history: Sequence[Store
     state = fold(entity_type, stream, history)
     again = fold(entity_type, stream, history)
     encoded = encoded_state(entity_type, state)
-    if not same_state(entity_type, encoded, encoded_state(entity_type, again)):
+    if _differing_field(state, again):
         raise AssertionError(_impure(entity_type, stream, history, state, again))
-    if live is not None and not same_state(entity_type, encoded, encoded_state(entity_type, live)):
+    if live is not None and _differing_field(state, live):
+        # A value of the wrong type is the more precise error.
+        encoded_state(entity_type, live)
         raise AssertionError(
             f"{stream}, {call}: the state in memory differs from the state that the events give, so the difference "
-            "will be lost at the next recovery. Only @applies methods may change the state, and they may depend only "
+            f"in {_differing_field(state, live)} will be lost at the next recovery. Only @applies methods may change "
+            "the state, and they may depend only "
             f"on the state and the event.\n{indented(differences('the events give', state, 'in memory is', live))}"
         )
+    if live is not None:
+        path = (find_difference(state, live) or "").partition(" is ")[0]
+        if is_private(path) and find_difference(state, again) is None:
+            text = f"{stream}, {call} changed {path} without an event. Unless it is a cache, emit an event instead."
+            warnings.warn(text, stacklevel=_CALLER)
     why = describe_round_trip_loss(state, encoded)
     if why is not None:
         text = (
             f"No snapshot is kept of this {entity_type.state.__qualname__}: {why}. The entity works, but each recovery "
-            "replays all its events. Store only the declared types in its fields (a dict, not a defaultdict), and do "
-            "not refer to one mutable object from two places."
+            "replays all its events. Store only the declared types in its fields (for a dict, not a defaultdict)."
         )
         warnings.warn(text, stacklevel=_CALLER)
     return state
@@ -103,6 +105,6 @@ def _first_difference(entity_type: EntityType, stream: str, history: Sequence[St
     for after, event in enumerate(history):
         entity_type.fold(one, stream, (event,), after)
         entity_type.fold(other, stream, (event,), after)
-        if not same_state(entity_type, encoded_state(entity_type, one), encoded_state(entity_type, other)):
+        if _differing_field(one, other):
             return after + 1
     return None

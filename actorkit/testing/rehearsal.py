@@ -21,6 +21,7 @@ from actorkit.journal.protocols import Feature, NewEvent, Reminder, Settlement, 
 from actorkit.persistence.calls import NOWHERE, Call
 from actorkit.persistence.decision import Decision
 from actorkit.persistence.declaration import NO_EVENT, EntityType
+from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.persistence.events import Event
 from actorkit.persistence.messages import DELIVERY, Delivered, delivered
 from actorkit.persistence.records import decode_stored_call
@@ -168,6 +169,8 @@ class _RehearsedEntity:
         self.stream = str(setting.pid)
         self.state: Any = fold(setting.entity_type, self.stream, setting.history)
         self.sequence = len(setting.history)
+        self.checks: ChangeChecks | None = None
+        """No call is watched, because ``check_foldings`` compares the whole state."""
         self.ids = list(setting.ids)
         self.ids_made = setting.ids_made
 

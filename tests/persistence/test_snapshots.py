@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Event, PersistentActor, State, applies, command, field, query
-from actorkit.serialization.values import find_shared_object
+from actorkit.serialization.comparison import find_difference
 from tests.persistence.kit import Nodes, ScriptedJournal
 from tests.support.waiting import spin_until
 
@@ -282,15 +282,15 @@ async def test_an_object_in_two_places_of_a_state_stays_one(nodes: Nodes) -> Non
         assert await system.get(Shop, "a").put("y") == ["x", "y"]
 
 
+def loss(value: Any, declared: Any) -> str | None:
+    return find_difference(value, msgspec.msgpack.decode(msgspec.msgpack.encode(value), type=declared))
+
+
 def test_what_is_in_two_places_is_named_if_it_can_be_changed() -> None:
     basket, word = Basket(), "x" * 100
-    assert (
-        find_shared_object(Baskets([basket], basket))
-        == "all[...] is the same object as newest, but would be read back as a separate copy"
-    )
-    assert find_shared_object(Baskets([basket, basket])) is not None
-    assert find_shared_object({"a": basket.words, "b": ([basket.words],)}) is not None
-    frozen = Counted(word)
-    assert (
-        find_shared_object([Basket([word, word]), Basket([word]), frozen, frozen, (1, 2), (1, 2), None, 10**9]) is None
-    )
+    assert "all[...] is the same object as newest" in loss(Baskets([basket], basket), Baskets)
+    assert "same object" in loss(Baskets([basket, basket]), Baskets)
+    assert "same object" in loss({"a": basket.words, "b": [[basket.words]]}, Any)
+    assert loss([Basket([word, word]), Basket([word])], list[Basket]) is None
+    assert loss([Counted(word)] * 2, list[Counted]) is None
+    assert loss([(1, 2), (1, 2), None, 10**9], list[tuple[int, int] | int | None]) is None

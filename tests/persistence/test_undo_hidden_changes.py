@@ -9,7 +9,19 @@ from heapq import heappush as push
 
 import pytest
 
-from actorkit import CallError, Event, PersistentActor, Rejected, State, applies, command, field, published, query
+from actorkit import (
+    CallError,
+    Event,
+    HandlerFailed,
+    PersistentActor,
+    Rejected,
+    State,
+    applies,
+    command,
+    field,
+    published,
+    query,
+)
 from actorkit.persistence.undo.purity import changes_implicitly, may_change
 from examples.capacity_service.domain import PoolState
 from examples.capacity_service.entity import Pool
@@ -247,7 +259,7 @@ async def test_a_change_by_a_published_method_does_not_outlive_an_abort(nodes):
     system = await nodes.start()
     display = system.get(Display, "a")
     # The first call is to be held, so that it publishes before the second one rejects.
-    with pytest.raises(Rejected):
+    with pytest.raises(HandlerFailed, match=r"Display\.size changed numbers"):
         await system.atomically(display.note(), system.get(Refuser, "z").refuse())
     assert await display.numbers() == []
 

@@ -10,13 +10,10 @@ import re
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import is_dataclass
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
 from enum import Enum
 from functools import partial, reduce
 from types import BuiltinMethodType, FunctionType, MemberDescriptorType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
-from uuid import UUID
 
 from msgspec import Struct
 from msgspec.structs import astuple, force_setattr
@@ -25,13 +22,13 @@ from actorkit.persistence.undo.instrumenting import current, instrumented, is_in
 from actorkit.persistence.undo.purity import changes_implicitly
 from actorkit.serialization.fingerprint import is_own_module
 from actorkit.serialization.model_types import is_model
+from actorkit.serialization.plain import ATOMS
 
 _STEPS_MAX: Final = 1_000_000
 _SMALL_MAX: Final = 500
 """A container with at most this many elements is copied whenever a change has no cheaper inverse."""
 _MISSING: Final = object()
-_ATOMS: Final = frozenset({str, bytes, int, UUID, date, type(None), bool, float, Decimal, datetime, time, timedelta})
-_IMMUTABLE: Final = _ATOMS | {tuple, frozenset, re.Pattern, re.Match}
+_IMMUTABLE: Final = ATOMS | {tuple, frozenset, re.Pattern, re.Match}
 _DICTS: Final = frozenset({dict, defaultdict, Counter})
 _CONTAINERS: Final = _DICTS | {list, set, deque, OrderedDict, bytearray}
 _MODEL_SLOTS: Final = ("__dict__", "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__")
@@ -77,10 +74,11 @@ class UndoLog:
 
     __slots__ = (
         *("_copied", "_copies_large", "_sizes", "_state", "_steps"),
-        *("displaced", "needs_large_copy", "unordered_field", "why_incomplete"),
+        *("displaced", "needs_large_copy", "state", "unordered_field", "why_incomplete"),
     )
 
     def __init__(self, state: Any, *, copies_large: bool) -> None:
+        self.state = state
         self._state: Any = type(state)
         self._copies_large = copies_large
         self._steps: list[tuple[Any, ...]] = []
@@ -107,9 +105,11 @@ class UndoLog:
             current.log = outer or _IDLE
 
     def keep_fields(self, state: Any) -> None:
-        """Record the fields of a state that is about to be emptied."""
+        """Record the attributes of a state that is about to be emptied."""
         for name in state.__struct_fields__:
             self._add(force_setattr, state, name, getattr(state, name))
+        if hasattr(state, "__dict__"):
+            self._add(_restore_copy, vars(state), vars(state).copy())
 
     def undo(self) -> bool:
         """Reverse the changes. Return False if that is not possible; the state must then be discarded."""
@@ -160,7 +160,7 @@ class UndoLog:
 
     def in_place(self, target: Any, name: str, operand: Any) -> Any:
         args = [operand]
-        if type(target) not in _ATOMS and hasattr(type(target), name):
+        if type(target) not in ATOMS and hasattr(type(target), name):
             self.before(target, name, args)
         return getattr(operator, name)(target, *args)
 
@@ -212,7 +212,7 @@ class UndoLog:
             self.before(target, name, args, named)
         elif getattr(function, "__module__", "") in _HEAPS and args:
             self.before(args[0], name, [])
-        elif not all(type(each) in _ATOMS for each in values) or not _has_only_arguments(function):
+        elif not all(type(each) in ATOMS for each in values) or not _has_only_arguments(function):
             self.unknown(None, f"passes a mutable value to {name or type(function).__qualname__}")
         return function(*args, **named)
 
@@ -255,6 +255,8 @@ class UndoLog:
             return
         if cls not in _CONTAINERS:
             self.unknown(None, f"calls {method} of a {cls.__qualname__}")
+        elif cls is set and method == "pop":
+            self.unknown(None, "pops from a set, whose order cannot be restored")
         elif cls is list and method in ("extend", "__iadd__") and args and isinstance(args[0], Iterator):
             # The iterator may change the list between two elements.
             args[0] = _noting(args[0], lambda _: self.before(target, "append", []))

@@ -10,20 +10,26 @@ from typing import Any
 import structlog
 
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.set_order import find_use_of_set_order
+from actorkit.persistence.state_code import may_hold_undeclared, survives_pickling
 from actorkit.persistence.undo.log import UndoLog
 from actorkit.persistence.undo.ordering import may_see_order
 from actorkit.persistence.undo.purity import changes_implicitly, classes_in, may_change
+from actorkit.serialization.plain import Walk
 
 _CALLS_THAT_COPY = 100
 """After a rollback that needed the copy of a large container, this many calls of the type may make such copies.
 
 Together they cost about as much as the one recovery that they may prevent.
 """
+_SEARCHED_PARTS = 1_000
+"""The search for values that are not plain data takes only excerpts of collections beyond this many elements."""
+_REPORTED_MAX = 1_000
 _log = structlog.get_logger("actorkit.persistence")
 
 
 class UndoPolicy:
-    """Creates the undo logs of one node. Its collections have at most one entry for each entity type and handler."""
+    """Creates the undo logs of one node. Its collections have at most one entry for each handler or reason."""
 
     def __init__(self) -> None:
         self.failing: set[tuple[str, str]] = set()
@@ -32,7 +38,7 @@ class UndoPolicy:
         """The entity types whose logs have been incomplete."""
         self._obstacles: dict[tuple[EntityType, str], str] = {}
         self._copies_left: Counter[EntityType] = Counter()
-        self._reported: set[EntityType] = set()
+        self._reported: set[tuple[EntityType, str]] = set()
 
     def begin(self, entity_type: EntityType, state: Any, handlers: Iterable[str], *, may_copy: bool = True) -> UndoLog:
         """Return a log for a call of these handlers. It is incomplete at once if they may change the state directly."""
@@ -61,13 +67,32 @@ class UndoPolicy:
         if log.needs_large_copy:
             self._copies_left[entity_type] = _CALLS_THAT_COPY
         if log.undo():
-            return True
+            state: Any = entity_type.state
+            if not may_hold_undeclared(state):
+                return True
+            # Merely reading such a value may have changed it, as with an iterator.
+            unknown = Walk(log.state, _SEARCHED_PARTS).find_unknown()
+            if unknown is None:
+                return True
+            log.unknown(None, f"ran on a state in which {unknown}")
         if not log.needs_large_copy:
             self.irreversible.add(entity_type)
-        if entity_type not in self._reported:
-            self._reported.add(entity_type)
+        if (entity_type, log.why_incomplete) not in self._reported and len(self._reported) < _REPORTED_MAX:
+            self._reported.add((entity_type, log.why_incomplete))
             _log.info("entity.not_undone", type=entity_type.name, why=f"the call {log.why_incomplete}")
         return False
+
+
+def is_exact_copy(state: Any) -> bool:
+    """Return whether a state that was unpickled is certain to behave as its original did."""
+    cls: Any = state.__class__
+    if find_use_of_set_order(cls) is not None or not survives_pickling(cls):
+        return False
+    if not may_hold_undeclared(cls):
+        return True
+    walk = Walk(state, _SEARCHED_PARTS)
+    # The code that uses a set is examined only if the set is declared.
+    return walk.find_unknown() is None and all(group.cls is not set for group in walk.groups)
 
 
 def _unordered_field(entity_type: EntityType, state: Any, target: Any) -> str:
@@ -80,6 +105,9 @@ def _unordered_field(entity_type: EntityType, state: Any, target: Any) -> str:
 def _obstacle(entity_type: EntityType, name: str) -> str:
     cls: Any = entity_type.cls
     state: Any = entity_type.state
+    why = find_use_of_set_order(state)
+    if why is not None:
+        return f"ran on a state in which {why}"
     for each in classes_in(state):
         if changes_implicitly(each, state):
             return f"uses {each.__qualname__}, whose properties or special methods have side effects"

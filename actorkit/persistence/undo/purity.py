@@ -18,10 +18,11 @@ from msgspec import inspect
 
 from actorkit.persistence.undo.instrumenting import syntax_of
 from actorkit.serialization.fingerprint import is_own_module
-from actorkit.serialization.models import parts_of_type, type_info
+from actorkit.serialization.models import all_parts
+from actorkit.serialization.plain import caches_of
 
 _OPERATORS: Final = ("delattr", "delitem", "iadd", "iand", "iconcat", "imul", "ior", "isub", "ixor", "setitem")
-_CHANGING: Final = frozenset(
+CHANGING: Final = frozenset(
     {
         *("add", "append", "appendleft", "clear", "difference_update", "discard", "extend"),
         *("extendleft", "force_setattr", "heapify", "heappop", "heappush", "heappushpop", "heapreplace", "insert"),
@@ -40,15 +41,29 @@ _SPECIAL: Final = re.compile(r"__(?!annotate|init_subclass)\w+__|model_post_init
 
 
 @lru_cache(4096)
+def parts_in(state: Any) -> list[inspect.Type]:
+    """Describe a state's class, and the types that its fields declare."""
+    return all_parts(state)
+
+
+def builders_of(state: Any) -> list[Any]:
+    """Return the functions that build a state: its ``@applies`` methods, default factories and initializers."""
+    builders = [*state.appliers.values(), *(each.default_factory for _, each in _fields(state))]
+    return builders + [member for name, member in _members(classes_in(state), state) if name in _INITIALIZERS]
+
+
+@lru_cache(4096)
 def classes_in(state: Any) -> tuple[Any, ...]:
     """Return a state's class, and the classes that its fields declare."""
-    classes = (getattr(part, "cls", None) for part in parts_of_type(type_info(state)))
+    classes = (getattr(part, "cls", None) for part in parts_in(state))
     return tuple(getattr(cls, "__origin__", cls) for cls in classes if cls is not None)
 
 
 @lru_cache(4096)
 def changes_implicitly(cls: Any, state: Any) -> bool:
     """Return whether creating, reading or comparing an instance of ``cls`` may change something, such as a cache."""
+    if caches_of(cls):
+        return True
     decorators = getattr(cls, "__pydantic_decorators__", None)
     validators = () if decorators is None else (*decorators.field_validators, *decorators.model_validators)
     for name, member in _members((cls,), state):
@@ -93,12 +108,13 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[An
         if is_generated or not is_own_module(str(each.__globals__.get("__name__")), state):
             continue
         syntax = syntax_of(each.__code__)
-        nodes = [] if syntax is None else list(ast.walk(syntax))
+        nodes = [] if syntax is None else _executed(syntax)
         if not nodes or any(isinstance(node, ast.Import | ast.ImportFrom) for node in nodes):
             raise LookupError(each.__qualname__)
         variables = each.__globals__ | dict(_closure(each))
         yield each, nodes, variables
-        used = [value_of(node, variables) for node in nodes]
+        # An annotation does not run, but the function may call the methods of the class that it names.
+        used = [value_of(node, variables) for node in ast.walk(nodes[0])]
         attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
         classes: set[Any] = {value if issubclass(type(value), type) else type(value) for value in used}
         used += [member for name, member in _members(classes, state) if _SPECIAL.fullmatch(name)]
@@ -113,6 +129,15 @@ def reach(functions: Iterable[Any], owner: Any, state: Any) -> Iterator[tuple[An
         if any(type(member) is singledispatchmethod for member in used):
             raise LookupError(each.__qualname__)
         found += {new for member in used for new in _functions(member)} - {*found}
+
+
+def _executed(function: ast.AST) -> list[ast.AST]:
+    """Return the nodes of a function, without those of its annotations."""
+    nodes = [function]
+    for node in nodes:
+        annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
+        nodes += [child for child in ast.iter_child_nodes(node) if child is not annotation]
+    return nodes
 
 
 def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any], state: Any) -> bool:
@@ -142,13 +167,13 @@ def _changes(nodes: list[ast.AST], harmless: set[str], variables: dict[str, Any]
         match node:
             case ast.AugAssign() if type(node.op) is ast.Mult or not _is_number(node.value, numbers):
                 changed: list[ast.expr] = [node.target]
-            case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in _CHANGING:
+            case ast.Attribute() if type(node.ctx) is not ast.Load or node.attr in CHANGING:
                 changed = [node.value]
             case ast.Subscript() if type(node.ctx) is not ast.Load or _may_add_key(node.value, state):
                 changed = [node.value]
-            case ast.Call(ast.Name(name)) if getattr(variables.get(name), "__name__", name) in _CHANGING:
+            case ast.Call(ast.Name(name)) if getattr(variables.get(name), "__name__", name) in CHANGING:
                 changed = node.args[:1]
-            case ast.Call(ast.Attribute(ast.Name(receiver), name)) if name in _CHANGING and receiver in outer:
+            case ast.Call(ast.Attribute(ast.Name(receiver), name)) if name in CHANGING and receiver in outer:
                 changed = node.args[:1]
             case ast.Call() if _callee(node.func) == "getattr":
                 return True
@@ -181,6 +206,13 @@ def _is_number(node: ast.expr | None, numbers: set[str]) -> bool:
         return isinstance(node.value, int | float)
     if isinstance(node, ast.Attribute):
         return f".{node.attr}" in numbers
+    match node:
+        case ast.Subscript(ast.Attribute(_, name)) if f".{name}[]" in numbers:
+            return True
+        case ast.Call(ast.Attribute(ast.Attribute(_, name), "get"), [_, *default]) if f".{name}[]" in numbers:
+            return all(_is_number(each, numbers) for each in default)
+        case _:
+            pass
     text = f"{_text(node.value)}[]" if isinstance(node, ast.Subscript) else _text(node)
     return text in numbers or _callee(node) in (*_NUMBERS, "len", "round", "sum")
 
@@ -194,8 +226,7 @@ def _may_add_key(container: ast.expr, state: Any) -> bool:
 @lru_cache(4096)
 def _has_defaultdict(state: Any) -> bool:
     """Return whether the code that builds a state mentions ``defaultdict``, or a class that has ``__missing__``."""
-    builders = [*state.appliers.values(), *(each.default_factory for _, each in _fields(state))]
-    builders += [member for name, member in _members(classes_in(state), state) if name in _INITIALIZERS]
+    builders = builders_of(state)
     used = [*builders, *classes_in(state)]
     for _, nodes, variables in reach(builders, state, state):
         used += [value_of(node, variables) for node in nodes]
@@ -204,14 +235,22 @@ def _has_defaultdict(state: Any) -> bool:
 
 @lru_cache(4096)
 def _fields(state: Any) -> list[tuple[Any, inspect.Field]]:
-    parts = cast("Iterable[Any]", parts_of_type(type_info(state)))
+    parts = cast("Iterable[Any]", parts_in(state))
     return [(part.cls, each) for part in parts for each in getattr(part, "fields", ())]
 
 
 def _number_fields(state: Any) -> set[str]:
     kinds = inspect.IntType | inspect.FloatType | inspect.DecimalType | inspect.DateTimeType | inspect.TimeDeltaType
     others = {each.name for _, each in _fields(state) if not isinstance(each.type, kinds)}
-    return {f".{each.name}" for _, each in _fields(state) if each.name not in others}
+    numbers = {f".{each.name}" for _, each in _fields(state) if each.name not in others}
+    others = {each.name for _, each in _fields(state) if not isinstance(_element_type(each.type), kinds)}
+    return numbers | {f".{each.name}[]" for _, each in _fields(state) if each.name not in others}
+
+
+def _element_type(container: inspect.Type) -> object:
+    if getattr(container, "cls", None) is Counter:
+        return inspect.IntType()
+    return getattr(container, "value_type", None) or getattr(container, "item_type", None)
 
 
 def _text(node: ast.AST | None) -> str:

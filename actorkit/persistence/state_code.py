@@ -1,0 +1,160 @@
+"""Facts about the code of an entity type that its state's values do not show. Each one leads to a safe path."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from types import FunctionType
+from typing import Any, Final
+
+from msgspec import inspect
+
+from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.set_order import find_use_of_set_order
+from actorkit.persistence.undo.purity import (
+    CHANGING,
+    builders_of,
+    changes_implicitly,
+    classes_in,
+    may_change,
+    parts_in,
+    reach,
+)
+from actorkit.serialization import plain
+from actorkit.serialization.fingerprint import is_own_module
+
+_SETTING: Final = frozenset({"setattr", "__setattr__", "vars", "__dict__"})
+_ELEMENT_METHODS: Final = ("get", "values", "items")
+
+
+@lru_cache(4096)
+def may_change_without_events(entity_type: EntityType) -> bool:
+    """Return whether a live state may differ from a replay, through a handler, a published method or a cache."""
+    cls: Any = entity_type.cls
+    state: Any = entity_type.state
+    if not cls.__in_transactions__:
+        return False
+    if any(changes_implicitly(each, state) for each in classes_in(state)):
+        return True
+    functions = [*entity_type.functions.values(), *(view.function for view in entity_type.published.values())]
+    return any(may_change(each, cls, state) for each in functions)
+
+
+@lru_cache(4096)
+def writes_visibly(function: Any, owner: Any, state: Any) -> bool:
+    """Return whether a handler has a line such as ``self.state.total += 1``, even in a branch that rarely runs."""
+    with suppress(Exception):
+        for _, nodes, _ in reach([function], owner, state):
+            names: set[str] = set()
+            for node in nodes:
+                match node:
+                    case ast.Assign([ast.Name(name)], value) | ast.For(ast.Name(name), value):
+                        if _is_in_state(value, names):
+                            names.add(name)
+                    case ast.Attribute() | ast.Subscript():
+                        writes = type(node.ctx) is not ast.Load or getattr(node, "attr", "") in CHANGING
+                        if writes and _is_in_state(node.value, names):
+                            return True
+                    case _:
+                        pass
+    return False
+
+
+def _is_in_state(node: ast.expr, names: set[str]) -> bool:
+    match node:
+        case ast.Attribute(ast.Name("self"), "state"):
+            return True
+        case ast.Subscript(_, ast.Slice()):
+            return False
+        case ast.Attribute(inner) | ast.Subscript(inner):
+            return _is_in_state(inner, names)
+        case ast.Call(ast.Attribute(inner, method)):
+            return method in _ELEMENT_METHODS and _is_in_state(inner, names)
+        case _:
+            return isinstance(node, ast.Name) and node.id in names
+
+
+@lru_cache(4096)
+def may_hold_undeclared(state: Any) -> bool:
+    """Return whether a state may hold more than its types declare: in an ``Any``, or beside a record's fields."""
+    if any(isinstance(part, inspect.AnyType) for part in parts_in(state)):
+        return True
+    return _may_have_other_attributes(state)
+
+
+def _may_have_other_attributes(state: Any) -> bool:
+    classes = classes_in(state)
+    if any(plain.caches_of(cls) or getattr(cls, "__private_attributes__", None) for cls in classes):
+        return True
+    fields = {name for cls in classes for name in plain.field_names(cls) or ()}
+    try:
+        nodes = [node for _, some, _ in reach(builders_of(state), state, state) for node in some]
+    except Exception:  # noqa: BLE001 - the code cannot be read
+        return True
+    for node in nodes:
+        if isinstance(node, ast.Attribute):
+            if node.attr in _SETTING or (type(node.ctx) is ast.Store and node.attr not in fields):
+                return True
+        elif isinstance(node, ast.Name) and node.id in _SETTING:
+            return True
+    return False
+
+
+@lru_cache(4096)
+def survives_pickling(state: Any) -> bool:
+    """Return whether ``pickle`` copies all attributes of a state's records, without code of the user's."""
+    for cls in classes_in(state):
+        if _own_methods(cls, state) & {"__getstate__", "__setstate__", "__reduce__", "__reduce_ex__"}:
+            return False
+        # The methods that libraries generate for classes with slots copy only the fields.
+        has_slots = hasattr(cls, "__struct_fields__") or "__slots__" in vars(cls)
+        if has_slots and (plain.caches_of(cls) or cls.__dictoffset__):
+            return False
+    return True
+
+
+@lru_cache(4096)
+def trusts_early_snapshots(entity_type: EntityType) -> bool:
+    """Return whether the checks of releases up to 0.4.0 were enough for this type's snapshots.
+
+    They missed direct changes, time zones, attributes beside the fields, fields that ``==`` skips, and shared objects
+    that are hashable. The snapshot does not show what it has lost, so the types must rule all of that out.
+    """
+    state: Any = entity_type.state
+    if not entity_type.cls.__in_transactions__:
+        return True
+    if find_use_of_set_order(state) is not None:
+        return False
+    if any(isinstance(part, inspect.DateTimeType | inspect.TimeType) for part in parts_in(state)):
+        return False
+    for cls in classes_in(state):
+        if plain.field_names(cls) is None:
+            continue
+        if "__eq__" in _own_methods(cls, state) or not all(_compared(cls)):
+            return False
+        seemed_immutable = cls.__hash__ is not None
+        if hasattr(cls, "__struct_config__"):
+            seemed_immutable = cls.__struct_config__.frozen
+        if seemed_immutable and plain.has_identity(cls):
+            return False
+    return not _may_have_other_attributes(state) and not may_change_without_events(entity_type)
+
+
+def _compared(cls: Any) -> Iterator[bool]:
+    for each in getattr(cls, "__dataclass_fields__", {}).values():
+        yield each.compare
+    for each in getattr(cls, "__attrs_attrs__", ()):
+        yield each.eq and each.eq_key is None
+
+
+def _own_methods(cls: Any, state: Any) -> set[str]:
+    """Return the names of the methods that the user has written. Generated ones have no file, or are a library's."""
+    names: set[str] = set()
+    for base in cls.__mro__:
+        for name, member in list(vars(base).items()):
+            has_file = type(member) is FunctionType and not member.__code__.co_filename.startswith("<")
+            if has_file and is_own_module(str(member.__globals__.get("__name__")), state):
+                names.add(name)
+    return names

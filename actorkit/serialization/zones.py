@@ -1,0 +1,89 @@
+"""Stores a datetime with the name of its time zone, in a form that readers without this module understand.
+
+A datetime is stored as RFC 3339 text, whose fraction of a second may have any number of digits. The zone's name is
+written as further digits, far below a nanosecond. Any other reader, such as a node of release 0.4.0, rounds them away,
+and gets the same instant and UTC offset. A suffix such as ``[Europe/Berlin]`` would make that reader fail.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from datetime import datetime
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+_MARK: Final = "0000009557"
+"""The digits between the microseconds and the name, which has three digits for each byte."""
+MARK_BYTES: Final = _MARK.encode()
+"""Encoded data without these bytes has no zone."""
+_ZONED: Final = re.compile(rf"([\d-]{{10}}T[\d:]{{8}}\.\d{{6}}){_MARK}((?:[01]\d\d)+)([+-]\d\d:\d\d)")
+_OFFSET_AT: Final = len("2027-03-22T09:00:00.000000")
+
+
+class UnknownZone(msgspec.ValidationError):
+    """This machine's time zone database lacks a stored zone."""
+
+
+def zone_name(value: datetime) -> str | None:
+    """Return the name that is stored with a datetime, or ``None`` if only its UTC offset is stored."""
+    if isinstance(value.tzinfo, ZoneInfo):
+        return value.tzinfo.key
+    return None
+
+
+def written(builtins: Any) -> Any:
+    """Replace each datetime in nested lists and dicts by its stored text."""
+    return _replaced(builtins, datetime, _text_of)
+
+
+def read(builtins: Any) -> Any:
+    """Replace each stored text with a zone by its datetime. Raises ``UnknownZone``."""
+    return _replaced(builtins, str, _datetime_of)
+
+
+def _replaced(value: Any, wanted: type[Any], replace: Callable[[Any], Any]) -> Any:
+    cls = value.__class__
+    if cls is wanted:
+        return replace(value)
+    if cls is dict:
+        return {_replaced(key, wanted, replace): _replaced(each, wanted, replace) for key, each in value.items()}
+    if cls in (list, tuple):
+        return cls([_replaced(each, wanted, replace) for each in value])
+    return value
+
+
+def _text_of(value: datetime) -> Any:
+    name = zone_name(value)
+    if name is not None:
+        text = value.isoformat(timespec="microseconds")
+        digits = "".join([f"{byte:03}" for byte in name.encode()])
+        text = text[:_OFFSET_AT] + _MARK + digits + text[_OFFSET_AT:]
+        # An offset with seconds, as in the 19th century, has no RFC 3339 form.
+        if _ZONED.fullmatch(text):
+            return text
+    return msgspec.to_builtins(value)
+
+
+def _datetime_of(text: str) -> Any:
+    match = _ZONED.fullmatch(text)
+    if match is None:
+        return text
+    local, digits, offset = match.groups()
+    try:
+        stored = datetime.fromisoformat(local + offset)
+        name = bytes([int(digits[start : start + 3]) for start in range(0, len(digits), 3)]).decode()
+    except ValueError:
+        return text
+    try:
+        zone = ZoneInfo(name)
+    except (LookupError, ValueError, OSError):
+        raise UnknownZone(f"This machine does not know the time zone {name!r}. Install or update tzdata") from None
+    for fold in (0, 1):
+        zoned = stored.replace(tzinfo=zone, fold=fold)
+        if zoned.utcoffset() == stored.utcoffset():
+            return zoned
+    # The zone's rules have changed since. Only the stored offset keeps both the instant and the local time.
+    return stored

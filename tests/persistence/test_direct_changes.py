@@ -1,0 +1,154 @@
+"""A method that changes the state without an event fails, and its change is gone."""
+
+from collections import defaultdict
+from dataclasses import dataclass
+from functools import cached_property
+
+import pytest
+from structlog.testing import capture_logs
+
+from actorkit import Event, HandlerFailed, PersistentActor, Rejected, State, applies, command, field, published, query
+from actorkit.serialization.plain import Walk
+from actorkit.testing import given
+from tests.persistence.kit import ScriptedJournal, outcome
+from tests.support.waiting import until
+
+
+class Stocked(Event, name="tests.direct-stocked"):
+    count: int
+
+
+@dataclass
+class Item:
+    left: int = 1
+
+    @cached_property
+    def doubled(self):
+        return 2 * self.left
+
+    def take(self):
+        self.left -= 1
+
+
+class Stock(State):
+    total: int = 0
+    items: dict[int, Item] = field(default_factory=dict)
+    asked: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
+
+    @applies(Stocked)
+    def stocked(self, event: Stocked) -> None:
+        self.items.update((self.total + each, Item()) for each in range(event.count))
+        self.total += event.count
+
+
+class Store(PersistentActor[Stock, Stocked], name="tests.direct-store"):
+    @command
+    def stock(self, count: int, mistake: str = "", emits: int = 1) -> None:
+        if mistake == "before":
+            self.state.total += 5
+        for _ in range(emits):
+            self.emit(Stocked(count))
+        if mistake in ("after", "reject"):
+            self.state.total += 5
+        if mistake == "reject":
+            raise Rejected("no")
+
+    @query
+    def left(self, key: int, takes: bool = False) -> int:
+        if takes:
+            self.state.items[key].take()
+        return self.state.items[key].left
+
+    @query
+    def total(self) -> int:
+        return self.state.total
+
+    @query
+    def cached(self) -> int:
+        self.state.items[0]._memo = self.state.items[0].doubled
+        return self.state.items[0]._memo
+
+    @query
+    def asked(self, key: int) -> int:
+        return self.state.asked[key]
+
+
+@pytest.mark.verifies("P7")
+@pytest.mark.parametrize(("mistake", "emits"), [("before", 1), ("after", 1), ("after", 100), ("reject", 0)])
+async def test_a_command_that_assigns_to_the_state_fails_even_in_a_rare_branch(nodes, mistake, emits):
+    system = await nodes.start()
+    store = system.get(Store, "a")
+    for _ in range(20):
+        await store.stock(1)
+    with pytest.raises(HandlerFailed, match=r"Store\.stock changed total"):
+        await store.stock(1, mistake, emits)
+    with pytest.raises(HandlerFailed, match=r"Store\.stock changed total"):
+        await system.atomically(store.stock(1, mistake, emits), system.get(Store, "b").stock(1))
+    assert await store.total() == 20
+
+
+@pytest.mark.parametrize("size", [2, pytest.param(30_000, marks=pytest.mark.thorough)])
+async def test_a_query_that_changes_one_item_fails(nodes, size):
+    store = (await nodes.start()).get(Store, "a")
+    await store.stock(size)
+    with pytest.raises(HandlerFailed, match=r"Store\.left changed items\[.*\]\.left"):
+        await store.left(size // 2, takes=True)
+    assert await store.left(size // 2) == 1
+
+
+@pytest.mark.thorough
+async def test_an_unwatched_change_reaches_no_snapshot_and_a_caught_handler_stays_watched(nodes):
+    system = await nodes.start(snapshot_every_events=2)
+    store = system.get(Store, "a")
+    await store.stock(1)
+    for _ in range(10):
+        await store.left(0)
+    assert await store.left(0, takes=True) == 0
+    await store.stock(1)
+    await until(lambda: system.snapshots.saved)
+    results = [await outcome(store.left(0, takes=True)) for _ in range(502)]
+    assert all(isinstance(each, HandlerFailed) for each in results[-5:])
+    assert await store.left(0) == 1
+
+
+async def test_caches_and_missing_keys_only_warn(nodes):
+    store = (await nodes.start()).get(Store, "a")
+    await store.stock(1)
+    with capture_logs() as lines:
+        for key in range(3):
+            assert await store.cached() == 2
+            assert await store.asked(key) == 0
+    assert [line["field"] for line in lines] == ["items[...]._memo", "asked"]
+    with pytest.warns(UserWarning, match="_memo"):
+        given(Store, Stocked(1)).when(lambda store: store.cached())
+
+
+class ShownStore(PersistentActor[Stock, Stocked], name="tests.direct-store"):
+    @command
+    def stock(self) -> None:
+        self.emit(Stocked(1))
+
+    @query
+    def total(self) -> int:
+        return self.state.total
+
+    @published
+    def size(self) -> int:
+        self.state.total += 5
+        return self.state.total
+
+
+async def test_a_published_method_changes_nothing_at_an_activation_or_after_a_command(nodes):
+    journal = nodes.journal()
+    async with nodes.running(journal) as system:
+        await system.get(Store, "a").stock(1)
+    store = (await nodes.start(ScriptedJournal(journal.inner))).get(ShownStore, "a")
+    assert await store.total() == 1
+    with pytest.raises(HandlerFailed, match=r"ShownStore\.size changed total"):
+        await store.stock()
+    assert await store.total() == 1
+
+
+def test_a_walk_does_not_grow_with_the_state():
+    small, large = [Walk({key: [Item()] for key in range(size)}, 500) for size in (1_000, 10_000)]
+    assert large.parts == small.parts

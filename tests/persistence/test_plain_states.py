@@ -1,0 +1,163 @@
+"""Whatever a state is made of, it equals a replay of its events after any command, abort, deletion and restart."""
+
+import random
+import warnings
+from hashlib import blake2b
+
+import msgspec
+import pytest
+from structlog.testing import capture_logs
+
+from actorkit import Rejected
+from actorkit.journal.protocols import StoredSnapshot
+from actorkit.persistence.history import plain
+from actorkit.persistence.set_order import find_use_of_set_order
+from actorkit.persistence.snapshots import UNDECODABLE_SNAPSHOT, restore_in_slices, restore_state
+from actorkit.persistence.undo.purity import may_change
+from actorkit.testing import given
+from tests.persistence.catalogue import ENTRIES, NOT_PLAIN, PLAIN, Entry, Indexed, drawn_module, portrait
+from tests.persistence.kit import ScriptedJournal
+from tests.support.tiers import slow_after
+from tests.support.waiting import until
+
+STEPS = ["command", "command", "command", "abort", "reject", "delete", "aborted deletion", "restart"]
+TOUR = ["abort", "command", "command", "abort", "reject", "reject", "restart", "command", "aborted deletion", "delete"]
+
+
+@pytest.fixture
+def draw(tmp_path, monkeypatch):
+    return lambda *names: drawn_module(names, tmp_path, monkeypatch)
+
+
+async def follow(nodes, module, steps, rng):
+    """Take the steps, compare the live state with a replay after each, and return the journal."""
+    journal = nodes.journal()
+    system = await nodes.start(journal, snapshot_every_events=2)
+    replay = module.Drawn()
+    for number, step in enumerate(steps):
+        holder = system.get(module.Holder, "a")
+        n = rng.randrange(9)
+        if step == "restart":
+            await system.stop()
+            system = await nodes.start(ScriptedJournal(journal.inner), snapshot_every_events=2)
+        elif step == "reject":
+            with pytest.raises(Rejected):
+                await holder.change(n, rejects=True)
+        elif step.startswith("abort"):
+            declined = system.get(module.Holder, "b").change(0, rejects=True)
+            with pytest.raises(Rejected):
+                await system.atomically(holder.change(n, deletes=step != "abort"), declined)
+        else:
+            await holder.change(n, deletes=step == "delete")
+            if step == "delete":
+                replay = module.Drawn()
+            replay.changed(module.Changed(n))
+        await until(lambda system=system: system.snapshots.is_idle)
+        await system.get(module.Holder, "a").look()
+        assert portrait(module.LIVE, []) == portrait(replay, []), steps[: number + 1]
+    return journal.inner
+
+
+def use_small_slices(monkeypatch):
+    monkeypatch.setattr("actorkit.persistence.snapshots._LARGE_PARTS", 2)
+    monkeypatch.setattr("actorkit.persistence.slices._SLICE_PARTS", 2)
+    monkeypatch.setattr("actorkit.persistence.slices._SLICE_BYTES", 6)
+
+
+@pytest.mark.verifies("P7")
+@pytest.mark.parametrize("is_large", [False, True])
+async def test_ordinary_states_have_snapshots(nodes, draw, monkeypatch, is_large):
+    if is_large:
+        use_small_slices(monkeypatch)
+    module = draw(*PLAIN)
+    with capture_logs() as lines:
+        journal = await follow(nodes, module, [*TOUR, *["command"] * 30, "restart", "command"], random.Random(1))
+    assert [line for line in lines if "snapshot" in line["event"]] == []
+    assert await journal.load_snapshots("drawn/a")
+    assert len(plain(module.LIVE)["recent"]) == 7
+    with warnings.catch_warnings(action="error"):
+        given(module.Holder, module.Changed(1)).when(lambda holder: holder.change(2))
+
+
+@pytest.mark.thorough
+@pytest.mark.verifies("P7")
+@pytest.mark.parametrize("name", NOT_PLAIN)
+async def test_any_other_state_is_replayed_and_its_field_is_named(nodes, draw, name):
+    module = draw(name)
+    with capture_logs() as lines:
+        await follow(nodes, module, TOUR, random.Random(1))
+    assert name in next(line["why"] for line in lines if line["event"] == "entity.no_snapshot")
+    with warnings.catch_warnings(action="error"), pytest.raises((UserWarning, AssertionError), match=name):
+        given(module.Holder).when(lambda holder: holder.change(2))
+
+
+@pytest.mark.thorough
+@pytest.mark.verifies("P7")
+@pytest.mark.parametrize("number", slow_after(12, range(200), long_after=12))
+async def test_a_drawn_state_always_equals_its_replay(nodes, draw, monkeypatch, sim_seed, number):
+    rng = random.Random(f"{sim_seed}/{number}")
+    names = rng.sample(list(PLAIN), 3) + rng.sample(list(NOT_PLAIN), rng.randrange(2))
+    if number % 2:
+        use_small_slices(monkeypatch)
+    await follow(nodes, draw(*names), rng.choices(STEPS, k=25), rng)
+
+
+async def first_snapshot(nodes, module):
+    journal = await follow(nodes, module, ["command"] * 2, random.Random(1))
+    [snapshot] = await journal.load_snapshots("drawn/a")
+    [event] = await journal.read_stream("drawn/a", after=1, limit=1)
+    return snapshot, event
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("name", "is_trusted"),
+    [("slim", True), ("members", True), ("crate", True), ("lesson", False), ("line", False), ("indexed", False)],
+)
+async def test_an_early_snapshot_is_used_only_if_it_cannot_have_lost_anything(nodes, draw, name, is_trusted):
+    module = draw(name)
+    snapshot, event = await first_snapshot(nodes, module)
+    body = msgspec.msgpack.encode(msgspec.msgpack.decode(snapshot.payload[16:])[:4])
+    early = StoredSnapshot("drawn/a", 2, snapshot.time_us, blake2b(body, digest_size=16).digest() + body)
+    assert isinstance(restore_state(module.Holder.entity_type, early, event), module.Drawn) is is_trusted
+
+
+async def test_a_snapshot_is_ignored_whatever_its_decoding_raises(nodes, draw, monkeypatch):
+    module = draw("indexed")
+    snapshot, event = await first_snapshot(nodes, module)
+    monkeypatch.setattr(Indexed, "by_place", property(), raising=False)
+    assert restore_state(module.Holder.entity_type, snapshot, event) == UNDECODABLE_SNAPSHOT
+    assert await restore_in_slices(module.Holder.entity_type, snapshot, event) == UNDECODABLE_SNAPSHOT
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("change", "sees_order"),
+    [
+        ("n = next(iter(X))", True),
+        ("n = (X - {n}).pop()", True),
+        ("n, *rest = X", True),
+        ("n = min(X, key=abs)", True),
+        ("for each in X: self.out.append(each)", True),
+        ("self.out.extend(X)", True),
+        ("for each in sorted(X): self.out.append(each)", False),
+        ("X = {each for each in X if each > n}", False),
+        ("n = sum(each for each in X) + len(X) + (n in X)", False),
+        ("if X: X.update(event.some)", False),
+        ("for each in event.some: X.add(each)", False),
+    ],
+)
+def test_code_that_sees_the_order_of_a_set_is_found(draw, monkeypatch, change, sees_order):
+    monkeypatch.setitem(ENTRIES, "some", Entry("set[int]", "set()", change))
+    assert (find_use_of_set_order(draw("some").Drawn) is not None) is sees_order
+
+
+def count_down(self, wishes: list[int]) -> None:
+    left = self.state.mapping[0]
+    for wish in wishes:
+        left -= min(wish, left)
+
+
+def test_counting_down_a_number_from_the_state_keeps_the_undo_log(draw):
+    module = draw("mapping")
+    assert not may_change(count_down, module.Holder, module.Drawn)

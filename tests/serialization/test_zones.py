@@ -1,0 +1,55 @@
+"""A datetime keeps its time zone, and a reader that knows no zones gets the same instant and offset."""
+
+from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pytest
+
+from actorkit.serialization.codec import converted
+from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.untyped import restored, tagged
+
+NINE = datetime(2027, 3, 22, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+TIMES = [
+    NINE,
+    NINE.replace(tzinfo=ZoneInfo("Europe/London"), microsecond=999_999),
+    NINE.replace(month=10, day=31, hour=2, fold=1),
+    NINE.replace(day=28, hour=2),
+    NINE.astimezone(UTC),
+    NINE.replace(tzinfo=None),
+]
+ENCODING = Encoding(datetime, "")
+
+
+@pytest.mark.verifies("P16")
+def test_a_week_after_nine_is_nine():
+    _, stored = ENCODING.store(NINE)
+    assert (stored + timedelta(weeks=1)).isoformat() == "2027-03-29T09:00:00+02:00"
+
+
+@pytest.mark.parametrize("time", TIMES)
+def test_every_reader_gets_what_it_understands(time):
+    declared = dict[datetime, tuple[bytes, set[datetime]]]
+    value = {time: (b"x", {time})}
+    data, stored = Encoding(declared, "").store(value)
+    assert repr(stored) == repr(value)
+    assert repr(converted(msgspec.msgpack.decode(data), declared)) == repr(value)
+    [early] = msgspec.msgpack.decode(data, type=declared)
+    assert early.isoformat() == time.isoformat()
+    assert repr(msgspec.msgpack.decode(msgspec.msgpack.encode(tagged(time, "")), ext_hook=restored)) == repr(time)
+
+
+def test_text_that_looks_like_a_datetime_stays_text():
+    text = msgspec.msgpack.decode(ENCODING.encode(NINE))
+    value = (text, NINE.astimezone(UTC))
+    assert Encoding(tuple[str, datetime], "").store(value)[1] == value
+
+
+def test_a_change_of_the_zones_rules_moves_no_stored_time():
+    assert ENCODING.decode(ENCODING.encode(NINE).replace(b"+01:", b"+03:")).isoformat() == "2027-03-22T09:00:00+03:00"
+
+
+def test_an_unknown_zone_is_named():
+    with pytest.raises(msgspec.ValidationError, match=r"Evrope/Berlin.*tzdata"):
+        ENCODING.decode(ENCODING.encode(NINE).replace(b"069117", b"069118"))
