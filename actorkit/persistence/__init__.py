@@ -22,6 +22,7 @@ Handling a call:
 - ``failures``: the errors of calls, as other nodes receive them.
 - ``entity``: one activation, which runs handlers in order. ``decision``: the results of one handler.
 - ``appends``: from a decision to an ``Append``. ``records``: its metadata. ``stamps``: the hybrid logical clock.
+- ``direct_changes``: catches handlers that change the state without an event.
 - ``reminders``: their due times.
 - ``output_gate``: holds answers until they are durable.
 - ``deduplication``: answers repeated calls, with ``keys``, ``key_filter``, ``key_reads`` and ``resent_calls``.
@@ -34,6 +35,7 @@ Activation and failure:
 - ``undo``: reverses the events of a failed or aborted call.
 - ``reconciliation``: sorts out the held answers after a failed commit or handler. ``kept_state``: spares the recovery.
 - ``snapshots``, ``snapshot_writer``: snapshots and their storing. ``slices``: the encoding of large ones.
+- ``state_code``, ``set_order``: what in a type's code rules out a snapshot, a copy or an undo.
 
 Extension points and retention:
 

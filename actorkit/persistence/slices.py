@@ -17,7 +17,7 @@ from enum import EnumMeta
 from functools import cache
 from itertools import islice
 from types import GenericAlias, NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import UnsetType
@@ -334,7 +334,7 @@ def _fields(cls: Any) -> tuple[tuple[str, str, Any], ...]:
         return ()
     if issubclass(cls, msgspec.Struct):
         return tuple((each.name, each.encode_name, each.type) for each in msgspec.structs.fields(cls))
-    names = plain.field_names(cls)
+    names = plain.field_names(cast("Any", cls))
     if names is None or is_model(cls) or issubclass(cls, tuple):
         return ()
     if any(getattr(base, "__parameters__", None) for base in cls.__mro__):

@@ -90,8 +90,8 @@ def field_names(cls: Any) -> tuple[str, ...] | None:
         return tuple(cls.__struct_fields__)
     if is_model(cls):
         return tuple(cls.model_fields)
-    if tuple in cls.__mro__ and hasattr(cls, "_fields"):
-        return tuple(cls._fields)
+    if tuple in cls.__mro__ and hasattr(cls, "__match_args__"):
+        return tuple(cls.__match_args__)
     if not (COLLECTIONS | ATOMS).isdisjoint(cls.__mro__):
         # A dataclass that derives from ``list`` has more than its attributes.
         return None
@@ -179,7 +179,7 @@ def columns(cls: Any, objects: Sequence[Any], *, with_caches: bool = True) -> Co
 def other_attributes(cls: Any, records: Sequence[Any]) -> dict[str, list[Any]]:
     """Return the values of the attributes that any of these records has beside its fields, by name."""
     found = {name: [_in_slot(slot, each) for each in records] for name, slot in _other_slots(cls).items()}
-    namespaces: list[list[dict[str, Any]]] = []
+    namespaces: list[list[Any]] = []
     if hasattr(records[0], "__dict__"):
         namespaces.append([*map(vars, records)])
     if is_model(cls):

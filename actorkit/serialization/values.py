@@ -77,9 +77,9 @@ def _is_small_and_same(original: Any, decoded: Any) -> bool:
         if cls is dict:
             original, decoded = original.items(), decoded.items()
         return len(original) == len(decoded) <= _SHORT_MAX and all(map(_is_small_and_same, original, decoded))
-    if not _compares_all_fields(cls):
+    if not _compares_all_fields(original.__class__):
         return False
-    for field in _deep_fields(cls):
+    for field in _deep_fields(original.__class__):
         one, other = getattr(original, field), getattr(decoded, field)
         if one is not other and not _is_small_and_same(one, other):
             return False
