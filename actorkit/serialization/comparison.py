@@ -122,7 +122,7 @@ class Comparison:
 
     def _inside(self, cls: Any, some: list[Any], others: list[Any]) -> list[tuple[str, list[Any], list[Any], bool]]:
         """Return the pattern and both sides of each column, and whether serialization stores that column."""
-        if cls in plain.SETS:
+        if cls in plain.SETS and [*map(len, some)] == [*map(len, others)]:
             some = [*map(_ordered, some)]
             others = [*map(_ordered, others)]
         held = plain.columns(cls, some, with_caches=not self._only_public)
