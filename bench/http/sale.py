@@ -55,6 +55,7 @@ class Plan(NamedTuple):
     start_first: bool = False
     overload_s: float = 20.0
     last_phase: str = "cold start"
+    changed_code: bool = False
 
 
 def _journal(*directories: Path) -> str:
@@ -69,6 +70,7 @@ class Sale:
         self._store = journal_from_url(self._journal)
         """For the shards' owners. It is opened before the load, because opening it stalls the generator."""
         self._logs = logs
+        self._program = "_actorkit_main"
         self._names = (f"n{number}" for number in count(1))
         self._backends: dict[Node, Backend] = {}
         self._watchers: dict[Node, asyncio.Task[None]] = {}
@@ -216,7 +218,7 @@ class Sale:
 
     async def _start(self, nodes: list[Node], journal: str) -> None:
         for node in nodes:
-            await node.start(journal)
+            await node.start(journal, self._program)
         await self._ready(nodes)
 
     async def _ready(self, nodes: list[Node]) -> None:
@@ -238,6 +240,8 @@ class Sale:
                 self._problems.append(f"Node {node.name} exited with status {status} on SIGTERM. See {node.log}.")
 
     async def _deploy(self) -> None:
+        if self._plan.changed_code:
+            self._program = "bench.http.sale_next_release"
         for node in self._nodes:
             if self._plan.start_first:
                 await self._start([self._add_node()], self._journal)
@@ -367,6 +371,7 @@ _FILE = click.Path(dir_okay=False, path_type=Path)
 @click.option("--owner-hints/--no-owner-hints", default=True, help="Send each write to the owner of its pool.")
 @click.option("--hot-reservations", type=click.IntRange(0), default=0, help="Those of the hot pool before the sale.")
 @click.option("--start-first", is_flag=True, help="In the deploy, start each new node before an old one stops.")
+@click.option("--changed-code", is_flag=True, help="Deploy a release that can use neither the snapshots nor the view.")
 @click.option("--overload-s", type=_POSITIVE, default=20.0, help="The length of each overload.")
 @click.option("--last-phase", type=click.Choice(_LAST_PHASES), default="cold start", help="Skip the later phases.")
 @click.option("--output", type=_FILE, default=RESULTS / "sale.json", help="The raw series. The logs go beside it.")

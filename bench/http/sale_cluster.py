@@ -30,9 +30,9 @@ class Node:
     def is_running(self) -> bool:
         return self._process is not None and self._process.returncode is None
 
-    async def start(self, journal: str) -> None:
-        """Start the process, without waiting until it is ready."""
-        command = [sys.executable, "-m", "_actorkit_main", "demo", "node", "--name", self.name, "--journal", journal]
+    async def start(self, journal: str, program: str) -> None:
+        """Start the module ``program``, without waiting until it is ready."""
+        command = [sys.executable, "-m", program, "demo", "node", "--name", self.name, "--journal", journal]
         command += ["--http", f"127.0.0.1:{self.port}", "--operations", "127.0.0.1:0"]
         command += ["--leave-delay-s", str(LEAVE_DELAY_S)]
         # Without lock files, the others notice a crash only when its lease expires, as on separate machines.
