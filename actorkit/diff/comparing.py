@@ -177,7 +177,7 @@ class Comparison:
                     f"The view {name} gets a type that its readers cannot use: {'; '.join(found)}. If that is "
                     f"intended, declare @published(version={old.version + 1})."
                 )
-            elif new != old:
+            elif new.identity != old.identity:
                 self._report.notes.append(f"The view {name} has changed, so new nodes compute all its values again.")
 
     async def _compare_entities(self, type: str, total: int) -> None:

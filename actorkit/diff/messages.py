@@ -32,6 +32,7 @@ class Load(msgspec.Struct, frozen=True, tag_field="request"):
 
 class DeclaredView(msgspec.Struct, frozen=True):
     version: int
+    identity: str
     schema: ValueSchema
 
 

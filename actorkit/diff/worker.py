@@ -246,7 +246,7 @@ def _describe(entity_type: EntityType, found: Loaded) -> None:
     found.entities[entity_type.name] = [each.name for each in fields]
     found.states[entity_type.name] = schema_of(msgspec.defstruct("State", [(each.name, each.type) for each in fields]))
     for name, view in entity_type.published.items():
-        found.views[f"{entity_type.name}.{name}"] = DeclaredView(view.version, value_schema(view.type))
+        found.views[f"{entity_type.name}.{name}"] = DeclaredView(view.version, view.identity, value_schema(view.type))
 
 
 def _workflow_of(entity_type: EntityType) -> Workflow[Any, Any] | None:

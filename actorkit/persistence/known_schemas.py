@@ -5,7 +5,7 @@ journal's tables, ``EventForm`` and the CLI call a schema a *form*.)
 
 A starting program is checked against every stored schema. It must be able to read the events of earlier releases. It
 need not be able to read those of a newer release, because deployments can be rolled back, but it must not misread them.
-The same holds for the arguments, replies and published values of methods, which other releases also read.
+The same holds for the arguments and replies of methods, which other releases also read.
 
 To distinguish a class that was forgotten from one that a newer release added, the journal numbers releases in the order
 of their first start. A release is identified by a digest of its declarations, and each schema has the number of the
@@ -272,7 +272,10 @@ def _problems(stored: EventForm, declared: Mapping[str, EntityType | None]) -> I
     type, name, version, schema, _ = stored
     if version == _METHOD_VERSION:
         entity_type = declared.get(type)
-        own = None if entity_type is None else entity_type.schemas.get(name)
+        # A node shows only the published values of its own code, so their type may change freely.
+        if entity_type is None or name.removeprefix(".") in entity_type.published:
+            return
+        own = entity_type.schemas.get(name)
         if own is None:
             return
         for field, why, lacking, misread in incompatibilities(own, schema):

@@ -54,6 +54,11 @@ def test_a_renamed_field_is_a_finding_in_calls_and_views_but_not_in_a_state(tmp_
     assert "Cart.total.sum" in report["notes"][0]
     assert "Cart.raised" in report["notes"][-1]
 
+    status, report = repository.diff(domain=TYPED.replace("shown(self) -> Total: ...", "shown(self) -> Total: Total()"))
+    assert status == 0
+    (note,) = report["notes"]
+    assert "Cart.shown" in note
+
 
 def test_an_added_field_hides_neither_other_fields_nor_the_keys_of_a_dict():
     def schema(*names):

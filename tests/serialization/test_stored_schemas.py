@@ -315,8 +315,11 @@ async def test_what_is_sent_keeps_its_meaning_or_the_release_does_not_start(
     before = lent(now, now, now)
     async with journal.system(before) as system:
         await system.get(before, "a").pay()
-    for method, types in ((".take", (then, now, now)), (".give", (now, then, now)), (".shown", (now, now, then))):
+    for method, types in ((".take", (then, now, now)), (".give", (now, then, now))):
         assert f"Lent{method}" in await journal.refused(lent(*types))
+    # A published value never reaches a node that declares another type.
+    async with journal.system(lent(now, now, then)):
+        pass
     # What is no longer sent at all misleads nobody.
     async with journal.system(lent(int, int, int)):
         pass
