@@ -34,6 +34,7 @@ from actorkit.cli.partitions import (
 )
 from actorkit.cli.replication import check_standby, diff, lag, require
 from actorkit.cli.storage import archive, check_archive, compact, move_archive, stats
+from actorkit.cluster.membership import present_members
 from actorkit.journal.archive.archiver import archive_of
 from actorkit.journal.engine.packed_gaps import pack_gaps
 from actorkit.journal.parts import parts_of
@@ -43,13 +44,15 @@ from actorkit.journal.sqlite.backup import restore as restore_file
 from actorkit.journal.tools.copying import copy_journal
 from actorkit.journal.tools.survey import FAULTS_MAX
 from actorkit.journal.urls import journal_from_url, redact
-from actorkit.operations.access import operator_token
+from actorkit.operations.access import read_token, rotate_token
 from actorkit.persistence.known_schemas import MODULE
 from actorkit.serialization.schemas import format_schema
 from actorkit.transactions.verifying import Verified, verify_journal
 
 T = TypeVar("T")
 
+_ROTATING_PROTOCOL = 5
+"""Nodes with this wire protocol or a later one follow a rotation of the token."""
 _SNAPSHOTS_AT_ONCE = 100
 """Nodes wait for as long as it takes to delete so many."""
 
@@ -268,16 +271,31 @@ def _with_file(url: str, work: Callable[[Path], T]) -> T:
 
 @journal.command()
 @only_journal_url
-def token(url: str) -> None:
+@click.option("--rotate", is_flag=True, help="Replace the token first. Running nodes follow within about 2 s.")
+def token(url: str, rotate: bool) -> None:
     """Print the token for the operations port.
 
     Send it in the header "Authorization: Bearer TOKEN".
     """
 
     async def report(store: Store) -> None:
-        click.echo(operator_token(store.secret))
+        if rotate:
+            await rotate_token(store)
+        click.echo(await read_token(store))
+        if rotate:
+            await _check_rotated(store)
 
     with_journal(url, report)
+
+
+async def _check_rotated(store: Store) -> None:
+    with_port = [member for _, member in await present_members(store) if "operations" in member.labels]
+    older = [member.node.name for member in with_port if member.protocol < _ROTATING_PROTOCOL]
+    if older:
+        raise click.ClickException(
+            "The token is rotated, but these nodes run actorkit 0.4.0 or earlier, and still accept the original token: "
+            f"{printable(', '.join(older))}. Upgrade or stop them."
+        )
 
 
 @journal.command("drop-snapshots", cls=JournalCommand)

@@ -147,7 +147,7 @@ def top(journal: str, once: bool, every_s: float, as_json: bool) -> None:
     """
 
     async def watch(store: Store) -> None:
-        async with operations_session(store, _ANSWER_S) as session:
+        async with await operations_session(store, _ANSWER_S) as session:
             before, looked_s = await _look(store, session), time.monotonic()
             with Live(console=tables_console(), auto_refresh=False) as live:
                 while True:

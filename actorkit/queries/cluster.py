@@ -31,7 +31,7 @@ _decode_samples: Final = msgspec.json.Decoder(list[Sample]).decode
 async def drain_node(store: Store, member: MemberView) -> None:
     """Asks a node to hand over its shards and exit. Raises ``ConfigurationError`` if it does not accept."""
     try:
-        async with operations_session(store, _DRAIN_TIMEOUT_S) as session:
+        async with await operations_session(store, _DRAIN_TIMEOUT_S) as session:
             await ask_node(store, session, member, "POST", "/cluster/drain")
     except NotAnswered as error:
         raise ConfigurationError(f"{error} You can also send {member.name} SIGTERM.") from error
@@ -131,7 +131,7 @@ class ClusterActivity:
             for incarnation, node in self.nodes.items()
             if node.is_member or (node.member.operations and node.seen_slot > now - SAMPLES)
         }
-        async with operations_session(self._store, _SAMPLES_TIMEOUT_S) as session:
+        async with await operations_session(self._store, _SAMPLES_TIMEOUT_S) as session:
             await asyncio.gather(*(self._fetch(session, node) for node in self.nodes.values() if node.is_member))
 
     async def _fetch(self, session: aiohttp.ClientSession, node: NodeActivity) -> None:

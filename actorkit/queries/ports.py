@@ -18,7 +18,7 @@ from actorkit.cluster.member import Member
 from actorkit.cluster.membership import present_members
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
-from actorkit.operations.access import is_local, operator_token
+from actorkit.operations.access import is_local, known_token
 from actorkit.operations.guard import ANSWER_MAX_BYTES
 from actorkit.operations.members import MemberView, members_of
 
@@ -41,10 +41,10 @@ class _Problem(msgspec.Struct):
     detail: str
 
 
-def operations_session(store: Store, timeout_s: float) -> aiohttp.ClientSession:
+async def operations_session(store: Store, timeout_s: float) -> aiohttp.ClientSession:
     """An HTTP client for the operations ports of this journal's nodes."""
     # With a foreign Origin, a node of another journal does not let this client view just because it is local.
-    headers = {"Authorization": f"Bearer {operator_token(store.secret)}", "Origin": "null"}
+    headers = {"Authorization": f"Bearer {await known_token(store)}", "Origin": "null"}
     return aiohttp.ClientSession(headers=headers, timeout=aiohttp.ClientTimeout(total=timeout_s))
 
 

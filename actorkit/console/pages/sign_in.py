@@ -10,7 +10,7 @@ from aiohttp import web
 
 from actorkit.console.page import Page, Route, redirect
 from actorkit.console.rendering import ROOT
-from actorkit.operations.access import is_token, operator_token
+from actorkit.operations.access import is_token
 from actorkit.operations.sessions import SESSION_S
 
 _log = structlog.get_logger("actorkit.console")
@@ -26,7 +26,7 @@ async def sign_in(page: Page) -> web.Response:
     if not name or len(name) > _NAME_MAX_CHARS or not name.isprintable():
         error = f"Enter a name of up to {_NAME_MAX_CHARS} characters."
         return page.render("sign_in.html", status=400, error=error, next=_next(page))
-    if not is_token(f"Bearer {page.text('token')}", operator_token(page.source.store.secret)):
+    if not is_token(f"Bearer {page.text('token')}", page.signer.token):
         _log.warning("console.sign_in_failed", who=name, address=request.remote)
         return page.render("sign_in.html", status=403, error="That is not this journal's token.", next=_next(page))
     _log.info("console.signed_in", who=name, address=request.remote)
