@@ -21,7 +21,6 @@ from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.records import ANY, Promise
 from actorkit.journal.removal import gaps_in
 from actorkit.journal.tools.survey import FAULTS_MAX, Survey, retried, survey
-from actorkit.persistence.records import stamp_of
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.promises import promised
 from actorkit.transactions.records import Layout, Share, TransactionRecord, record_in
@@ -43,19 +42,10 @@ class Verified(NamedTuple):
 
 
 class _Known(NamedTuple):
-    """A transaction, and the key and time of the record or promise that describes it."""
+    """A transaction, and the key of the record or promise that describes it."""
 
     transaction: TransactionRecord
     key: str | None
-    time_us: int
-
-
-class _Start(NamedTuple):
-    """The first event that a stream has."""
-
-    sequence: int
-    stamp: int
-    transaction: str
 
 
 async def verify_journal(store: Store, progress: Callable[[str, int, int], None]) -> Verified:
@@ -85,7 +75,8 @@ class _Check:
         """The number of consecutive records that had that transaction and stream."""
         self._has_retention = False
         self._with_gaps: set[int] = set()
-        self._starts: dict[str, _Start | None] = {}
+        self._starts: dict[str, int] = {}
+        """The sequence of the first event that each stream has."""
 
     def _fault(self, text: str) -> None:
         if len(self.faults) < FAULTS_MAX:
@@ -142,7 +133,7 @@ class _Check:
                             continue
                         transaction = _described(record, id)
                         if transaction is not None:
-                            await self._follow_ring(_Known(transaction, record.key, record.time_us), record.stream)
+                            await self._follow_ring(_Known(transaction, record.key), record.stream)
                     progress("transactions", done + page[-1].position - first + 1, total)
             except JournalCorrupt as error:
                 self._fault(f"shard {shard}: its transactions cannot be checked: {error}")
@@ -173,7 +164,7 @@ class _Check:
         """Return what is wrong with a share, or else an empty string. Also return its last record, if that is sound."""
         id = known.transaction.id
         stream = share.stream
-        if share.events and stream in self._starts and _removed(known, share, self._starts[stream]) == share.events:
+        if share.events and stream in self._starts and _removed(share, self._starts[stream]) == share.events:
             return "", None
         records = await self._records_of(known, share)
         if len(records) < max(share.events, 1):
@@ -189,7 +180,7 @@ class _Check:
                 return f"{stream} lacks its record of it, and has no promise", None
             if transaction_id(records[0]) != id:
                 return "", None  # The key has expired, and another command has used it.
-        elif len(records) < share.events and len(records) + await self._count_removed(known, share) < share.events:
+        elif len(records) < share.events and len(records) + await self._count_removed(share) < share.events:
             first = share.after + 1
             last = share.after + share.events
             which = f"event {first}" if first == last else f"some of the events {first} to {last}"
@@ -223,17 +214,17 @@ class _Check:
                     break
         return shard in self._with_gaps
 
-    async def _count_removed(self, known: _Known, share: Share) -> int:
+    async def _count_removed(self, share: Share) -> int:
         if not await self._has_gaps(share.stream):
             return 0
         if len(self._starts) >= _STARTS_MAX:
             self._starts.clear()
         found = await self._store.read_stream(share.stream, after=0, limit=1)
-        start = None
-        if found:
-            start = _Start(found[0].sequence, stamp_of(found[0].metadata), transaction_id(found[0]))
-        self._starts[share.stream] = start
-        return _removed(known, share, start)
+        if not found:
+            # Retention keeps the deletion of every entity that can take part in a transaction, so this one is lost.
+            return 0
+        self._starts[share.stream] = found[0].sequence
+        return _removed(share, found[0].sequence)
 
     async def check_promises(self) -> int:
         """Check every promise, and return the number of sound ones."""
@@ -270,7 +261,7 @@ class _Check:
             wanted = [append.expected] if append.expected else []
             if [each.sequence for each in found] != wanted:
                 return f"follows event {append.expected}, which is not the last event of that entity"
-        problem, _ = await self._look_up(_Known(transaction, append.key, append.time_us), transaction.shares[-1])
+        problem, _ = await self._look_up(_Known(transaction, append.key), transaction.shares[-1])
         if problem:
             return f"belongs to transaction {transaction.id}, which was not committed: {problem}"
         return ""
@@ -285,12 +276,9 @@ def _event_term(shares: Sequence[Share], index: int, whole: int) -> int:
     return hash((whole, shares[index])) ^ hash((whole, shares[following]))
 
 
-def _removed(known: _Known, share: Share, start: _Start | None) -> int:
+def _removed(share: Share, start: int) -> int:
     """Return how many events of a share precede the first event that its stream has. Retention removes only those."""
-    if start is None or (start.stamp > known.time_us and start.transaction != known.transaction.id):
-        # The stream was removed whole, and may have begun again at 1.
-        return share.events
-    return min(max(start.sequence - 1 - share.after, 0), share.events)
+    return min(max(start - 1 - share.after, 0), share.events)
 
 
 def _described(record: Recorded, id: str) -> TransactionRecord | None:

@@ -122,6 +122,7 @@ class Scribe:
     def __init__(self, store, layout):
         self.layout = layout
         self.width_max = 4
+        self.trims = False
         self.store, self.held = store, {}
         self._versions, self._stamps = {}, count(1_000)
         self.order = []
@@ -187,6 +188,11 @@ class Scribe:
         if until is None:
             self._versions.pop(name, None)
 
+    async def trim(self, id):
+        """Remove a pocket's events as ``keep_deleted`` does. A new last event stands for the deletion, which stays."""
+        await self.book(id, 0)
+        await self.remove(id, until=self._versions[stream(id)] - 1)
+
     async def anything(self, chance, *, removes=False):
         """Take one random step."""
         free, draw = [id for id in "abcdefgh" if id not in self.held], chance.random()
@@ -194,6 +200,8 @@ class Scribe:
             await self.fulfil(chance.choice(list(self.held)))
         elif draw < 0.6:
             await self.book(chance.choice(free), *[1] * chance.randint(1, 3))
+        elif draw < 0.66 and removes and self.trims:
+            await self.trim(chance.choice(free))
         elif draw < 0.66 and removes:
             await self.remove(chance.choice(free))
         else:

@@ -210,8 +210,7 @@ async def test_verify_finds_a_lost_share_behind_a_removed_one():
     scribe = await scribe_of(WatchedJournal())
     await scribe.commit(**{id: [1] for id in IDS})
     await scribe.fulfil(*"abcef")
-    # Retention may have removed a stream that is empty, but not the middle of one.
-    await scribe.remove("c")
+    await scribe.trim("c")
     draft, _ = scribe.held.pop("d")
     await scribe.store.append([replace(draft, metadata=encode_metadata(Metadata("other", "book")), fulfils=True)])
     faults = (await verify_journal(scribe.store, lambda *_: None)).survey.faults

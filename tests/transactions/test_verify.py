@@ -95,7 +95,7 @@ async def test_damage_is_reported(scribe, journal, damage):
 
 
 async def test_retention_elsewhere_does_not_excuse_a_lost_promise(scribe, journal):
-    await scribe.remove("b")
+    await scribe.remove("quiet")
     assert await faults_of(scribe.store) == []
     await run_sql(journal, "DELETE FROM promise")
     assert "pocket/a lacks event 3" in "\n".join(await faults_of(scribe.store))
@@ -104,9 +104,12 @@ async def test_retention_elsewhere_does_not_excuse_a_lost_promise(scribe, journa
 async def test_a_wholly_lost_stream_is_not_taken_for_a_removed_one(scribe, journal):
     await scribe.fulfil()
     await scribe.commit(new=[-1], z=[1])
-    await scribe.store.use_feature("deletion")
+    await scribe.remove("quiet")
     assert await faults_of(scribe.store) == []
     await run_sql(journal, "DELETE FROM promise")
+    assert "pocket/new lacks event 1" in "\n".join(await faults_of(scribe.store))
+    scribe._versions.clear()
+    await scribe.book("new", 5)
     assert "pocket/new lacks event 1" in "\n".join(await faults_of(scribe.store))
 
 
@@ -116,6 +119,7 @@ async def test_writes_and_retention_between_its_reads_raise_no_alarm(seeds, monk
     for seed in seeds:
         chance = random.Random(seed)
         scribe = await scribe_of(WatchedJournal(), shards=chance.choice([1, 5]))
+        scribe.trims = True
         for _ in range(60):
             await scribe.anything(chance, removes=seed % 2)
         interleave(scribe, chance, removes=seed % 2)
