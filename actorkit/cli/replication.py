@@ -9,6 +9,7 @@ from typing import Any
 import click
 import msgspec
 
+from actorkit._util.terminal import printable
 from actorkit._util.unix_time import from_unix_us
 from actorkit.cli.opened import as_json, store_of, with_journal, with_store
 from actorkit.cli.options import JournalCommand
@@ -19,7 +20,7 @@ from actorkit.persistence.history import plain
 from actorkit.persistence.records import Metadata, decode_metadata
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import callers_key
-from actorkit.transactions.losses import losses
+from actorkit.transactions.losses import CrossingShare, crossing_shares, losses
 
 
 @click.command(cls=JournalCommand)
@@ -137,15 +138,34 @@ def diff(old: str, new: str, home: str | None) -> None:
             click.echo(msgspec.json.encode(_exported(record)))
             records += 1
             events += bool(record.type)
+        is_sure = not any(removed)
+        async for share in crossing_shares(former, current, whole):
+            if not share.is_lost:
+                is_sure = False
+                _report_doubt(share)
+                continue
+            for record in share.records:
+                click.echo(msgspec.json.encode(_exported(record)))
+                records += 1
+                events += bool(record.type)
         if records:
             click.echo(f"lost records: {records:,} (events: {events:,})", err=True)
         else:
-            click.echo(f"No record was lost{' of those that can be compared' if any(removed) else ''}.", err=True)
+            click.echo(f"No record was lost{'' if is_sure else ' of those that can be compared'}.", err=True)
         if any(removed):
             click.echo(f"not compared, because retention has removed them from NEW: {sum(removed):,}", err=True)
         click.echo("not compared, because they leave no record: commands that only set or cancel reminders", err=True)
 
     _with_both(old, new, work)
+
+
+def _report_doubt(share: CrossingShare) -> None:
+    advice = "If the transaction was committed, `actorkit journal verify` names it."
+    if share.records:
+        advice = "The export of its own partition lacks these records, unless they were stored there:"
+    click.echo(f"possibly lost: the share of {printable(share.stream)} in a transaction. {advice}", err=True)
+    for record in share.records:
+        click.echo(msgspec.json.encode(_exported(record)), err=True)
 
 
 def _with_both(first: str, second: str, work: Callable[[Store, Store], Awaitable[None]]) -> None:

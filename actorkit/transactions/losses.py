@@ -7,11 +7,13 @@ journal has the other appends as promises. And the old journal may hold a part o
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from actorkit.errors import JournalCorrupt
 from actorkit.ids import shard_of
-from actorkit.journal.partitioned.groups import by_partition
+from actorkit.journal.notes import DECISION, INTENT, Note, first_key
+from actorkit.journal.partitioned.groups import by_partition, router_of
+from actorkit.journal.partitioned.partition import crossings_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.tools.comparing import lost_records
@@ -22,6 +24,17 @@ from actorkit.transactions.promises import promised
 from actorkit.transactions.records import TransactionRecord, is_transaction_id, record_in
 
 _PAGE_PROMISES: Final = 64
+_KEYS_SEARCHED: Final = 1_000
+
+
+class CrossingShare(NamedTuple):
+    """An entity's share of a transaction between two partitions, of which the old server had only a note."""
+
+    stream: str
+    records: list[Recorded]
+    """The share's records, with the position 0. Empty if the decision that holds them was not found."""
+    is_lost: bool
+    """False if this cannot be told: the share may have been aborted, or be in the export of its own partition."""
 
 
 async def losses(
@@ -75,6 +88,68 @@ async def _lost_promises(old: Store, new: Store) -> AsyncIterator[Recorded]:
             if not await _is_in_both(old, new, transaction, append.key):
                 for record in await promised_records(old, promise.stream):
                     yield record
+
+
+async def crossing_shares(old: Store, new: Store, whole: Store | None) -> AsyncIterator[CrossingShare]:
+    """Yield the shares that ``losses`` cannot see, unless the journal ``whole`` has them."""
+    async for intent in _lost_notes(old, new, INTENT):
+        records = _records_in(await _decision_for(intent, whole))
+        if not records:
+            # A decision is deleted once its intent is gone, whether that was fulfilled or lost.
+            stored = await new.recent_keys(intent.stream, since_us=intent.time_us, limit=_KEYS_SEARCHED)
+            if not any(each.time_us == intent.time_us and _transaction_of(each) for each in stored):
+                yield CrossingShare(intent.stream, [], is_lost=False)
+        elif not await _has_share(new, records[-1]):
+            yield CrossingShare(intent.stream, records, is_lost=True)
+    async for decision in _lost_notes(old, new, DECISION):
+        records = _records_in(decision)
+        if whole is None or not await _has_share(whole, records[-1]):
+            yield CrossingShare(decision.stream, records, is_lost=False)
+
+
+async def _lost_notes(old: Store, new: Store, kind: int) -> AsyncIterator[Note]:
+    """Yield the notes of a kind that only ``old`` has, with their bodies."""
+    former = parts_of(old).crossings
+    current = parts_of(new).crossings
+    after = first_key(kind)
+    while former is not None and current is not None:
+        page = await former.read_notes(range(old.shards), after=after, limit=_PAGE_PROMISES)
+        if not page:
+            return
+        keys = [note[:5] for note in page]
+        kept = await current.find_notes(keys)
+        lost = await former.find_notes([key for key in keys if key not in kept.notes])
+        for note in lost.notes.values():
+            yield note
+        after = keys[-1]
+
+
+async def _decision_for(intent: Note, whole: Store | None) -> Note | None:
+    if whole is None:
+        return None
+    router = router_of(whole)
+    if router is None:
+        return None
+    found = await router.peer_of(intent).call(lambda parts: crossings_of(parts).find_notes([intent.counterpart]))
+    return found.notes.get(intent.counterpart)
+
+
+def _records_in(decision: Note | None) -> list[Recorded]:
+    if decision is None:
+        return []
+    try:
+        append, _ = promised(decision.body or b"")
+    except UNDECODABLE as error:
+        raise JournalCorrupt(
+            f"The export is incomplete, because the promise of {decision.stream} cannot be decoded: {error}. "
+            "Run `actorkit journal verify`."
+        ) from error
+    rest = append.time_us, append.epoch, append.metadata, append.key, append.outcome
+    events = [
+        Recorded(append.shard, 0, append.stream, sequence, event.type, event.version, event.payload, *rest)
+        for sequence, event in enumerate(append.events, append.expected + 1)
+    ]
+    return events or [Recorded(append.shard, 0, append.stream, 0, "", 0, b"", *rest)]
 
 
 async def _is_in_both(old: Store, new: Store, transaction: TransactionRecord, key: str | None) -> bool:
