@@ -26,8 +26,8 @@ from actorkit.errors import (
     UnknownEventVersion,
     ValueTooLarge,
 )
+from actorkit.serialization.codec import converted
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
-from actorkit.serialization.models import loaded
 from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import find_alteration
 
@@ -308,7 +308,7 @@ class EventCodec:
                     f"{_describe_upcaster(upcaster, step)} returned {what} instead of a dict of the event's fields",
                 )
             fields = upcast
-        return msgspec.convert(fields, event, dec_hook=loaded)
+        return converted(fields, event)
 
 
 def _describe_upcaster(upcaster: Upcaster, step: int) -> str:

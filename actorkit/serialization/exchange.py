@@ -17,10 +17,12 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
-from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.serialization.codec import converted
+from actorkit.serialization.encoding import Encoding, check_size, encoder_of
 from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import CLASS_KEY, dumped, loaded, parts_of_type, type_info
+from actorkit.serialization.models import CLASS_KEY, dumped, parts_of_type, type_info
 from actorkit.serialization.schemas import Record, SchemaBuilder, Shape, Type, joined
+from actorkit.serialization.values import find_alteration
 
 _VERSION: Final = "@v"
 _DOWNCAST: Final = "@down"
@@ -262,13 +264,8 @@ class _Conversion(_Walk):
             for name in record.assumed:
                 if name not in fields and name not in record.omitted:
                     raise OtherRelease(f"another release's @downcasts function must return {cls.__name__}.{name} too")
-        # An upcaster may leave old fields in its result, and rely on defaults. Neither is a sign of a rename.
-        fields = {name: value for name, value in _upcast(cls, version, fields).items() if name in record.fields}
-        tag = record.tag
-        if tag is not None:
-            # A caster need not keep the tag, because the journal does not use it.
-            fields[tag[0]] = tag[1]
-        return fields
+        # Build the event as a replay would. An upcaster may leave old fields, rely on defaults, or return objects.
+        return Raw(encoder_of(cls)(converted(_upcast(cls, version, fields), cls)))
 
 
 class _Names(_Walk):
@@ -298,8 +295,8 @@ def _downcast(event: Any, data: bytes) -> tuple[int, Raw] | None:
     version, downcaster = event.event_downcaster
     try:
         older = _encode(downcaster(_decode(data)))
-        restored = msgspec.convert(_upcast(event, version, _decode(older)), event, dec_hook=loaded)
-        if restored == msgspec.msgpack.decode(data, type=event, dec_hook=loaded):
+        restored = converted(_upcast(event, version, _decode(older)), event)
+        if find_alteration(converted(_decode(data), event), restored) is None:
             return version, Raw(older)
     except Exception:  # noqa: BLE001 - only a reader that needs the older version must fail
         return None

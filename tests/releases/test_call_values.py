@@ -1,9 +1,11 @@
 """One release reads the values of another as they were meant, or not at all."""
 
 from dataclasses import make_dataclass
+from datetime import datetime
 from enum import Enum
 from random import Random
 from typing import NamedTuple
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -11,6 +13,7 @@ from pydantic import BaseModel, create_model
 
 from actorkit import Event, PersistentActor, Rejected, State, added, applies, command, downcasts, upcasts
 from actorkit.errors import IdempotencyKeyReused
+from actorkit.persistence.events import EventCodec
 from actorkit.persistence.records import decode_outcome, encode_outcome
 from actorkit.serialization.call_schemas import conflicts, value_schema
 from actorkit.serialization.exchange import OtherRelease
@@ -141,6 +144,22 @@ def test_an_event_that_the_old_version_cannot_express_fails_only_there():
     assert replied(Cents(750), Cents, Cents) == Cents(750)
     with pytest.raises(OtherRelease, match="Paid"):
         replied(Cents(750), Cents, Euros)
+
+
+def test_a_converted_event_keeps_its_time_zone():
+    class Due(Event):
+        at: datetime
+
+    class Later(Event, name="Due", version=2):
+        when: datetime
+
+    upcasts(Later, version=1)(lambda old: {"when": old["at"]})
+    downcasts(Later, version=1)(lambda new: {"at": new["when"]})
+    at = datetime(2026, 6, 18, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+    assert replied(Due(at), Due, Later).when.tzinfo is at.tzinfo
+    assert replied(Later(at), Later, Due).at.tzinfo is at.tzinfo
+    stored, _ = EventCodec([Due]).encode(Due(at))
+    assert EventCodec([Later]).decode("Due", 1, stored).when.tzinfo is at.tzinfo
 
 
 def test_events_are_exchanged_with_a_node_that_knows_no_versions():

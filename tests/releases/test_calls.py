@@ -54,7 +54,10 @@ class Account(PersistentActor[Money, Paid]):
 @workflow
 async def audit(run: Run) -> int:
     money = await run.get(Account, "0").close()
-    await run.wait(str)
+    try:
+        await run.get(Account, "0").take()
+    except Short:
+        await run.wait(str)
     return money.balance
 
 @workflow
@@ -245,7 +248,7 @@ async def test_a_stored_rejection_is_never_misread(simulated_cluster, old, new):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("change", ["reply"])
+@pytest.mark.parametrize("change", ["reply", "rejection"])
 async def test_a_run_whose_stored_reply_would_be_misread_is_held(simulated_cluster, old, new):
     async def reaches(system, release, phase):
         async with asyncio.timeout(60):
@@ -253,7 +256,7 @@ async def test_a_run_whose_stored_reply_would_be_misread_is_held(simulated_clust
                 await asyncio.sleep(0.1)
 
     cluster = await simulated_cluster(old, shards=2)
-    cluster.allow_errors("workflow.held.*Money.cents")
+    cluster.allow_errors("workflow.held.*(Money.cents|lacking)")
     await cluster.on(old, lambda system: system.get(old.audit, "a").start())
     await cluster.on(old, lambda system: reaches(system, old, "waiting"))
     await cluster.deploy(new)

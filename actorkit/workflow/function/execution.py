@@ -31,7 +31,9 @@ from actorkit.call_context import ambient, capture
 from actorkit.errors import HoldRun, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call, Handler
+from actorkit.persistence.records import decode_outcome
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
+from actorkit.serialization.rejections import why_misread
 from actorkit.workflow.attempt.work import AnswerWait, ChildWait, FunctionCall, PartForwarding, Step, Wait, Work
 from actorkit.workflow.events import Answered
 from actorkit.workflow.function.children import Child
@@ -411,6 +413,9 @@ class FunctionExecution(Follower):
                 self.compensations.needless(step)
             if not future.done():
                 rejection = decode_rejection(outcome.rejection)
+                why = why_misread(rejection, decode_outcome(outcome.rejection).reply)
+                if why:
+                    raise NonDeterminismError(f"Another release stored the result of {step.key}, and {why}.")
                 self._rejected = self._rejected or WeakValueDictionary()
                 self._rejected[step.key, step.label] = rejection
                 future.set_exception(rejection)
