@@ -28,7 +28,7 @@ _log = structlog.get_logger("actorkit.operations")
 
 _RUNS_MAX: Final = 1_000
 _NEWLY_STUCK_US: Final = 3600 * 1_000_000
-"""A stuck run stays stuck after an operator has repaired its effects, so only recent ones are counted."""
+"""A stuck run stays stuck until an operator closes it, so only recent ones are counted."""
 _MESSAGES_MAX: Final = 100
 _MESSAGES_AT_ONCE: Final = 10
 """The page size for dead-lettered messages. It is small, because a message may be large."""

@@ -302,7 +302,7 @@ async def test_the_command_takes_an_expired_run_out_of_the_archive(tmp_path, col
     assert streams_in_files(cold) == {f"{JAR}/a"}
     await actorkit("journal", "verify", url)
     (cold / "notes" / "journals" / "staging").touch()
-    assert "notes/journals/staging" in (await actorkit(*command)).stderr
+    assert "notes/journals/staging" in (await actorkit(*command, exit_code=1)).stderr
 
 
 OLD_READER = """

@@ -119,6 +119,15 @@ async def test_each_column_is_covered(url):
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("change", ["time_us = 'x'", "key = x'41'", "payload = replace(payload, x'03e8', x'2328')"])
+async def test_a_value_of_another_type_is_reported(tmp_path, change):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill(url)
+    await run_sql(url, f"UPDATE record SET {change} WHERE log = 2")
+    await check_reported(url)
+
+
+@pytest.mark.thorough
 async def test_a_retry_does_not_get_a_changed_reply(url):
     await fill(url)
     await damage(url, "outcome")

@@ -71,9 +71,16 @@ def checked_record(record: Recorded, stored: int | None) -> Recorded:
     """Return a record, marked where it does not match the ``stored`` checksum."""
     if stored is None:
         return record
-    if stored & _HALF != event_checksum(record.stream, record.sequence, record.type, record.version, record.payload):
+    try:
+        event = event_checksum(record.stream, record.sequence, record.type, record.version, record.payload)
+        command = command_checksum(record.time_us, record.epoch, record.metadata, record.key, record.outcome)
+        difference = stored ^ (event + command)
+    except (TypeError, AttributeError):
+        # A column of SQLite can hold a value of any type.
+        difference = -1
+    if difference & _HALF:
         record = replace(record, payload=DAMAGED + record.payload)
-    if stored & ~_HALF != command_checksum(record.time_us, record.epoch, record.metadata, record.key, record.outcome):
+    if difference & ~_HALF:
         record = replace(record, outcome=DAMAGED + (record.outcome or b""))
     return record
 

@@ -32,7 +32,7 @@ def warn_not_indexed(place: str) -> None:
     """Log that attributes were written to a journal that lacks the table."""
     hint = (
         "The journal has no table of run attributes. Searches by attribute or parent will miss the runs that are "
-        "stored now, until their attributes change. Only the newest 1,000 open runs are checked for failing steps. "
-        "On PostgreSQL, run `actorkit journal upgrade` as the tables' owner."
+        "stored now, until you run `actorkit runs reindex`. Only the newest 1,000 open runs are checked for "
+        "failing steps. On PostgreSQL, run `actorkit journal upgrade` as the tables' owner."
     )
     _log.warning("journal.attributes_not_indexed", place=place, hint=hint)

@@ -8,9 +8,9 @@ from typing import Any, Final
 from actorkit.journal.engine.checksums import checked_record
 from actorkit.journal.records import Recorded
 
-CONTENT: Final = """type, version, CAST(payload AS BLOB), record.time_us, epoch, CAST(metadata AS BLOB), key,
-    CAST(outcome AS BLOB), crc"""
-"""The columns after the sequence. An edit with SQL's ``replace`` or ``||`` leaves text, hence the casts."""
+CONTENT: Final = """type, version, CAST(payload AS BLOB), record.time_us + 0, epoch + 0, CAST(metadata AS BLOB),
+    key, CAST(outcome AS BLOB), crc"""
+"""The columns after the sequence. Damage or an edit can leave a value of another type, hence the conversions."""
 
 
 def recorded(row: Sequence[Any]) -> Recorded:
