@@ -284,7 +284,7 @@ class _ViewWalk(_CodeWalk):
 
     def __init__(self, state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> None:
         super().__init__(state)
-        self._entity = entity
+        self._entity: Any = entity
         self._packages: set[str] = set()
         # The entity's class is not hashed, so that a subclass or a new command leaves the view as it is.
         self._members: dict[str, list[Any]] = {}
