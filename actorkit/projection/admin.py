@@ -8,7 +8,7 @@ import sqlalchemy as sa
 
 from actorkit.errors import ConfigurationError
 from actorkit.projection import postgres_names
-from actorkit.projection.kept import CURSOR, LETTER, STATE, WAITING, Followed
+from actorkit.projection.kept import CURSOR, LETTER, SKIPPED, STATE, WAITING, Followed
 from actorkit.projection.names import folded, quoted, versioned_name
 from actorkit.projection.views import drop_views, owners, show
 
@@ -39,7 +39,9 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
     db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))
     db.execute(sa.update(LETTER).where(*rows_of(LETTER, state)).values(state="dropped before"))
     journal = str(Followed("", excludes_old=Followed.parse(state.journal).excludes_old))
-    db.execute(sa.update(STATE).where(*rows_of(STATE, state)).values(state="filling", journal=journal, problem=""))
+    events = [each for each in state.events if not each.startswith(SKIPPED)]
+    update = sa.update(STATE).where(*rows_of(STATE, state))
+    db.execute(update.values(state="filling", journal=journal, problem="", events=events))
 
 
 def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str]:

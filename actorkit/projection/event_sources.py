@@ -7,11 +7,13 @@ event count once, so two nodes that disagree for a moment only repeat a read.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Member, Status
+from actorkit.ids import NodeId
 from actorkit.journal.partitioned.groups import activity_in, partition_count
 from actorkit.journal.protocols import Store
 from actorkit.remoting.handshake import Since
@@ -19,6 +21,11 @@ from actorkit.sharding.region import Region
 
 if TYPE_CHECKING:
     from actorkit.journal.partitioned.groups import Writer
+
+_STARTING_S: Final = 15.0
+"""The time that a node has to open its projections. After that, it counts as a node without them."""
+_RETURN_S: Final = 30.0
+"""The time for which a failed node with an earlier version is expected back. It may only be paused."""
 
 
 class ProjectionHost(Protocol):
@@ -31,6 +38,8 @@ class ProjectionHost(Protocol):
 
 class EventSource:
     """The store and the shards from which a projector reads. A process without a node reads all shards."""
+
+    is_node = False
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -64,6 +73,30 @@ class EventSource:
         """The names of the nodes whose shards no node projects."""
         return []
 
+    def own_shards(self) -> set[int]:
+        """The shards whose events this process stores."""
+        return set()
+
+    def unlisted_shards(self) -> dict[int, str]:
+        """The shards of the nodes that may be a later release with more handlers, each with its node's name."""
+        return {}
+
+    def doubtful_shards(self) -> dict[int, str]:
+        """The shards that may lack a projector, each with its node's name. Only their cursors can tell."""
+        return {}
+
+    def starting_nodes(self) -> list[str]:
+        """The names of the nodes that may be about to register handlers."""
+        return []
+
+    def needs_view(self) -> bool:
+        """True if this process is a node for which later versions wait, before they switch the views."""
+        return False
+
+    def is_run_by_a_node(self, version: int) -> bool:
+        """True if this process knows of a shard owner that runs this version."""
+        return False
+
     def awaited(self) -> str:
         """What must become true before this version replaces an earlier one in its views, or an empty string."""
         return ""
@@ -71,6 +104,8 @@ class EventSource:
 
 class NodeShards(EventSource):
     """The shards that a node projects into one version of a projection."""
+
+    is_node = True
 
     def __init__(self, node: ProjectionHost, name: str, version: int, *, covers: bool) -> None:
         """With ``covers``, the node also projects a share of the shards whose owners do not run the version."""
@@ -80,6 +115,9 @@ class NodeShards(EventSource):
         self._version = version
         self._database = ""
         self._covers = covers
+        self._unlisted_since_s: dict[NodeId, float] = {}
+        self._earlier_seen_s: dict[str, float] = {}
+        """The nodes with only an earlier version that have not left in order, each with the time when last seen."""
 
     @property
     def _cluster(self) -> Cluster:
@@ -91,8 +129,11 @@ class NodeShards(EventSource):
 
     def open(self) -> None:
         self._announce([*self._announced(), self._entry])
+        self._heartbeats = self._cluster.on_heartbeat
+        self._heartbeats.append(self._note_earlier_nodes)
 
     def close(self) -> None:
+        self._heartbeats.remove(self._note_earlier_nodes)
         entries = self._announced()
         entries.remove(self._entry)
         self._announce(entries)
@@ -120,7 +161,44 @@ class NodeShards(EventSource):
         return sorted(member.node.name for member in self._runners() if member.node in others)
 
     def shards(self) -> Sequence[int]:
-        return sorted({shard.number for shard in self._node.region.served_shards}.union(self._covered()))
+        return sorted(self.own_shards().union(self._covered()))
+
+    def own_shards(self) -> set[int]:
+        return {shard.number for shard in self._node.region.served_shards}
+
+    def unlisted_shards(self) -> dict[int, str]:
+        return self._shards_of(self._unlisted())
+
+    def doubtful_shards(self) -> dict[int, str]:
+        if not self._covers or not (self._cluster.myself.owns or self._runners()):
+            return self._shards_of(self._absent())
+        # A node of release 0.4.0 never takes its share of these.
+        mine = set(self.shards())
+        return {shard: name for shard, name in self.unlisted_shards().items() if shard not in mine}
+
+    def _shards_of(self, members: Sequence[Member]) -> dict[int, str]:
+        names = {member.address: member.node.name for member in members}
+        found: dict[int, str] = {}
+        for shard in self._node.region.shards:
+            for address in (shard.belongs_to, shard.owner):
+                if address is not None and address in names:
+                    found[shard.number] = names[address]
+        return found
+
+    def starting_nodes(self) -> list[str]:
+        # A node announces the database's id once it has registered its handlers.
+        listed = self._cluster.others_with(self._fact)
+        registering = [member for member, entries in listed if member.owns and f"{self._version}:" in entries.split()]
+        return [member.node.name for member in (*self._starting(), *registering)]
+
+    def needs_view(self) -> bool:
+        cluster = self._cluster
+        is_latest = max(_versions_in(cluster.facts[self._fact]), default=0) == self._version
+        return is_latest and cluster.myself.owns and cluster.myself.status is Status.UP and cluster.valid()
+
+    def is_run_by_a_node(self, version: int) -> bool:
+        listed = [(self._cluster.myself, self._cluster.facts[self._fact]), *self._cluster.others_with(self._fact)]
+        return any(member.owns and version in _versions_in(entries) for member, entries in listed)
 
     def mark(self) -> object:
         if self._covered():
@@ -145,11 +223,31 @@ class NodeShards(EventSource):
     def awaited(self) -> str:
         if self._cluster.joining_state:
             return "this node has joined the cluster"
+        self._note_earlier_nodes()
+        names = sorted({member.node.name for member in (*self._earlier(), *self._starting())})
+        if names:
+            return f"it also runs on {', '.join(names)}"
+        if self._earlier_seen_s:
+            return f"{_RETURN_S:g} s have passed since the failure of {', '.join(sorted(self._earlier_seen_s))}"
+        return ""
+
+    def _earlier(self) -> list[Member]:
+        """The absent nodes that run an earlier version, or whose release of actorkit does not say."""
         earlier = {member.node for member, text in self._cluster.others_with(self._fact) if self._has_earlier(text)}
-        names = [
-            each.node.name for each in self._absent() if each.node in earlier or each.protocol < Since.PROJECTION_LISTS
-        ]
-        return f"it also runs on {', '.join(names)}" if names else ""
+        return [each for each in self._absent() if each.node in earlier or each.protocol < Since.PROJECTION_LISTS]
+
+    def _note_earlier_nodes(self) -> None:
+        """Runs at each heartbeat, because a node that stops in order is listed as leaving only briefly."""
+        now_s = time.monotonic()
+        present = {member.node.name for member in self._cluster.members}
+        self._earlier_seen_s = {
+            name: seen_s
+            for name, seen_s in self._earlier_seen_s.items()
+            if name not in present and now_s < seen_s + _RETURN_S
+        }
+        for member in self._earlier():
+            if member.status is not Status.LEAVING:
+                self._earlier_seen_s[member.node.name] = now_s
 
     def _has_earlier(self, entries: str) -> bool:
         return any(each < self._version for each in _versions_in(entries))
@@ -165,14 +263,26 @@ class NodeShards(EventSource):
         return [member for member in self._cluster.members if member.owns and member.node not in present]
 
     def _covered_nodes(self) -> list[Member]:
-        """The absent nodes whose shards the others may project.
+        """The absent nodes whose shards the others may project."""
+        starting = self._starting()
+        return [member for member in self._absent() if member not in starting]
 
-        A node that joined after one of those others, and has listed nothing yet, may be a later release that is still
-        starting. This release would skip the events for which that one is about to register handlers.
-        """
+    def _unlisted(self) -> list[Member]:
+        """The nodes that joined after one that runs this version, and have listed no version."""
         listed = {member.node for member, _ in self._cluster.others_with(self._fact)}
         first = min(member.number for member in (self._cluster.myself, *self._runners()))
-        return [member for member in self._absent() if member.node in listed or member.number < first]
+        return [member for member in self._absent() if member.node not in listed and member.number >= first]
+
+    def _starting(self) -> list[Member]:
+        """The unlisted nodes that may be a later release which is about to open its projections.
+
+        This release would skip the events for which that one registers handlers.
+        """
+        now_s = time.monotonic()
+        unlisted = self._unlisted()
+        since_s = {each.node: self._unlisted_since_s.get(each.node, now_s) for each in unlisted}
+        self._unlisted_since_s = since_s
+        return [each for each in unlisted if now_s < since_s[each.node] + _STARTING_S]
 
     def _covered(self) -> list[int]:
         """This node's share of the shards that those nodes own or are about to get."""

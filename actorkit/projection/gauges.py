@@ -31,6 +31,7 @@ _REASONS: Final = (
     "dead_letters",
     "not_shown",
     "other_database",
+    "skipped_events",
 )
 _MEASURED_FOR_S: Final = 2.0
 """The age at which a measurement of the lag is repeated."""
@@ -49,6 +50,8 @@ class Gauges:
         self._oldest_s: float | None = None
         self._measured_s = time.monotonic()
         self._partial_since_s: float | None = None
+        self.unattended_us: int | None = None
+        """The time of the oldest record that waits in a shard which no process projects."""
         self.dead_letters = 0
         self.reason = ""
 
@@ -81,8 +84,12 @@ class Gauges:
         self._partial_since_s = (self._partial_since_s or time.monotonic()) if is_partial else None
 
     def lag_s(self) -> float:
-        since_s = self._partial_since_s
-        return max(self._measured_lag_s(), 0.0 if since_s is None else time.monotonic() - since_s)
+        lag_s = self._measured_lag_s()
+        if self._partial_since_s is not None:
+            lag_s = max(lag_s, time.monotonic() - self._partial_since_s)
+        if self.unattended_us is not None:
+            lag_s = max(lag_s, time.time() - self.unattended_us / 1e6)
+        return lag_s
 
     def _measured_lag_s(self) -> float:
         if (oldest_s := self._oldest_s) is not None:

@@ -17,9 +17,12 @@ from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import is_journal, journal_id
 from actorkit.projection.cursors import BrokenLog, Cursor
+from actorkit.projection.event_sources import EventSource
 from actorkit.projection.gauges import Gauges
 from actorkit.projection.kept import (
     LETTER,
+    SHOWN_BY_NODE,
+    SKIPPED,
     STATE,
     WAITING,
     Followed,
@@ -32,6 +35,7 @@ from actorkit.projection.letters import DeadLetters, Letter
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import check_cursors, has_consumed_from, heads_of
+from actorkit.projection.rollbacks import Rollback
 from actorkit.projection.views import SwitchFailed, show
 
 _log = structlog.get_logger("actorkit.projection")
@@ -106,21 +110,18 @@ class Health:
 
     def __init__(
         self,
-        store: Store,
+        source: EventSource,
         progress: Progress,
         letters: DeadLetters,
         output: Output,
         letters_max: int,
         shards: Callable[[], Sequence[int]],
-        awaited: Callable[[], str],
     ) -> None:
-        """``shards()`` are those that this process projects. On partitions, it routinely checks only their digests.
-
-        ``awaited`` is ``EventSource.awaited``.
-        """
-        self._store = store
+        """``shards()`` are those that this process projects. On partitions, it routinely checks only their digests."""
+        self._source = source
+        self._store = source.store
         self._shards = shards
-        self._awaited = awaited
+        self.rollback = Rollback(source, progress)
         self._progress = progress
         self._letters = letters
         self._output = output
@@ -131,8 +132,12 @@ class Health:
         """Set while too many dead letters keep it from taking new events."""
         self.split: Problem | None = None
         """Set while other nodes project their shards into another database."""
+        self.skipped: Problem | None = None
+        """Set if an earlier release has passed events that this one handles."""
+        self.unattended = ""
+        """Set while events wait in shards that no process projects."""
         self.database = ""
-        """The id of this database, or an empty string if it is unknown."""
+        """The id of this database, or an empty string until this release has registered its events there."""
         self.switch_error = ""
         self.switch_waits = ""
         """Set while this version has caught up, but other nodes may still read an earlier one through the views."""
@@ -162,7 +167,7 @@ class Health:
     @property
     def waiting(self) -> str:
         """The report of a temporary problem, or an empty string."""
-        why = " ".join(self._missing.values()).rstrip(".") or self.waits_for
+        why = " ".join(self._missing.values()).rstrip(".") or self.waits_for or self.unattended
         return why and WAITS + why
 
     @property
@@ -212,7 +217,9 @@ class Health:
                 state = await self._progress.state(db)
                 self.cursors = await self._progress.cursors(db)
                 self.letters = await self._letters.read(db)
-            self.database = "" if state is None else database_id(state.events)
+                shown = state
+                if state is not None and not state.shown and self._output.tables:
+                    shown = await self._progress.shown(db)
             self.gauges.set_dead_letters(len(self.letters))
             positions = {shard: cursor.position for shard, cursor in self.cursors.items()}
             try:
@@ -242,23 +249,46 @@ class Health:
         self.has_checked.set()
         previous, self._heads = self._heads, heads if reads_heads and not missing else None
         not_shown = ""
-        if state is None or state.state != "filling" or not self.is_active:
+        version = self._output.version
+        is_filling = state is not None and state.state == "filling"
+        # After a rollback, a complete version has to be shown again.
+        is_pending = is_filling or (shown is not None and shown.version < version)
+        if not is_pending or not self.is_active:
             self.switch_waits = ""
         if state is not None and self.is_active:
             await self._register(state)
-            if state.state != "filling":
+            has_caught_up = any(
+                each is not None and covers(positions, each) for each in (self._heads, previous, reached)
+            )
+            if not is_pending:
                 self.switch_error = ""
-            elif any(each is not None and covers(positions, each) for each in (self._heads, previous, reached)):
+            elif has_caught_up:
                 not_shown = await self._complete()
-        not_shown = not_shown or self.switch_error
-        await self._report(
-            state,
-            self.stopped or self.blocked or self.split or (Problem("not_shown", not_shown) if not_shown else None),
-        )
+            if shown is None or shown.version <= version:
+                self.rollback.reset()
+            elif has_caught_up:
+                await self.rollback.consider(shown)
+        self._read_marks(state)
+        problem = self.stopped or self.blocked or self.split or self.skipped
+        not_shown = not_shown or self.switch_error or self.rollback.error
+        if problem is None and not_shown:
+            problem = Problem("not_shown", not_shown)
+        await self._report(state, problem)
+
+    def _read_marks(self, state: sa.Row[Any] | None) -> None:
+        self.database = ""
+        self.skipped = None
+        if state is None:
+            return
+        self.database = database_id(state.events)
+        names = ", ".join(sorted(name for name in self._output.events if SKIPPED + name in state.events))
+        if names:
+            text = f"it lacks events of the kind {names}, which a release without a handler for them has passed"
+            self.skipped = Problem("skipped_events", f"{text}. Run {_rebuild(state.name, state.version, True)}")
 
     def _needs_heads(self, state: sa.Row[Any] | None) -> bool:
         """A routine check spares healthy partitions that read. The digests still show a journal that is behind."""
-        is_wanted = self._wants_heads or (state is not None and state.state == "filling")
+        is_wanted = self._wants_heads or (state is not None and (state.state == "filling" or not state.shown))
         self._wants_heads = False
         outages = Outages(self._store)
         return is_wanted or not outages.are_possible or bool(self._missing or outages.silent())
@@ -332,7 +362,7 @@ class Health:
         try:
             async with self._progress.write_lock, exclusive(self._progress.engine) as db:
                 shown = await db.scalar(shown_version) or 0
-                awaited = self._awaited() if self._output.tables and 0 < shown < version else ""
+                awaited = self._source.awaited() if self._output.tables and 0 < shown < version else ""
                 self.switch_waits = awaited and f"{WAITS}version {version} is shown once {awaited}"
                 if shown < version:
                     counts = {row[0]: row[1] for row in await db.execute(letters.group_by(LETTER.c.version))}
@@ -342,6 +372,7 @@ class Health:
                     if awaited:
                         return ""
                     await db.run_sync(show, name, version)
+                    await self._progress.set_marks(db, {SHOWN_BY_NODE}, present=self._source.is_node)
                 filling = self._progress.mine(STATE), STATE.c.state == "filling"
                 await db.execute(sa.update(STATE).where(*filling).values(state="complete"))
         except SwitchFailed as error:

@@ -45,6 +45,10 @@ CHILDREN_OF: Final = "!children-of:"
 """Among the ``events`` of a ``Table`` with a child key, followed by the column that holds the entity's id."""
 DATABASE: Final = "!database:"
 """Among the ``events`` of a version, followed by a random id. Nodes that read different ids use different databases."""
+SKIPPED: Final = "!skipped:"
+"""Among the ``events`` of a version, followed by an event that was passed although another release may handle it."""
+SHOWN_BY_NODE: Final = "!shown-by-node"
+"""Among the ``events`` of a version that a node has last switched the views to, rather than a separate process."""
 CURSOR: Final = sa.Table(
     "actorkit_cursor",
     OWN,

@@ -66,13 +66,14 @@ class DeadLetters:
         self._started = datetime.now(UTC)
         _CREATED.labels(output.name)  # Prometheus sees no increase in a series that first appears above 0.
         self._known = output.events
-        self._foreign = frozenset[str]()
+        self.foreign = frozenset[str]()
+        """The events that only another release handles."""
         self._is_waiting = sa.and_(progress.mine(LETTER), LETTER.c.state.in_(WAITING))
         self._read_waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(self._is_waiting)
 
     def handled_anywhere(self, events: Iterable[str]) -> None:
         """Takes note of the events that any release of the projection handles."""
-        self._foreign = frozenset(events) - self._known
+        self.foreign = frozenset(events) - self._known
 
     async def waiting(self, db: AsyncConnection) -> dict[str, int]:
         """Returns the sequence of the dead-lettered event by entity."""
@@ -99,12 +100,12 @@ class DeadLetters:
     def sort(self, records: Iterable[Recorded], waiting: Collection[str]) -> Sorted:
         """Splits a batch. ``waiting`` has the entities with a dead letter."""
         wants = self._output.sources.wants
-        if not waiting and not self._foreign:
+        if not waiting and not self.foreign:
             return Sorted([record for record in records if wants(record)], {}, {})
         batch = Sorted([], {}, {})
         for record in records:
             is_wanted = wants(record)
-            if not is_wanted and f"{record.stream.partition('/')[0]}/{record.type}" not in self._foreign:
+            if not is_wanted and f"{record.stream.partition('/')[0]}/{record.type}" not in self.foreign:
                 continue
             if record.stream in waiting:
                 batch.behind.setdefault(record.stream, FailedEvent(record, _Behind("it waits for an earlier event")))

@@ -32,11 +32,17 @@ class OrderedProjector(Projector):
 
     _merged: TransactionMerger
     _awaited, _awaited_since_s = "", 0.0
-    """The share of a transaction at which the last batch ended, and the time when a batch first ended there."""
+    """The share of a transaction or the node that the last batch had to wait for, and when that wait began."""
 
     def _shards(self) -> Sequence[int]:
         """The node that serves shard 0 does the work. If two processes try, one of them wins each batch."""
         return range(self._source.store.shards) if 0 in self._source.shards() else ()
+
+    def _doubtful_shards(self) -> dict[int, str]:
+        owner = self._source.doubtful_shards().get(0)
+        if owner is None:
+            return {}
+        return dict.fromkeys(range(self._source.store.shards), owner)
 
     async def _retry_letters(self) -> None:
         """``_advance`` retries the failed event, which is still ahead of the cursors."""
@@ -71,14 +77,25 @@ class OrderedProjector(Projector):
                 broken.cursor = self._cursors[broken.shard]
             raise
         self._awaited = self._merged.waits_for
+        # Before ``_apply`` reads the registered handlers, so that a node cannot finish its start unnoticed in between.
+        held = self._skipped.first_in_doubt(batch.events)
+        if held is not None:
+            nodes = ", ".join(self._source.starting_nodes())
+            self._awaited = f"a starting node ({nodes}) may have a handler for the next event, {held.type}"
         if self._awaited != awaited:
             self._awaited_since_s = asyncio.get_running_loop().time()
         self._begins(batch.records[:1] or self._merged.oldest())
         pages: list[Page] = []
-        if batch.records or self._passed():
+        if held is not None:
+            batch = batch.before(held)
+        if batch.records or (held is None and self._passed()):
             async with self._progress.writing() as db:
-                pages = await self._apply(db, batch)
+                pages = await self._apply(db, batch, is_whole=held is None)
         self._moved(pages)
+        if held is not None:
+            self._is_stale = True
+            await asyncio.sleep(_BLOCKED_S)
+            return False
         self._is_stale |= sum(len(page.records) for page in pages) < len(batch.records) or bool(self._passed())
         return self._merged.is_full(batch)
 
@@ -89,7 +106,7 @@ class OrderedProjector(Projector):
     def _is_blocked(self, letters: Sequence[Letter]) -> bool:
         return not all(map(self._letters.is_due, letters))
 
-    async def _apply(self, db: AsyncConnection, batch: Batch) -> list[Page]:
+    async def _apply(self, db: AsyncConnection, batch: Batch, *, is_whole: bool) -> list[Page]:
         """Applies the events up to the first that fails or its transaction, and moves the cursors past them."""
         await self._progress.lock(db, 0)
         state, letters = await self._progress.state(db), await self._letters.read(db)
@@ -106,11 +123,12 @@ class OrderedProjector(Projector):
         consumed = batch if failure is None else batch.before(failure.record)
         await self._settle(db, letters, consumed.events, failure)
         await forget_deleted(db, self._output, consumed.events)
+        await self._skipped.note(db, consumed.events)
         by_shard: dict[int, list[Recorded]] = {}
         for record in consumed.records:
             by_shard.setdefault(record.shard, []).append(record)
         lasts = {shard: Cursor.at(some[-1]) for shard, some in by_shard.items()}
-        if failure is None:
+        if failure is None and is_whole:
             lasts |= self._passed()
         if lasts and ((ahead := consumed.ahead(self._cursors, lasts)) or self._cursors[0].ahead):
             lasts[0] = lasts.get(0, self._cursors[0])._replace(ahead=ahead)

@@ -49,6 +49,20 @@ class Progress:
     async def state(self, db: AsyncConnection) -> sa.Row[Any] | None:
         return (await db.execute(sa.select(STATE).where(self.mine(STATE)))).first()
 
+    async def shown(self, db: AsyncConnection) -> sa.Row[Any] | None:
+        """Returns the state row of the version that the views show."""
+        return (await db.execute(sa.select(STATE).where(STATE.c.name == self.name, STATE.c.shown))).first()
+
+    async def set_marks(self, db: AsyncConnection, marks: set[str], *, present: bool) -> None:
+        """Adds marks to the ``events`` of the state row, or removes them."""
+        update = sa.update(STATE).where(self.mine(STATE))
+        # This locks the row.
+        stored = await db.scalar(update.values(state=STATE.c.state).returning(STATE.c.events))
+        events = set[str](stored or ()) - marks
+        if present:
+            events |= marks
+        await db.execute(update.values(events=sorted(events)))
+
     async def positions(self, db: AsyncConnection) -> dict[int, int]:
         return _positions_in(await db.scalar(self._read_positions))
 

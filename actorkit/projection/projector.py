@@ -36,6 +36,7 @@ from actorkit.projection.partition_reader import PartitionReader
 from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
+from actorkit.projection.skipping import SkippedEvents
 from actorkit.projection.spans import TracedOutput
 from actorkit.transactions.shares import until_stored
 from actorkit.write_tokens import Scope
@@ -65,9 +66,10 @@ class Projector:
         self._settings = settings
         self._letters = DeadLetters(progress, output, settings)
         self._reader: ShardReader | PartitionReader = ShardReader(source.store, settings.events_max)
-        self.health = Health(
-            source.store, progress, self._letters, output, settings.letters_max, self._shards, source.awaited
-        )
+        self.health = Health(source, progress, self._letters, output, settings.letters_max, self._shards)
+        self._skipped = SkippedEvents(source, progress, output, self._letters)
+        self._doubtful: dict[int, int] = {}
+        """The position of each shard that was behind at the last look, and may lack a projector."""
         self._unattended_checks = 0
         self._split_checks = 0
         self._cursors: dict[int, Cursor] = {}
@@ -102,6 +104,7 @@ class Projector:
         await self._until_it_works(self._check)
         self._tasks.keep_running(partial(self._repeat, self._check, _CHECK_S, first_s=_CHECK_S))
         self._tasks.keep_running(partial(self._repeat, self._retry_letters, _CHECK_S))
+        self._tasks.keep_running(partial(self._repeat, self._measure_unattended, _CHECK_S))
         self._tasks.keep_running(partial(self._repeat, self._project, 0))
 
     async def close(self) -> None:
@@ -141,9 +144,12 @@ class Projector:
         self._compare_databases()
         known = dict(self._cursors)
         await self.health.check(is_routine=True)
+        self._source.set_database(self.health.database)
         stored = self.health.cursors
-        # A rebuild has reset them.
-        self._is_stale |= any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items())
+        if any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items()):
+            # A rebuild has reset them.
+            self._is_stale = True
+            self._skipped.forget()
 
     def _warn_of_unattended_shards(self) -> None:
         nodes = self._source.unattended_nodes()
@@ -153,7 +159,6 @@ class Projector:
             _log.warning("projection.unattended", projection=self._output.name, nodes=nodes, why=why)
 
     def _compare_databases(self) -> None:
-        self._source.set_database(self.health.database)
         nodes = self._source.nodes_with_other_database()
         self._split_checks = self._split_checks + 1 if nodes else 0
         self.health.set_split(nodes if self._split_checks >= _SPLIT_CHECKS else [])
@@ -174,6 +179,35 @@ class Projector:
             why = "it lags by half of keep_deleted or more. Let it catch up, or lengthen keep_deleted"
             _log.warning("projection.nears_retention", projection=self._output.name, why=why)
             self._warned_lag_s = lag_s
+
+    async def _measure_unattended(self) -> None:
+        """Reports the shards of other nodes that were behind at the last look, and have not moved since."""
+        owners = self._doubtful_shards()
+        behind: dict[int, int] = {}
+        stalled: dict[int, int] = {}
+        oldest_us = None
+        if owners:
+            async with self._progress.engine.connect() as db:
+                positions = dict.fromkeys(owners, 0) | await self._progress.positions(db)
+            try:
+                heads = await heads_of(self._source.store, sorted(owners))
+                behind = {shard: positions[shard] for shard, head in heads.items() if positions[shard] < head}
+                stalled = {shard: heads[shard] for shard, at in behind.items() if self._doubtful.get(shard) == at}
+                oldest_us = await oldest_unread(self._source.store, positions, stalled)
+            except JournalError:
+                return  # The health check reports an outage.
+        self._doubtful = behind
+        self.health.gauges.unattended_us = oldest_us
+        self.health.unattended = ""
+        if stalled:
+            nodes = ", ".join(sorted({owners[shard] for shard in stalled}))
+            self.health.unattended = (
+                f"it lacks events of {len(stalled)} shards, because it does not run on {nodes}. If this lasts, run it "
+                "there too, or use `actorkit projection run`"
+            )
+
+    def _doubtful_shards(self) -> dict[int, str]:
+        return self._source.doubtful_shards()
 
     async def _retry_letters(self) -> None:
         if self.health.is_active:
@@ -235,6 +269,7 @@ class Projector:
             records = await forget_deleted(db, self._output, [*_records(moved)])
             batch = self._letters.sort(records, await self._letters.waiting(db))
             await self._letters.add(db, {**batch.foreign, **await self._traced.take(db, batch.wanted)}.values())
+            await self._skipped.note(db, records)
         return moved
 
     async def _deliver(self, pages: Sequence[Page]) -> Sequence[Page]:
@@ -287,6 +322,7 @@ class Projector:
     def _moved(self, pages: Sequence[Page]) -> None:
         """Takes note of the pages that were committed."""
         if pages:
+            self._skipped.committed()
             if self._may_miss_events:
                 self._warn_of_removal(pages)
             _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))
@@ -350,11 +386,11 @@ class Projector:
         while health.is_active and self._has_untried_letters() and asyncio.get_running_loop().time() < until_s:
             await asyncio.sleep(_ASK_S)
             await health.check()
-        if problem := health.stopped or health.blocked or health.split:
+        if problem := health.stopped or health.blocked or health.split or health.skipped:
             return problem.text
         if health.letters:
             return letters_text(len(health.letters))
-        return health.switch_error or health.waiting
+        return health.switch_error or health.rollback.error or health.waiting
 
     async def reached(self, scope: Scope, what: str, deadline_s: float) -> None:
         """Returns once everything that is stored of some entities by now is consumed. Raises ``TimeoutError``."""

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import Counter
-from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -10,10 +9,8 @@ import sqlalchemy as sa
 from prometheus_client import REGISTRY
 from structlog.testing import capture_logs
 
-import actorkit
-from actorkit import ActorSystem
 from actorkit.cluster.member import Member, Status
-from actorkit.ids import NodeId, shard_of
+from actorkit.ids import NodeId
 from actorkit.projection import (
     AtLeastOnce,
     Cause,
@@ -21,6 +18,7 @@ from actorkit.projection import (
     Projections,
     ProjectionStopped,
     Table,
+    event_sources,
     key,
     on,
     projector,
@@ -31,14 +29,11 @@ from actorkit.projection.kept import DATABASE, STATE, database_id
 from actorkit.projection.reading import ShardReader
 from actorkit.projection.sinks import copy_place
 from actorkit.queries.projections import list_projections, set_paused
+from tests.projection.nodes import IDS, SHARDS, Nodes
 from tests.projection.pools import Occupancy, Pool, Renamed, Reserved, Wider, rows
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.thorough
-
-SHARDS = 8
-IDS = [next(f"p{n}" for n in range(999) if shard_of(f"projected.pool/p{n}", SHARDS) == s) for s in range(SHARDS)]
-"""One entity of each shard."""
 
 
 class InOrder(Projection, name="in_order", ordered=True):
@@ -52,44 +47,6 @@ class InOrder(Projection, name="in_order", ordered=True):
 class Sink(AtLeastOnce, name="deploys_sink", everything=True):
     @on(Reserved)
     async def reserved(self, event): ...
-
-
-class Nodes:
-    """The nodes of one cluster, and the units that they have confirmed."""
-
-    def __init__(self, journal, url):
-        self.journal = journal
-        self.url = url
-        self.systems = {}
-        self.tables = {}
-        self.stacks = {}
-        self.held = Counter()
-
-    async def start(self, name, *projections):
-        stack = self.stacks[name] = AsyncExitStack()
-        system = ActorSystem(self.journal, name=name, shards=SHARDS, entities=[Pool])
-        self.systems[name] = await stack.enter_async_context(system)
-        if projections:
-            self.tables[name] = await stack.enter_async_context(Projections(system, self.url, projections))
-        await system.served()
-
-    async def stop(self, name):
-        self.systems.pop(name, None)
-        self.tables.pop(name, None)
-        await self.stacks.pop(name).aclose()
-
-    async def write(self, name):
-        with actorkit.writes() as written:
-            await asyncio.gather(*(self.systems[name].get(Pool, id).reserve(1) for id in IDS))
-        self.held.update(IDS)
-        return written.token
-
-    async def check(self, name, table):
-        """Write to every shard, and expect all of it in this node's version."""
-        tables = self.tables[name]
-        await tables.caught_up(table, await self.write(name), deadline_s=PATIENCE_S)
-        found = await rows(tables, tables.table(table).name)
-        assert {row["pool"]: row["held"] if table is Occupancy else row["doubled"] / 2 for row in found} == self.held
 
 
 @pytest.fixture
@@ -259,7 +216,7 @@ async def test_nodes_with_different_databases_report_it_until_they_use_the_same(
 )
 def test_only_an_owner_that_runs_the_same_version_elsewhere_has_another_database(entries, owns, is_other):
     other = SimpleNamespace(node=NodeId("other", ""), owns=owns)
-    cluster = SimpleNamespace(facts={}, look=lambda: None, others_with=lambda _: [(other, entries)])
+    cluster = SimpleNamespace(facts={}, on_heartbeat=[], look=lambda: None, others_with=lambda _: [(other, entries)])
     region = SimpleNamespace(services=SimpleNamespace(provided=lambda _: cluster))
     source = NodeShards(SimpleNamespace(store=None, region=region), "occupancy", 2, covers=True)
     source.open()
@@ -342,6 +299,7 @@ async def test_old_code_does_not_skip_the_new_events_of_a_node_that_is_still_sta
             self.name = event.name
 
     monkeypatch.setattr(projector, "_UNATTENDED_CHECKS", 1)
+    monkeypatch.setattr(event_sources, "_STARTING_S", 1e6)
     await nodes.start("old", Before)
     may_read = asyncio.Event()
     if is_read_slow:

@@ -196,3 +196,22 @@ def test_a_revision_is_read_from_git_and_never_from_the_working_tree(tmp_path, m
         Release("kiosk_copy", at="HEAD")
     with pytest.raises(ConfigurationError, match="v9"):
         Release("kiosk", at="v9")
+
+
+@pytest.mark.thorough
+def test_a_renamed_workflow_or_step_must_keep_its_stored_name(simulated_cluster, old, tmp_path):
+    renamed = TILLS.replace("kiosk_day", "shift").replace("kiosk_label", "sign")
+    kept = renamed.replace("@workflow", "@workflow(name='kiosk_day')").replace("@step", "@step(name='kiosk_label')")
+    wrong = Release("kiosk.tills", at=write(tmp_path / "wrong", "new", renamed))
+    right = Release("kiosk.tills", at=write(tmp_path / "right", "new", kept))
+
+    async def story():
+        cluster = await simulated_cluster(old)
+        await cluster.on(old, lambda system: system.get(old.kiosk_day, "d").start())
+        await asyncio.sleep(1)
+        with pytest.raises(ActorkitError, match="kiosk_day"):
+            await cluster.deploy(wrong)
+        await cluster.deploy(right)
+        return await cluster.on(right, lambda system: system.get(right.shift, "d").result())
+
+    assert simulated_cluster.run(story()) == ["old", "new"]
