@@ -222,7 +222,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} workflow runs have ended in the last hour without all their compensations."
-          description: Run `actorkit runs --phase stuck`, and repair their effects.
+          description: Run `actorkit runs --phase stuck`, repair their effects, and close them with `actorkit runs close`.
       - alert: ActorkitRetentionFailing
         expr: actorkit_retention_failing > 0
         for: 15m

@@ -127,6 +127,20 @@ async def test_kafka_is_down(prometheus, journal, database):
 
 
 @pytest.mark.slow
+async def test_no_process_projects_a_shard(prometheus, journal, database):
+    async with (
+        node(journal, clock=LastYear()) as owner,
+        node(journal, owns=False) as web,
+        Projections(web, database, [AlertTotals]),
+    ):
+        await healthy(prometheus, owner)
+        await owner.get(AlertTill, "a").sell()
+        await until(lambda: prometheus.value("projection_lag_seconds") > 60)
+        prometheus.holds(11)
+        prometheus.firing("ProjectionBehind")
+
+
+@pytest.mark.slow
 async def test_a_projections_database_rejects_writes(prometheus, journal, database):
     refusing = "CREATE TRIGGER full BEFORE UPDATE ON actorkit_cursor BEGIN SELECT RAISE(FAIL, 'disk full'); END"
     async with node(journal, clock=LastYear()) as system, Projections(system, database, [AlertTotals]) as tables:

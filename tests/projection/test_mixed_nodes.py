@@ -90,27 +90,25 @@ async def test_shards_that_cannot_be_covered_are_reported_until_a_process_takes_
 
 
 @on_sqlite
-@pytest.mark.parametrize("names", ["ab", "ba"])
-async def test_an_ordered_projection_leaves_a_new_event_to_the_node_that_is_starting(nodes, names):
-    """In one of the two cases, the old node keeps shard 0 and so runs the projection."""
-    old, new = names
+async def test_an_ordered_projection_leaves_a_new_event_to_the_node_that_is_starting(nodes):
     before = log_of(Reserved, ordered=True)
-    await nodes.start(old, before)
-    await nodes.start(new)
-    system = nodes.systems[new]
+    await nodes.start("old", before)
+    await nodes.start("new")
+    assert nodes.systems["old"].region.shards[0].belongs_here
+    system = nodes.systems["new"]
     id = entity_of(system)
     await system.get(Pool, id).rename("renamed")
 
     async def has_met_the_event():
-        async with nodes.tables[old].engine.connect() as db:
+        async with nodes.tables["old"].engine.connect() as db:
             passed = await db.scalar(sa.text("SELECT sum(position) FROM actorkit_cursor"))
-        return passed or await nodes.tables[old].problem(before)
+        return passed or await nodes.tables["old"].problem(before)
 
     await until(has_met_the_event)
     after = log_of(Renamed, ordered=True)
     async with Projections(system, nodes.url, [after]) as tables:
-        await nodes.stop(old)
-        await tables.reached(after, id, deadline_s=20)
+        await nodes.stop("old")
+        await tables.reached(after, id, deadline_s=PATIENCE_S)
         assert await rows(tables, "log") == [{"pool": id}]
 
 
