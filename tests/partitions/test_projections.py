@@ -65,7 +65,7 @@ async def test_a_routine_check_reads_only_the_partitions_of_its_own_shards(tmp_p
             await system.get(Tally, *ids_in(number, 1)).add(1)
         await projections.caught_up(Totals)
         projector = projections._projectors["totals"]
-        health = Health(store, projector._progress, projector._letters, projector._output, 1, lambda: [0], lambda: "")
+        health = Health(projector._source, projector._progress, projector._letters, projector._output, 1, lambda: [0])
         await health.check()
         await system.get(Tally, *ids_in(0, 1)).add(1)
         await projections.caught_up(Totals)
