@@ -113,7 +113,8 @@ def test_a_turn_survives_two_kills_with_no_finished_request_repeated_and_an_exac
         expected = f"{used['tokens']} tokens in 3 model requests"
         block_until(lambda: any(expected in file.read_text() for file in (tmp_path / "outbox").glob("report-*")))
 
-        assert events(client, "acme" + TURN, after=1_000) == [done]
+        # An offset may come from the attempt that was killed, so the words of the second attempt come again.
+        assert events(client, "acme" + TURN, after=1_000) == [*after, done]
         assert events(client, "acme/conversations/c", after=1_000)[0][1] == "failed"
         client.put("broke" + TURN, json={"text": "Hello"}).raise_for_status()
         [(_, name, problem)] = events(client, "broke" + TURN)
