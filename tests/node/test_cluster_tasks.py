@@ -129,7 +129,9 @@ def test_the_manuals_consumer_applies_each_entry_once_through_a_killed_node(tmp_
         )
 
     with redis_server(tmp_path) as address, Redis.from_url(address, decode_responses=True) as redis:
-        monkeypatch.setenv("REDIS_URL", address)
+        monkeypatch.setenv(
+            "REDIS_URL", f"{address}?decode_responses=True&protocol=3&legacy_responses=False&encoding=utf-16"
+        )
         add(range(1, 21))
         # An earlier consumer has left an entry pending, which has since been trimmed.
         redis.xgroup_create("deposits", "wallets", id="0")
