@@ -40,7 +40,11 @@ class ApiServer:
 
     async def start(self) -> None:
         self._runner = web.AppRunner(
-            self._api.aiohttp(), access_log=None, keepalive_timeout=_IDLE_MAX_S, shutdown_timeout=_SHUTDOWN_S
+            self._api.aiohttp(),
+            access_log=None,
+            keepalive_timeout=_IDLE_MAX_S,
+            shutdown_timeout=_SHUTDOWN_S,
+            auto_decompress=False,  # The API refuses a compressed body, which aiohttp would unpack all the same.
         )
         await self._runner.setup()
         assert self._runner.server is not None

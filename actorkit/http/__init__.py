@@ -1,8 +1,8 @@
 """An HTTP API for entities, workflows and views, generated from a list of what to expose.
 
-Start with `Api` in `api.py`, which takes a request from `routes.py`, `runs.py` or `views.py` through `access.py` to its
-answer. `asgi.py` and `aiohttp_app.py` connect it to servers, and `openapi.py` describes it. `listener.py` accepts the
-connections of a server.
+Start with `Api` in `api.py`, which takes a request from `routes.py`, `runs.py`, `views.py` or `events.py` through
+`access.py` to its answer. `streams.py` sends server-sent events, and `origins.py` has the CORS policy. `asgi.py` and
+`aiohttp_app.py` connect the API to servers, and `openapi.py` describes it. `listener.py` accepts connections.
 """
 
 from actorkit.http.access import Allow, ApiCall

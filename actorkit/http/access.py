@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any, Final, Literal, TypeAlias
@@ -12,11 +13,15 @@ import msgspec
 from actorkit.problems import Problem
 from actorkit.readmodel import Range
 
-Kind: TypeAlias = Literal["command", "query", "view", "start", "status", "result", "signal", "request", "openapi"]
+Kind: TypeAlias = Literal[
+    "command", "query", "view", "start", "status", "result", "signal", "request", "openapi", "events"
+]
 
 KEY_MAX_CHARS: Final = 256
 _USER_MAX_CHARS: Final = 200
 _SECRET_MIN_CHARS: Final = 32
+_QUOTED: Final = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
+"""A string of RFC 8941, which is the form of a key in the IETF's draft."""
 _ANONYMOUS: Final[Any] = object()
 
 
@@ -24,7 +29,7 @@ class ApiCall(msgspec.Struct, frozen=True):
     """An HTTP request that has not been executed yet. `authorize` decides on it."""
 
     kind: Kind
-    """`command`, `query`, `view`, `start`, `status`, `result`, `signal`, `request`, or `openapi` for the document."""
+    """`command`, `query`, `view`, `events`, `start`, `status`, `result`, `signal`, `request`, or `openapi`."""
     target: Any
     """The entity class or the workflow, as it is listed. `None` for the document."""
     id: str
@@ -91,6 +96,9 @@ def scoped_key(allow: Allow, key: str | None) -> str | None:
     """Return the idempotency key to store for a client's key. It differs between users."""
     if key is None:
         return None
+    quoted = _QUOTED.fullmatch(key)
+    if quoted is not None:
+        key = re.sub(r"\\(.)", r"\1", quoted[1])
     if not (0 < len(key) <= KEY_MAX_CHARS and key.isascii()):
         raise Problem(400, "invalid-request", f"Idempotency-Key must have 1 to {KEY_MAX_CHARS} ASCII characters.")
     check_secret(allow, "Idempotency-Key", key)

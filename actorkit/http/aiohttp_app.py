@@ -9,7 +9,7 @@ from typing import Any
 
 from aiohttp import web
 
-from actorkit.http.exchange import POLL_S, TOKEN_HEADER, Exchange, Response
+from actorkit.http.exchange import LIST_HEADERS, POLL_S, Exchange, Response
 
 
 def application(answer: Callable[[Exchange], Awaitable[Response]]) -> web.Application:
@@ -46,9 +46,11 @@ class _AiohttpExchange:
         self.segments = url.raw_path.split("/")[prefix.count("/") + 1 :]
         self.query = url.raw_query_string
         self.headers: Mapping[str, str] = request.headers
-        if len(request.headers.getall(TOKEN_HEADER, ())) > 1:
+        repeated = [name for name in LIST_HEADERS if len(request.headers.getall(name, ())) > 1]
+        if repeated:
             joined = request.headers.copy()
-            joined[TOKEN_HEADER] = ",".join(request.headers.getall(TOKEN_HEADER))
+            for name in repeated:
+                joined[name] = ",".join(request.headers.getall(name))
             self.headers = joined
         self.native: Any = request
         self.transport: asyncio.BaseTransport | None = request.transport

@@ -16,19 +16,23 @@ from actorkit.client import Client
 from actorkit.errors import ConfigurationError, DeclarationError, InvalidId
 from actorkit.http import asgi
 from actorkit.http.access import Allow, ApiCall
+from actorkit.http.events import EventsRoute
 from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, Exchange, Response
 from actorkit.http.failures import log_failure, problem_of
 from actorkit.http.inputs import Deferred, invalid, read_query
 from actorkit.http.openapi import document
+from actorkit.http.origins import Origins
 from actorkit.http.routes import Admitted, HandlerRoute, Route
 from actorkit.http.runs import run_routes
 from actorkit.http.schemas import encode, with_named_floats, without_sealed
 from actorkit.http.settings import ApiSettings
-from actorkit.http.views import Streams, ViewRoute
+from actorkit.http.streams import Streams
+from actorkit.http.views import ViewRoute
 from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
 from actorkit.persistence.commands import HandlerDeclaration
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.persistence.events import Event
 from actorkit.persistence.published import Published
 from actorkit.problems import Problem
 from actorkit.readmodel.presence import Presence
@@ -39,6 +43,10 @@ if TYPE_CHECKING:
     from aiohttp import web
 
 _JSON_HEADERS: Final = PRIVATE | {"Content-Type": "application/json"}
+_NOT_RUNNING: Final = (
+    "The ActorSystem of this API is not running. If this lasts, start it in the application's lifespan, or give "
+    "Api(start_on_request=True) under an ASGI server without lifespan events."
+)
 
 
 class Api:
@@ -52,12 +60,18 @@ class Api:
     Create it before or after the system starts. If an ASGI server runs it directly, it starts and stops the system.
 
     Args:
-        system: The system that executes the calls. A `Client` serves everything but views.
+        system: The system that executes the calls. A `Client` serves everything but views and events.
         entities: For each entity class, the commands, queries and published methods to expose.
+        events: For each entity class, the event classes that `GET /cart/{id}/events` streams.
         workflows: The workflows to expose, or a mapping from each to the classes of its exposed signals and requests.
         presences: The presences to expose, as views at `/presence/<name>`.
         authorize: A plain or async function that gets an `ApiCall` for every request. It returns `Allow` to admit the
             request, and anything else for status 403. For another status, such as 401, it raises a `Problem`.
+        origins: The other origins whose pages may use the API, with cookies, such as `https://shop.example.com`. `*`
+            allows all origins, without cookies.
+        security: OpenAPI security schemes by name, of which a client uses one. They only describe `authorize`.
+        start_on_request: Whether an ASGI request starts a system that has never run, for a server without lifespan
+            events. By default it does, unless the API is mounted in FastAPI, Starlette or Litestar.
         statuses: HTTP statuses for your rejections, by `code`. The default status is 409.
         title: The title in the OpenAPI document.
         version: The version in the OpenAPI document.
@@ -65,7 +79,8 @@ class Api:
 
     Raises:
         DeclarationError: Something that is listed cannot be exposed, such as a method with a sealed value.
-        ConfigurationError: `authorize` is not a function, a status is no error, or a `Client` is to serve a view.
+        ConfigurationError: `authorize` is not a function, a status is no error, an origin or a security scheme is
+            malformed, or a `Client` is to serve a view or events.
     """
 
     def __init__(
@@ -73,9 +88,13 @@ class Api:
         system: ActorSystem | Client,
         *,
         entities: Mapping[type[Any], Collection[Any]] | None = None,
+        events: Mapping[type[Any], Collection[type[Event]]] | None = None,
         workflows: Iterable[Workflow[..., Any]] | Mapping[Workflow[..., Any], Collection[type[Any]]] = (),
         presences: Iterable[Presence[Any]] = (),
         authorize: Callable[[ApiCall], object],
+        origins: Collection[str] = (),
+        security: Mapping[str, Mapping[str, Any]] | None = None,
+        start_on_request: bool | None = None,
         statuses: Mapping[str, int] | None = None,
         title: str = "API",
         version: str = "1",
@@ -90,9 +109,14 @@ class Api:
         """The system or client that was given."""
         self._authorize = authorize
         self._settings = settings
+        self._origins = Origins(origins)
+        self._late_start = asgi.LateStart(system, start_on_request, settings.wait_max_s)
         self._run = system.run_async if isinstance(system, Client) else self._run_here
         self._streams = Streams(settings, self._is_still_allowed)
         routes = list(self._entity_routes(entities or {}))
+        for cls, listed in (events or {}).items():
+            routes.append(EventsRoute(cls, listed, self._streams, settings))
+            self._refuse_client(f"the events of {cls.__name__}")
         for presence in presences:
             if not isinstance(presence, Presence):
                 raise DeclarationError(f"presences has {presence!r}. List Presence objects.")
@@ -106,7 +130,7 @@ class Api:
                 raise DeclarationError(
                     f"{other.where} and {route.where} would have the same path. List only one of them in this Api."
                 )
-        self._document = _Document(encode(document(routes, title, version)))
+        self._document = _Document(encode(document(routes, title, version, security or {})))
 
     def _entity_routes(self, entities: Mapping[type[Any], Collection[Any]]) -> Iterator[Route]:
         for cls, members in entities.items():
@@ -125,12 +149,15 @@ class Api:
                     yield self._view_route(cls, entity_type.name, entity_type.published[name])
 
     def _view_route(self, target: Any, owner: str, source: Published[Any, Any] | Presence[Any]) -> Route:
+        self._refuse_client(f"the view {owner}.{source.name}")
+        return ViewRoute(target, owner, source, self._streams, self._settings)
+
+    def _refuse_client(self, served: str) -> None:
         if isinstance(self.system, Client):
             raise ConfigurationError(
-                f"An Api with a Client cannot serve the view {owner}.{source.name}. Give it "
-                "ActorSystem(url, owns=False), which has the views and owns no entities."
+                f"An Api with a Client cannot serve {served}. Give it ActorSystem(url, owns=False), which has the "
+                "views and events, and owns no entities."
             )
-        return ViewRoute(target, owner, source, self._streams, self._settings)
 
     def openapi(self) -> dict[str, Any]:
         """Return the OpenAPI 3.1 document. `GET /openapi.json` returns it too, if `authorize` allows that."""
@@ -144,17 +171,21 @@ class Api:
 
     async def __call__(self, scope: asgi.Message, receive: asgi.Receive, send: asgi.Send) -> None:
         """Serve one ASGI connection."""
+        await self._late_start.before(scope)
         await asgi.serve(self._answer, self.system, scope, receive, send)
 
     def _run_here(self, function: Callable[[ActorSystem], Awaitable[Any]]) -> Awaitable[Any]:
         system = cast("ActorSystem", self.system)
         if not system.is_running:
-            raise Problem(503, "unavailable", "The ActorSystem of this API is not running.", retryable=True)
+            raise Problem(503, "unavailable", _NOT_RUNNING, retryable=True)
         return function(system)
 
     async def _answer(self, exchange: Exchange) -> Response:
         """Answer a request. The adapter drops the response if a stream has begun."""
-        headers = dict(_JSON_HEADERS)
+        preflight = self._origins.preflight(exchange)
+        if preflight is not None:
+            return preflight
+        headers = _JSON_HEADERS | self._origins.headers_for(exchange.headers)
         where, wrote, keyed = "", False, False
         try:
             if isinstance(self.system, ActorSystem) and self.system.is_running:
@@ -175,11 +206,11 @@ class Api:
                     f"authorize gave only= for the {call.kind} {call.name}, but only a view has entries to filter. "
                     "Give it if call.kind == 'view', and check call.id otherwise."
                 )
-            request = Admitted(call, arguments.decoded(), allow, exchange, self._run)
+            request = Admitted(call, arguments.decoded(), allow, exchange, self._run, headers)
             wrote = route.writes
             keyed = route.kind == "start" or "Idempotency-Key" in exchange.headers
             with context(user=request.allow.user or None):
-                status, value = await (self._write(route, request, headers) if wrote else route.perform(request))
+                status, value = await (self._write(route, request) if wrote else route.perform(request))
         except Exception as error:  # noqa: BLE001 - the client gets a problem, and unexpected errors are logged
             problem = problem_of(error, where, self._statuses, wrote=wrote, keyed=keyed)
         else:
@@ -191,13 +222,13 @@ class Api:
         headers |= problem.headers | {"Content-Type": problem.media_type}
         return Response(problem.status, headers, _encode_problem(problem))
 
-    async def _write(self, route: Route, request: Admitted, headers: dict[str, str]) -> tuple[int, Any]:
+    async def _write(self, route: Route, request: Admitted) -> tuple[int, Any]:
         with writes(request.call.headers.get(TOKEN_HEADER, "")) as written:
             try:
                 return await route.perform(request)
             finally:
                 # A rejection has seen a state too, which the client may want to read next.
-                headers[TOKEN_HEADER] = written.token
+                request.response_headers[TOKEN_HEADER] = written.token
 
     def _find(self, exchange: Exchange) -> tuple[Route, str]:
         try:
@@ -209,22 +240,29 @@ class Api:
             route = self._document
         elif route is None or len(segments) != 2 + route.has_id:
             raise Problem(404, "not-found", "There is no such route. In an id, write a slash as %2F.")
-        if exchange.method != route.method:
-            raise Problem(405, "method-not-allowed", f"Use {route.method}.", headers={"Allow": route.method})
+        if exchange.method not in route.methods:
+            raise Problem(
+                405, "method-not-allowed", f"Use {route.method}.", headers={"Allow": ", ".join(route.methods)}
+            )
         return route, PersistenceId.checked(segments[0], segments[1]).id if route.has_id else ""
 
     async def _read_body(self, exchange: Exchange) -> bytes | Problem:
         """Return the body, or the problem to raise once the request has been authorized."""
         # A page of another site can send this content type only if your CORS policy allows it.
         media_type = exchange.headers.get("Content-Type", "").partition(";")[0].strip().lower()
-        if media_type != "application/json" or "Content-Encoding" in exchange.headers:
-            return Problem(415, "unsupported-media-type", "Send Content-Type: application/json, without compression.")
+        is_compressed = exchange.headers.get("Content-Encoding", "").lower() not in ("", "identity")
+        # Clients send no content type without a body. So can any page, without a preflight.
+        must_be_empty = not media_type and not self._origins.is_foreign(exchange.headers)
+        if is_compressed or not (media_type == "application/json" or must_be_empty):
+            return _not_json()
         settings = self._settings
         try:
             body = await exchange.read(settings.body_max_bytes, settings.body_timeout_s)
         except OSError:
             detail = f"The whole body did not arrive within {settings.body_timeout_s:g} s."
             return Problem(408, "request-timeout", detail, retryable=True)
+        if body and must_be_empty:
+            return _not_json()
         if len(body) > settings.body_max_bytes:
             return Problem(413, "request-too-large", f"The body has more than {settings.body_max_bytes:,} bytes.")
         return body
@@ -269,6 +307,10 @@ class _Document(Route):
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         return 200, self.decoded() | {"servers": [{"url": request.exchange.prefix or "/"}]}
+
+
+def _not_json() -> Problem:
+    return Problem(415, "unsupported-media-type", "Send Content-Type: application/json, without compression.")
 
 
 def _encode_problem(problem: Problem) -> bytes:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote, unquote
 
+from actorkit._util.life_cycle import Phase
+from actorkit._util.tasks import Tasks, log_crash
 from actorkit.client import Client
-from actorkit.http.exchange import POLL_S, TOKEN_HEADER, Exchange, Response
+from actorkit.http.exchange import LIST_HEADERS, POLL_S, Exchange, Response
 from actorkit.node import ActorSystem
 
 Message: TypeAlias = MutableMapping[str, Any]
@@ -52,12 +55,49 @@ async def _lifespan(system: ActorSystem | Client, receive: Receive, send: Send) 
     await send({"type": "lifespan.shutdown.complete"})
 
 
+class LateStart:
+    """Starts a system at the first request, for a server that sends no lifespan events."""
+
+    def __init__(self, system: ActorSystem | Client, is_wanted: bool | None, wait_max_s: float) -> None:
+        self._system = system
+        self._is_wanted = is_wanted
+        self._wait_max_s = wait_max_s
+        self._tasks = Tasks("actorkit.http", log_crash)
+        self._attempt: asyncio.Event | None = None
+        """Exists during an attempt to start, and is set at its end."""
+
+    async def before(self, scope: Message) -> None:
+        """Wait for the start, if it is due. After a failed start, the next request tries again."""
+        system = self._system
+        if isinstance(system, Client) or system.is_running or scope["type"] != "http":
+            return
+        is_wanted = self._is_wanted
+        if is_wanted is None:
+            # Starlette and Litestar put themselves into the scope. Their own lifespan starts the system.
+            is_wanted = "app" not in scope
+        if is_wanted and self._attempt is None and system.ready == f"it {Phase.NEW.value}":
+            self._attempt = asyncio.Event()
+            self._tasks.begin(self._run(system, self._attempt))
+        if self._attempt is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._wait_max_s):
+                    await self._attempt.wait()
+
+    async def _run(self, system: ActorSystem, attempt: asyncio.Event) -> None:
+        """Keep the system running until the end of the event loop cancels this task."""
+        async with AsyncExitStack() as started:
+            try:
+                await started.enter_async_context(system)
+            finally:
+                self._attempt = None
+                attempt.set()
+            await asyncio.Event().wait()
+
+
 class _AsgiExchange:
     def __init__(self, scope: Message, receive: Receive, send: Send) -> None:
         self.method: str = scope["method"]
-        root: str = scope.get("root_path", "").rstrip("/")
-        self.prefix = quote(root)
-        self.segments = _segments(scope, root)
+        self.prefix, self.segments = _split_path(scope)
         self.query: str = scope["query_string"].decode(errors="replace")
         self.headers: Mapping[str, str] = _Headers(scope["headers"])
         self.native: Any = scope
@@ -99,6 +139,8 @@ class _AsgiExchange:
                 await self._send({"type": "http.response.body"})
         else:
             await self._begin(response.status, response.headers | {"Content-Length": str(len(response.body))})
+            if self.method == "HEAD":
+                response.body = b""
             await self._send({"type": "http.response.body", "body": response.body})
 
     async def _begin(self, status: int, headers: dict[str, str]) -> None:
@@ -115,19 +157,37 @@ def _is_server_stopping() -> bool:
     return getattr(server, "should_exit", False)
 
 
-def _segments(scope: Message, root: str) -> list[str]:
-    """Return the encoded segments after the mount prefix. Only ``raw_path`` tells a slash in an id from a separator."""
-    path: str = scope["path"]
-    # Servers differ in whether the path includes the root.
-    path = path.removeprefix(root + "/") if path.startswith(root + "/") else path.removeprefix("/")
-    raw = (scope.get("raw_path") or b"").decode(errors="replace").split("/")
+def _split_path(scope: Message) -> tuple[str, list[str]]:
+    """Return the mount prefix and the segments after it, encoded. Only ``raw_path`` shows a slash within an id."""
+    root: str = scope.get("root_path", "").rstrip("/")
+    prefix = quote(root)
+    path = _path_below(scope, root)
+    raw_path: bytes = scope.get("raw_path") or b""
+    raw = raw_path.decode(errors="replace").partition("?")[0].split("/")
     for count in (3, 2):
         if unquote("/".join(raw[-count:])) == path:
-            return raw[-count:]
-    return quote(path, errors="replace").split("/")
+            return prefix, raw[-count:]
+    # Litestar adds a slash at the end, and merges adjacent ones, even in an id. It leaves its mount out of the root.
+    for count in (3, 2, 1):
+        if all(raw[-count:]) and re.sub("/+", "/", unquote("/".join(raw[-count:]))) + "/" == path:
+            mount = "/".join(raw[:-count])
+            if f"{mount}/".startswith(f"{prefix}/"):
+                return mount, raw[-count:]
+            return prefix + mount, raw[-count:]
+    return prefix, quote(path, errors="replace").split("/")
 
 
-_SEPARATORS: Final = {b"cookie": b"; ", TOKEN_HEADER.lower().encode(): b","}
+def _path_below(scope: Message, root: str) -> str:
+    """Return the path after the root. It may begin with all of the root, with only the mount's part, or with none."""
+    path: str = scope["path"]
+    mount = root.removeprefix(scope.get("app_root_path", ""))
+    for start in (root, mount):
+        if path.startswith(start + "/"):
+            return path.removeprefix(start + "/")
+    return path.removeprefix("/")
+
+
+_SEPARATORS: Final = {b"cookie": b"; "} | {name.lower().encode(): b"," for name in LIST_HEADERS}
 """The headers whose repetitions are joined. HTTP/2 sends each cookie by itself."""
 
 

@@ -14,6 +14,8 @@ from actorkit._util.tasks import Tasks, log_crash
 TOKEN_HEADER: Final = "X-Consistency-Token"  # noqa: S105 - a name
 PRIVATE: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 """The headers of every response."""
+LIST_HEADERS: Final = (TOKEN_HEADER, "Accept")
+"""The headers whose repetitions are joined with commas."""
 POLL_S: Final = 1.0
 """The interval at which an adapter checks whether a long request has to end."""
 

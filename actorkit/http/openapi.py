@@ -5,16 +5,18 @@ from __future__ import annotations
 import inspect
 import re
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
+from actorkit.errors import ConfigurationError
 from actorkit.http.access import KEY_MAX_CHARS
+from actorkit.http.events import LAST_ID_HEADER
 from actorkit.http.exchange import TOKEN_HEADER
 from actorkit.http.routes import Route
 from actorkit.http.runs import RunStatus
 from actorkit.http.schemas import REF, Schema, Schemas
-from actorkit.http.views import EVENT_STREAM
+from actorkit.http.streams import EVENT_STREAM
 from actorkit.ids import ENTITY_ID_MAX_CHARS
 from actorkit.problems import Problem
 
@@ -37,6 +39,20 @@ _TOKEN: Final = {
     "description": "A read shows the writes that this token covers. A write extends it. Join several with commas.",
     "schema": _TEXT,
 }
+_LAST_ID: Final = {
+    "in": "header",
+    "name": LAST_ID_HEADER,
+    "description": "The id of the last event received. It replaces a lower `after`.",
+    "schema": _TEXT | {"pattern": "^[0-9]{0,18}$"},
+}
+_SCHEME_FIELDS: Final[dict[str, list[str]]] = {
+    "http": ["scheme"],
+    "apiKey": ["in", "name"],
+    "oauth2": ["flows"],
+    "openIdConnect": ["openIdConnectUrl"],
+    "mutualTLS": [],
+}
+"""The fields that each type of security scheme requires."""
 _PROBLEM: Final = {
     "description": "An error, as in RFC 9457. The details of a rejection are further members.",
     "type": "object",
@@ -52,7 +68,9 @@ _PROBLEM: Final = {
 }
 
 
-def document(routes: Collection[Route], title: str, version: str) -> dict[str, Any]:
+def document(
+    routes: Collection[Route], title: str, version: str, security: Mapping[str, Mapping[str, Any]]
+) -> dict[str, Any]:
     """Return the document. Raises ``DeclarationError`` for a type that is sealed or has no JSON form."""
     schemas = Schemas()
     schemas.components["Problem"] = _PROBLEM
@@ -67,7 +85,25 @@ def document(routes: Collection[Route], title: str, version: str) -> dict[str, A
         named = {"operationId": id if ids[id] == 1 else ".".join(route.path), "tags": [route.path[0]]}
         paths[path] = {route.method.lower(): named | _operation(route, schemas) | {"responses": answers}}
     info = {"title": title, "version": version}
-    return {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": schemas.components}}
+    whole: Schema = {"openapi": "3.1.0", "info": info, "paths": paths, "components": {"schemas": schemas.components}}
+    if security:
+        whole["components"]["securitySchemes"] = {name: _checked_scheme(name, security[name]) for name in security}
+        whole["security"] = [{name: []} for name in security]
+    return whole
+
+
+def _checked_scheme(name: str, scheme: Mapping[str, Any]) -> Schema:
+    if not (
+        re.fullmatch("[A-Za-z0-9._-]+", name) and isinstance(scheme, Mapping) and scheme.get("type") in _SCHEME_FIELDS
+    ):
+        raise ConfigurationError(
+            f"security has {name!r}: {scheme!r}. Give OpenAPI security schemes under plain names, such as "
+            "{'token': {'type': 'http', 'scheme': 'bearer'}}."
+        )
+    for field in _SCHEME_FIELDS[scheme["type"]]:
+        if field not in scheme:
+            raise ConfigurationError(f"security[{name!r}] lacks {field!r}, which its type requires. Add that field.")
+    return dict(scheme)
 
 
 def _operation(route: Route, schemas: Schemas) -> Schema:
@@ -80,6 +116,8 @@ def _operation(route: Route, schemas: Schemas) -> Schema:
         parameters.append({"in": "query", "name": name, "description": each.description} | form)
     if route.writes:
         parameters.append(_KEY)
+    if route.kind == "events":
+        parameters.append(_LAST_ID)
     parameters.append({"in": "header", "name": TOKEN_HEADER} | _TOKEN)
     operation: Schema = {"parameters": parameters}
     if doc := inspect.cleandoc(route.doc):
@@ -100,9 +138,12 @@ def _responses(route: Route, schemas: Schemas) -> Schema:
     if route.kind == "view":
         entry = _record(id=_TEXT, version={"type": "integer"}, value=schema)
         page = {"schema": _record(entries={"type": "array", "items": entry}, next={"type": ["string", "null"]})}
-        page["schema"]["properties"]["incomplete"] = {"const": True, "description": "Entries may be missing."}
+        page["schema"]["properties"]["incomplete"] = {"type": "boolean", "description": "Entries may be missing."}
         success["description"] = f"A page. With `Accept: {EVENT_STREAM}`, events whose data is the current first page."
         success["content"] = {_JSON: page, EVENT_STREAM: page}
+    if route.kind == "events":
+        success["description"] = "Server-sent events with this data. The id of each is the entity's version."
+        success["content"] = {EVENT_STREAM: {"schema": schema}}
     if route.kind == "result":
         status = schemas.of(RunStatus, route.where, is_input=False)
         responses["202"] = {"description": "There is no result yet. Ask again.", "content": {_JSON: {"schema": status}}}

@@ -26,6 +26,7 @@ class Admitted(msgspec.Struct, frozen=True):
     exchange: Exchange
     run: Callable[[Callable[[ActorSystem], Awaitable[Any]]], Awaitable[Any]]
     """Runs a function of the system on the system's event loop."""
+    response_headers: dict[str, str]
 
     @property
     def key(self) -> str | None:
@@ -54,6 +55,12 @@ class Route(ABC):
     @cached_property
     def method(self) -> str:
         return "GET" if self.body is None else "POST"
+
+    @cached_property
+    def methods(self) -> tuple[str, ...]:
+        if self.method == "GET":
+            return "GET", "HEAD"
+        return (self.method,)
 
     @cached_property
     def writes(self) -> bool:

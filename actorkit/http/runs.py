@@ -124,7 +124,7 @@ class _Result(_RunRoute):
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         status = await self.status(request)
         wait_s = request.arguments["wait_s"] if status.phase in OPEN_PHASES else self._wait_max_s
-        if not wait_s:
+        if not wait_s or (request.exchange.method == "HEAD" and status.phase in OPEN_PHASES):
             return 202, status
         async with until_first(wait_s, request.exchange.ended):
             return 200, await request.run(lambda system: system.get(self.target, request.call.id).result())

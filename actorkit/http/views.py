@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
@@ -16,12 +15,13 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from actorkit.errors import ActorkitError, DeclarationError
-from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, until_first
+from actorkit.errors import DeclarationError
+from actorkit.http.exchange import TOKEN_HEADER
 from actorkit.http.inputs import Parameter, invalid
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
+from actorkit.http.streams import HEARTBEAT, Streams, prefers_stream
 from actorkit.node import ActorSystem
 from actorkit.persistence.indexes import IndexedField
 from actorkit.persistence.published import Published
@@ -31,9 +31,6 @@ from actorkit.readmodel.presence import Presence
 from actorkit.serialization.model_types import is_model, storable
 from actorkit.serialization.models import info_of, parts_of_type
 
-EVENT_STREAM: Final = "text/event-stream"
-
-_STREAM_HEADERS: Final = PRIVATE | {"Content-Type": EVENT_STREAM, "X-Accel-Buffering": "no"}
 _PAGE_DEFAULT: Final = 20
 _SHARED_S: Final = 0.1
 """How long the JSON of a page is kept for the other streams that get the same page."""
@@ -56,68 +53,6 @@ _SCALARS: Final[dict[Any, Any]] = {
 }
 
 
-class Streams:
-    """The open streams of one API."""
-
-    def __init__(self, settings: ApiSettings, is_still_allowed: Callable[[Admitted], Awaitable[bool]]) -> None:
-        self._settings = settings
-        self._is_still_allowed = is_still_allowed
-        self._by_user = Counter[str]()
-        self._events: dict[tuple[int, bool], tuple[Page[Any], bytes]] = {}
-        """Recent pages by identity, with their events. Holding a page keeps its identity from being reused."""
-
-    async def serve(self, request: Admitted, view: View[Any], follow: Callable[[], Any]) -> None:
-        """Send each page of ``follow()`` until the stream has to end."""
-        settings, user, exchange = self._settings, request.allow.user, request.exchange
-        is_over_share = bool(user) and self._by_user[user] >= settings.user_streams_max
-        if is_over_share or self._by_user.total() >= settings.streams_max:
-            raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers={"Retry-After": "1"})
-        was_incomplete = False
-
-        def event() -> bytes:
-            nonlocal was_incomplete
-            was_incomplete = view.incomplete is not None
-            return self._event(page, was_incomplete)
-
-        async def heartbeats() -> None:
-            with suppress(OSError):
-                while True:
-                    await asyncio.sleep(settings.heartbeat_s)
-                    # A view can become complete or incomplete without a change of the page.
-                    await exchange.write(b":\n\n" if was_incomplete == (view.incomplete is not None) else event())
-
-        self._by_user[user] += 1
-        try:
-            async with aclosing(follow()) as pages:
-                # An error of the first page can still have a status.
-                page = await anext(pages)
-                first = event()
-                ends = exchange.ended, heartbeats, partial(self._until_denied, request)
-                with suppress(OSError, ActorkitError):  # The client connects again, and then gets a status.
-                    async with asyncio.timeout(settings.body_timeout_s):
-                        await exchange.begin_stream(_STREAM_HEADERS)
-                    async with until_first(settings.stream_lifetime_s, *ends):
-                        await exchange.write(b"retry: 1000\n" + first)
-                        async for page in pages:  # noqa: B007 - ``event`` reads it
-                            await exchange.write(event())
-        finally:
-            self._by_user[user] -= 1
-            if not self._by_user[user]:
-                del self._by_user[user]
-
-    def _event(self, page: Page[Any], is_incomplete: bool) -> bytes:
-        key = id(page), is_incomplete
-        if key not in self._events:
-            self._events[key] = page, b"data: %b\n\n" % encode(_shown(page, is_incomplete))
-            asyncio.get_running_loop().call_later(_SHARED_S, self._events.pop, key)
-        return self._events[key][1]
-
-    async def _until_denied(self, request: Admitted) -> None:
-        await asyncio.sleep(self._settings.reauthorize_s)
-        while await self._is_still_allowed(request):
-            await asyncio.sleep(self._settings.reauthorize_s)
-
-
 class ViewRoute(Route):
     """``GET /cart/rows``. Each indexed field has query parameters, such as ``price.gte`` and ``author.in``."""
 
@@ -136,6 +71,8 @@ class ViewRoute(Route):
         self._source = source
         self.returns = source.type
         self._streams = streams
+        self._events: dict[tuple[int, bool], tuple[Page[Any], bytes]] = {}
+        """Recent pages by identity, with their events. Holding a page keeps its identity from being reused."""
         self._catch_up_s = settings.catch_up_s
         size: Any = Annotated[int, msgspec.Meta(ge=1, le=settings.page_max)]
         self.parameters = self._parameters = {
@@ -185,13 +122,43 @@ class ViewRoute(Route):
         arguments, headers = request.arguments, request.call.headers
         view, query = await request.run(partial(self._query, request))
         order_by = self._orders.get(arguments.get("order_by", ""))
-        if EVENT_STREAM not in headers.get("Accept", ""):
+        if not prefers_stream(headers.get("Accept", "")):
             page = query.page(order_by, limit=arguments["limit"], cursor=arguments.get("cursor"))
             return 200, _shown(page, view.incomplete is not None)
         if "cursor" in arguments:
             raise invalid("A stream shows the first page, so it takes no cursor. Raise limit instead.")
-        await self._streams.serve(request, view, partial(query.follow, order_by, limit=arguments["limit"]))
+        await self._stream(request, view, partial(query.follow, order_by, limit=arguments["limit"]))
         return 200, None
+
+    async def _stream(self, request: Admitted, view: View[Any], follow: Callable[[], Any]) -> None:
+        sent: Page[Any]
+        was_incomplete = False
+
+        def event(page: Page[Any]) -> bytes:
+            nonlocal sent, was_incomplete
+            sent = page
+            was_incomplete = view.incomplete is not None
+            return self._event(page, was_incomplete)
+
+        def heartbeat() -> bytes:
+            # A view can become complete or incomplete without a change of the page.
+            if was_incomplete == (view.incomplete is not None):
+                return HEARTBEAT
+            return event(sent)
+
+        async def events() -> AsyncGenerator[bytes]:
+            async with aclosing(follow()) as pages:
+                async for page in pages:
+                    yield event(page)
+
+        await self._streams.serve(request, events(), heartbeat)
+
+    def _event(self, page: Page[Any], is_incomplete: bool) -> bytes:
+        key = id(page), is_incomplete
+        if key not in self._events:
+            self._events[key] = page, b"data: %b\n\n" % encode(_shown(page, is_incomplete))
+            asyncio.get_running_loop().call_later(_SHARED_S, self._events.pop, key)
+        return self._events[key][1]
 
     async def _query(self, request: Admitted, system: ActorSystem) -> tuple[View[Any], Query[Any]]:
         view = system.view(self._source)

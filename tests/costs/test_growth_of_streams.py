@@ -37,7 +37,7 @@ async def calls_per_stream(system, count):
         await asyncio.gather(*streams)
     assert calls["actorkit.http.schemas.encode"] == 2 + count  # two pages, and the empty answer of each stream
     assert not api._streams._by_user
-    await until(lambda: not api._streams._events)
+    await until(lambda: not api._routes["cart", "rows"]._events)
     return sum(calls.values()) / count
 
 

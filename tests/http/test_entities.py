@@ -176,7 +176,7 @@ async def test_a_page_of_another_site_cannot_send_a_command(http, system):
         for body in (b"", b"{}"):
             response = await http.post("/cart/1/put_one", content=body, headers={"Content-Type": kind})
             assert problem(response) == (415, "unsupported-media-type")
-    assert problem(await http.post("/cart/1/put_one"))[0] == 415
+    assert problem(await http.post("/cart/1/put_one", headers={"Origin": "https://other.example"}))[0] == 415
     for method in ("GET", "HEAD", "OPTIONS"):
         response = await http.request(method, "/cart/1/put_one", headers=JSON)
         assert response.status_code == 405

@@ -1,8 +1,10 @@
 """What is particular to one adapter: lifespan, prefixes and middleware."""
 
 import asyncio
+import re
 from contextlib import AsyncExitStack
 from functools import partial
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -143,3 +145,64 @@ async def test_an_api_works_on_virtual_time(actor_system):
         began_s = system.loop.time()
         assert (await http.get("/checkout/o-1/result")).status_code == 202
         assert system.loop.time() - began_s == pytest.approx(20, abs=1)
+
+
+def client_in_process(app):
+    return httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://shop", headers={"X-User": "ann"})
+
+
+def under_fastapi(api):
+    app = FastAPI()
+    app.root_path = "/v1"  # As an argument, it causes a deprecation warning.
+    app.mount("/rpc", api)
+    return app
+
+
+def as_under_litestar(api):
+    """Pass on the scope that a mount of Litestar 2.25 gets."""
+
+    async def app(scope, receive, send):
+        path = re.sub("/+", "/", scope["path"].removeprefix("/v1").removeprefix("/rpc") + "/")
+        await api(scope | {"path": path, "root_path": "/v1"}, receive, send)
+
+    return app
+
+
+@pytest.mark.parametrize("mounted", [under_fastapi, as_under_litestar])
+@pytest.mark.parametrize("prefix", ["/rpc", "/v1/rpc"])
+async def test_a_mount_works_whether_or_not_a_proxy_strips_the_root(system, mounted, prefix):
+    async with client_in_process(mounted(shop_api(system))) as http:
+        for id in ("1", "a/", "/", "https://a/b?c", "rpc", "é %41"):
+            assert (await http.post(f"{prefix}/cart/{quote(id, safe='')}/name", json={})).json() == id
+        assert ids((await http.get(f"{prefix}/cart/rows?limit=1")).json()) == []
+        assert (await http.get(f"{prefix}/openapi.json")).json()["servers"] == [{"url": "/v1/rpc"}]
+        assert (await http.post(f"{prefix}/more/cart/1/name", json={})).status_code == 404
+
+
+def test_without_a_lifespan_the_system_runs_from_the_first_request_to_the_end_of_the_loop(tmp_path):
+    system = ActorSystem(f"sqlite:///{tmp_path}/shop.db", shards=1)
+    (tmp_path / "shop.db").write_text("This is no database." * 100)
+
+    async def visit():
+        async with client_in_process(shop_api(system)) as http:
+            put = partial(http.post, "/cart/1/put", json={"item": "fig"})
+            assert (await put()).status_code == 503
+            (tmp_path / "shop.db").unlink()
+            assert {each.text for each in await asyncio.gather(put(), put(), put())} == {"1", "2", "3"}
+
+    asyncio.run(visit())
+    assert not system.is_running
+
+
+def test_a_mounted_api_starts_its_system_only_if_told_to_and_never_restarts_it():
+    system = ActorSystem("memory://", shards=1)
+
+    async def visit():
+        async with client_in_process(under_fastapi(shop_api(system))) as http:
+            assert "start_on_request" in (await http.post("/rpc/cart/1/read", json={})).json()["detail"]
+        async with client_in_process(under_fastapi(shop_api(system, start_on_request=True))) as http:
+            assert (await http.post("/rpc/cart/1/read", json={})).json() == {}
+            await system.stop()
+            assert (await http.post("/rpc/cart/1/read", json={})).status_code == 503
+
+    asyncio.run(visit())

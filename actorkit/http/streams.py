@@ -1,0 +1,95 @@
+"""What all streams of server-sent events share: their negotiation, their limits and their end."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Final
+
+from actorkit.errors import ActorkitError
+from actorkit.http.exchange import until_first
+from actorkit.http.routes import Admitted
+from actorkit.http.settings import ApiSettings
+from actorkit.problems import Problem
+
+EVENT_STREAM: Final = "text/event-stream"
+HEARTBEAT: Final = b":\n\n"
+
+_HEADERS: Final = {"Content-Type": EVENT_STREAM, "X-Accel-Buffering": "no"}
+_WEIGHT: Final = re.compile(r";\s*q\s*=\s*([01]?\.[0-9]+|[01])")
+
+
+def prefers_stream(accept: str) -> bool:
+    """Return whether an ``Accept`` header names the event stream, and ranks JSON no higher."""
+    weight = _weight(accept, EVENT_STREAM)
+    return weight > 0 and weight >= _weight(accept, "application/json", "application/*", "*/*")
+
+
+def accepts_stream(accept: str) -> bool:
+    return not accept or _weight(accept, EVENT_STREAM, "text/*", "*/*") > 0
+
+
+def _weight(accept: str, *media_ranges: str) -> float:
+    """Return the weight of the first of these ranges that the header has, or 0. See RFC 9110, 12.5.1."""
+    items = {item.partition(";")[0].strip(): item for item in accept.lower().split(",")}
+    for media_range in media_ranges:
+        if media_range in items:
+            weight = _WEIGHT.search(items[media_range])
+            if weight is None:
+                return 1
+            return float(weight[1])
+    return 0
+
+
+class Streams:
+    """The open streams of one API."""
+
+    def __init__(self, settings: ApiSettings, is_still_allowed: Callable[[Admitted], Awaitable[bool]]) -> None:
+        self._settings = settings
+        self._is_still_allowed = is_still_allowed
+        self._by_user = Counter[str]()
+
+    async def serve(
+        self, request: Admitted, chunks: AsyncGenerator[bytes], heartbeat: Callable[[], bytes] = lambda: HEARTBEAT
+    ) -> None:
+        """Send the chunks until the stream has to end. An error before the first chunk still gets a status."""
+        settings = self._settings
+        user = request.allow.user
+        is_over_share = bool(user) and self._by_user[user] >= settings.user_streams_max
+        if is_over_share or self._by_user.total() >= settings.streams_max:
+            raise Problem(429, "overloaded", "Too many streams are open.", retryable=True, headers={"Retry-After": "1"})
+        exchange = request.exchange
+
+        async def heartbeats() -> None:
+            with suppress(OSError):
+                while True:
+                    await asyncio.sleep(settings.heartbeat_s)
+                    await exchange.write(heartbeat())
+
+        self._by_user[user] += 1
+        try:
+            async with aclosing(chunks):
+                first = await anext(chunks)
+                ends = exchange.ended, heartbeats, partial(self._until_denied, request)
+                with suppress(OSError, ActorkitError):  # The client connects again, and then gets a status.
+                    async with asyncio.timeout(settings.body_timeout_s):
+                        await exchange.begin_stream(request.response_headers | _HEADERS)
+                    if exchange.method == "HEAD":
+                        return
+                    async with until_first(settings.stream_lifetime_s, *ends):
+                        await exchange.write(b"retry: 1000\n" + first)
+                        async for chunk in chunks:
+                            await exchange.write(chunk)
+        finally:
+            self._by_user[user] -= 1
+            if not self._by_user[user]:
+                del self._by_user[user]
+
+    async def _until_denied(self, request: Admitted) -> None:
+        await asyncio.sleep(self._settings.reauthorize_s)
+        while await self._is_still_allowed(request):
+            await asyncio.sleep(self._settings.reauthorize_s)
