@@ -28,7 +28,7 @@ _SAMPLE_EVERY: Final = 499
 """A prime, so that the sample does not keep meeting the same call of a repeating pattern."""
 _PARTS_MAX: Final = 500
 _SUSPECT_PARTS_MAX: Final = 50_000
-"""The elements that are noted if the handler's source may change the state. They take some milliseconds."""
+"""The elements that are noted if the handler's source may change the state. They take up to about 30 ms."""
 _DEEP_EMITS_MAX: Final = 20
 """After a call has emitted this often, only the state's own fields are watched."""
 _EMITS_MAX: Final = 2_000

@@ -88,18 +88,29 @@ def _may_have_other_attributes(state: Any) -> bool:
     classes = classes_in(state)
     if any(plain.caches_of(cls) or getattr(cls, "__private_attributes__", None) for cls in classes):
         return True
-    fields = {name for cls in classes for name in plain.field_names(cls) or ()}
     try:
-        nodes = [node for _, some, _ in reach(builders_of(state), state, state) for node in some]
+        reached = list(reach(builders_of(state), state, state))
     except Exception:  # noqa: BLE001 - the code cannot be read
         return True
-    for node in nodes:
-        if isinstance(node, ast.Attribute):
-            if node.attr in _SETTING or (type(node.ctx) is ast.Store and node.attr not in fields):
-                return True
-        elif isinstance(node, ast.Name) and node.id in _SETTING:
-            return True
+    for function, nodes, _ in reached:
+        for node in nodes:
+            match node:
+                case ast.Name(name) | ast.Attribute(_, name) if name in _SETTING:
+                    return True
+                case ast.Attribute(owner, name, ast.Store()):
+                    if not any(name in (plain.field_names(cls) or ()) for cls in _classes_of(owner, function, state)):
+                        return True
+                case _:
+                    pass
     return False
+
+
+def _classes_of(owner: ast.expr, function: Any, state: Any) -> list[Any]:
+    """Return the declared classes that an expression in this function may have."""
+    if isinstance(owner, ast.Name) and owner.id == "self":
+        name = function.__qualname__.rpartition(".")[0]
+        return [cls for cls in classes_in(state) if any(base.__qualname__ == name for base in cls.__mro__)]
+    return [cls for cls in classes_in(state) if cls is not state]
 
 
 @lru_cache(4096)

@@ -102,6 +102,11 @@ async def test_a_drawn_state_always_equals_its_replay(nodes, draw, monkeypatch, 
     await follow(nodes, draw(*names), rng.choices(STEPS, k=25), rng)
 
 
+@pytest.mark.thorough
+async def test_an_attribute_is_not_taken_for_the_field_of_another_class(nodes, draw):
+    await follow(nodes, draw("slim", "desk"), ["abort"], random.Random(1))
+
+
 async def first_snapshot(nodes, module):
     journal = await follow(nodes, module, ["command"] * 2, random.Random(1))
     [snapshot] = await journal.load_snapshots("drawn/a")
