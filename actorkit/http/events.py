@@ -42,7 +42,7 @@ class EventsRoute(Route):
     ) -> None:
         entity_type = entity_type_of(cls)
         super().__init__(cls, entity_type.name, "events", "Follow the events of an entity.")
-        known = [*entity_type.events, Deleted]
+        known: list[type[Event]] = [*entity_type.events, Deleted]
         if not isinstance(listed, Collection) or not listed or any(event not in known for event in listed):
             names = ", ".join(sorted(event.__name__ for event in known))
             raise DeclarationError(f"events has {listed!r} for {cls.__name__}. List some of its events: {names}.")

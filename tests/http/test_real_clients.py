@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from actorkit import Deleted
 from actorkit.cli.api_server import ApiServer
 from tests.http.servers import client_of, on_both, problem
 from tests.http.shop import Cart, Put, by_header, shop_api
@@ -102,7 +103,9 @@ async def test_a_generated_python_client_fills_a_cart_and_reads_a_page(serve, tm
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    http = await serve(events={Cart: [Put]}, security={"user": {"type": "apiKey", "in": "header", "name": "X-User"}})
+    http = await serve(
+        events={Cart: [Put, Deleted]}, security={"user": {"type": "apiKey", "in": "header", "name": "X-User"}}
+    )
     (tmp_path / "openapi.json").write_text((await http.get("/openapi.json")).text)
     (tmp_path / "config.json").write_text(json.dumps({"post_hooks": []}))
     await python("-m", "pip", "install", "--quiet", "--no-deps", "--no-compile", "--target=.", *GENERATOR)
