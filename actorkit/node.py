@@ -331,6 +331,10 @@ class ActorSystem:
             self._node = NodeId(self._node.name, self._options.randomness.token(8).hex())
         self._leaving = False
         self._failed = None
+        if self._parts is not None:
+            # The views of the previous incarnation will never show the new one's writes.
+            self._parts.read_model.connection.is_strict = True
+            self._parts.clustering.presences.connection.is_strict = True
         self._parts = None
 
     def _types_at_start(self) -> list[EntityType]:
@@ -750,7 +754,7 @@ class ActorSystem:
     def view(self, published: Published[Any, R | None] | Presence[R]) -> View[R]:
         """Return the read model of a published method or of a presence: `system.view(Pool.availability)`.
 
-        The view can be used at once. It is complete when the system is `ready`.
+        The view is complete when the system is `ready`. An earlier read that may lack entries warns.
 
         Args:
             published: A method marked with `@published`, accessed through its class. Or a `Presence`.

@@ -9,7 +9,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
-from typing import Any, Self, TypeVar, Unpack, overload
+from typing import Any, Final, Self, TypeVar, Unpack, overload
 
 import structlog
 
@@ -42,6 +42,8 @@ T5 = TypeVar("T5")
 T6 = TypeVar("T6")
 
 _log = structlog.get_logger("actorkit.client")
+_LOADING_MAX_S: Final = 10.0
+_POLL_S: Final = 0.01
 
 
 class Client:
@@ -200,6 +202,9 @@ class Client:
         Use it for the rest of the `ActorSystem` API, as in `client.run(lambda system: system.runs(order).page())`. It
         raises the function's exception, and the same errors as a call of the client.
 
+        With a read model, it first waits for the views to load, for up to 10 seconds after connecting or half of
+        `timeout_s`. After that, a read of a view that has not loaded raises `Unavailable`.
+
         Args:
             function: Takes the client's `ActorSystem`. It must not block.
             timeout_s: The longest wait, in seconds.
@@ -209,6 +214,7 @@ class Client:
         """
 
         async def run() -> Any:
+            await _until_loaded(self._target.system, timeout_s)
             result = function(self._target.system)
             return await result if inspect.isawaitable(result) else result
 
@@ -218,6 +224,7 @@ class Client:
         """Like `run`, but for a coroutine on another event loop. It needs a thread only to connect."""
 
         async def run() -> T:
+            await _until_loaded(self._target.system, None)
             return await function(self._target.system)
 
         with ExitStack() as using:
@@ -296,6 +303,27 @@ class Client:
                 "there, or await asyncio.to_thread(client, call)."
             )
         return self._sessions.using(timeout_s)
+
+
+async def _until_loaded(system: ActorSystem, timeout_s: float | None) -> None:
+    """Gives the views time to load. A client connects on demand, so its caller cannot wait for that beforehand."""
+    try:
+        presences = system.presences
+    except ConfigurationError:
+        return  # The system keeps no views.
+    read_model = system.read_model
+    read_model.connection.is_strict = True
+    presences.connection.is_strict = True
+    presences.use()
+    wait_s = system.started_s + _LOADING_MAX_S - system.loop.time()
+    if timeout_s is not None:
+        wait_s = min(wait_s, timeout_s / 2)
+    until_s = system.loop.time() + wait_s
+    while system.is_running and system.loop.time() < until_s:
+        # A node can be ready without the views of a failed partition.
+        if presences.has_loaded and (read_model.not_ready is None or system.ready is None):
+            return
+        await asyncio.sleep(_POLL_S)
 
 
 def _disconnect(error: JournalFailed) -> None:

@@ -106,6 +106,8 @@ class IndexedField(NamedTuple):
     """Whether the field has several values. ``kinds`` and ``zoned`` then describe its items, or a mapping's values."""
     keys: IndexedField | None = None
     """Describes the keys, if the field is a mapping."""
+    numbers: frozenset[type[Any]] = frozenset()
+    """The classes of numbers that the field declares. ``kinds`` has all three, because they can be compared."""
 
 
 class Declared(NamedTuple):
@@ -121,6 +123,7 @@ NOTHING_INDEXED: Final = Declared()
 
 _Info = msgspec.inspect
 _NUMBERS: Final = (int, float, Decimal)
+_NUMBER_OF: Final[dict[Any, type[Any]]] = {_Info.IntType: int, _Info.FloatType: float, _Info.DecimalType: Decimal}
 _KINDS: Final[dict[type[Any], tuple[type[Any], ...]]] = {
     _Info.IntType: _NUMBERS,
     _Info.FloatType: _NUMBERS,
@@ -243,4 +246,6 @@ def _indexed(where: str, name: str, members: list[Any], index: Index) -> Indexed
             f"{where} cannot have an index by range on {name!r}, because the types in its union cannot be compared "
             "with each other. Use one type."
         )
-    return IndexedField(name, index.ordered, tuple(sorted(kinds, key=lambda kind: kind.__name__)), zoned, index.each)
+    numbers = frozenset(number for info, number in _NUMBER_OF.items() if any(isinstance(of, info) for of in members))
+    in_order = tuple(sorted(kinds, key=lambda kind: kind.__name__))
+    return IndexedField(name, index.ordered, in_order, zoned, index.each, numbers=numbers)

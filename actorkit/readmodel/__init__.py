@@ -6,6 +6,7 @@ Contributors should start reading at ``read_model``, which connects the other mo
 Reading on one node:
 
 - ``view``, ``query``, ``changes`` and ``conditions``: the public API.
+- ``guards``: the checks before each read, and the turns of long reads.
 - ``tables``: one map for each ``@published`` method, and the decoding of values from other nodes.
 - ``lww_map``: the last-writer-wins map behind a view. ``value_versions`` decides which value is the last.
 - ``index`` and ``ordered``: the indexes behind ``View.find``.
@@ -38,7 +39,7 @@ Presence, whose entries are never stored:
 """
 
 from actorkit.readmodel.changes import Change, Changes
-from actorkit.readmodel.conditions import OneOf, Range, after, at_least, at_most, before, between, one_of
+from actorkit.readmodel.conditions import ANY, Anything, OneOf, Range, after, at_least, at_most, before, between, one_of
 from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.live_pages import LivePage
 from actorkit.readmodel.pages import Page
@@ -47,6 +48,8 @@ from actorkit.readmodel.query import Query
 from actorkit.readmodel.view import Derived, View
 
 __all__ = [
+    "ANY",
+    "Anything",
     "Change",
     "Changes",
     "Derived",

@@ -6,12 +6,16 @@ import asyncio
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Generic, NamedTuple, Self, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 
+from actorkit.readmodel.guards import Guards
 from actorkit.readmodel.index import Entry
 from actorkit.readmodel.lww_map import LwwMap
+from actorkit.readmodel.search import SLICE
 
 V = TypeVar("V")
+
+_CHECKED_AT_ONCE_MAX: Final = 10 * SLICE
 
 
 class Change(NamedTuple, Generic[V]):
@@ -39,16 +43,16 @@ class Changes(Generic[V]):
     def __init__(
         self,
         values: LwwMap[V],
+        guards: Guards,
         conditions: Mapping[str, Any],
         where: Callable[[V], object] | None,
         *,
-        ids: Iterable[str] | None = None,
+        ids: frozenset[str] | None,
         present: bool,
         after: int | None,
     ) -> None:
-        if isinstance(ids, str):
-            raise TypeError(f"ids must be a collection of ids, not one id. Write ids=[{ids!r}].")
-        self._ids = None if ids is None else frozenset(ids)
+        self._ids = ids
+        self._guards = guards
         self._values = values
         self._conditions = conditions
         self._where = where
@@ -67,9 +71,13 @@ class Changes(Generic[V]):
         self._yielded_to = self._fetched
         log.readers.add(self)
         yields_present = present and not self.resumed
-        filtered = where is not None or any(wanted is not None for wanted in conditions.values())
+        filtered = where is not None or bool(conditions)
         matching: dict[str, Entry[V]] = {}
-        if yields_present or filtered:
+        self._unchecked: deque[str] = deque()
+        """The ids of a large view's existing entries that have yet to be checked, in slices."""
+        if yields_present and ids is None and values.indexes.steps(conditions) > _CHECKED_AT_ONCE_MAX:
+            self._unchecked.extend(values.indexes.keys_after(None, []))
+        elif yields_present or filtered:
             matching = self._matching(self._ids)
         self._pending: deque[str] = deque(matching if yields_present else ())
         """The ids of the entities to yield next. Their entries are looked up only when they are yielded."""
@@ -110,9 +118,13 @@ class Changes(Generic[V]):
             ValueError: `most` is below 1.
         """
         while not self._closed:
-            changes = self.ready(most)
+            changes = self._ready(most)
             if changes:
                 return changes
+            if self._unchecked:
+                await self._guards.connection.next_turn()
+                self._check_slice()
+                continue
             if self._log.closed:
                 break
             await self._change()
@@ -121,10 +133,22 @@ class Changes(Generic[V]):
 
     def ready(self, most: int) -> list[Change[V]]:
         """Return up to `most` changes without waiting. The list is empty if nothing has changed."""
+        changes = self._ready(most)
+        while self._unchecked and len(changes) < most:
+            self._check_slice()
+            changes += self._take(most - len(changes))
+        return changes or self._ready(most)
+
+    def _check_slice(self) -> None:
+        ids = [self._unchecked.popleft() for _ in range(min(SLICE, len(self._unchecked)))]
+        self._pending.extend(self._matching(ids))
+
+    def _ready(self, most: int) -> list[Change[V]]:
+        self._guards.check_loop(self._guards.name)
         if most < 1:
             raise ValueError(f"The maximum size of a batch must be 1 or more, not {most}.")
         changes = self._take(most)
-        if not changes and self._log.newest > self._fetched:
+        if not changes and not self._unchecked and self._log.newest > self._fetched:
             self._fetch()
             changes = self._take(most)
         return changes
@@ -135,7 +159,7 @@ class Changes(Generic[V]):
 
         It is `None` while the iterator is still yielding the existing entries, as requested by `present=True`.
         """
-        if not self._pending:
+        if not self._pending and not self._unchecked:
             return self._fetched
         return None if self._present else self._yielded_to
 
@@ -149,6 +173,7 @@ class Changes(Generic[V]):
         self._log.readers.discard(self)
         self._closed = True
         self._pending.clear()
+        self._unchecked.clear()
         self._awake.set()
         self._unsubscribe()
 

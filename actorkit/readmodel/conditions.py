@@ -5,9 +5,23 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from enum import Enum
+from typing import Any, Final, NamedTuple
 
 from actorkit.persistence.indexes import Declared
+
+
+class Anything(Enum):
+    """The type of `ANY`."""
+
+    ANY = "any"
+
+    def __repr__(self) -> str:
+        return "ANY"
+
+
+ANY: Final = Anything.ANY
+"""The condition that every entry meets, for an optional filter: `view.select(tags=tag or ANY)`."""
 
 
 class Range(NamedTuple):
@@ -76,6 +90,15 @@ def lacks_bound(range: Range) -> bool:
     if range.low is None:
         return range.low_included or range.high is None
     return range.high is None and (range.high_included or isinstance(range, _WithoutHigh))
+
+
+def id_set(ids: Iterable[str] | Anything | None) -> frozenset[str] | None:
+    """Copy the argument ``ids``, which may be an iterator. ``None`` stands for all entities."""
+    if ids is None or isinstance(ids, Anything):
+        return None
+    if isinstance(ids, str):
+        raise TypeError(f"ids must be a collection of ids, not one id. Write ids=[{ids!r}].")
+    return frozenset(ids)
 
 
 def is_condition(name: str, value: object, indexed: Declared) -> bool:

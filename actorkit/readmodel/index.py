@@ -21,7 +21,7 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Declared, IndexedField
-from actorkit.readmodel.conditions import OneOf, Range, lacks_bound
+from actorkit.readmodel.conditions import ANY, OneOf, Range, lacks_bound
 from actorkit.readmodel.ordered import Pairs, SortedKeys, Span, keys_in_order, keys_of
 
 V = TypeVar("V")
@@ -198,7 +198,20 @@ class Union:
         return set[str]().union(*[part.unordered() for part in self._parts])
 
 
-Matches: TypeAlias = _Keys | _KeysInRange | Union
+class Listed:
+    """The keys that a query lists with ``ids=``. ``size`` also counts those without an entry."""
+
+    def __init__(self, ids: frozenset[str], entries: Mapping[str, object]) -> None:
+        self._ids = ids
+        self._entries = entries
+        self.size = len(ids)
+        self.has: Callable[[str], bool] = ids.__contains__
+
+    def unordered(self) -> list[str]:
+        return [key for key in self._ids if key in self._entries]
+
+
+Matches: TypeAlias = _Keys | _KeysInRange | Union | Listed
 """The keys that meet one ``Condition``, until the view changes."""
 
 
@@ -381,7 +394,7 @@ class ByRange:
     def _bound(self, value: Any) -> Any:
         if value is None:
             return None
-        comparable = _comparable(self.field, value)
+        comparable = _comparable(self.field, _as_declared(self.field, value))
         if comparable is None:
             raise TypeError(_describe_wrong_type(self.field, value))
         _check_zone(self.field, value)
@@ -485,8 +498,20 @@ def _wanted_term(field: IndexedField, wanted: Any) -> Any:
     if not _has_field_type(field, wanted):
         raise TypeError(_describe_wrong_type(field, wanted))
     _check_zone(field, wanted)
-    term = _term(field, wanted)
+    term = _term(field, _as_declared(field, wanted))
     return _ABSENT if term is None else term
+
+
+def _as_declared(field: IndexedField, wanted: Any) -> Any:
+    """Convert a query's number to the field's class, because the float 19.99 is less than the decimal 19.99."""
+    numbers = field.numbers
+    if isinstance(wanted, float) and Decimal in numbers and float not in numbers:
+        return Decimal(repr(float(wanted)))
+    if isinstance(wanted, Decimal) and wanted.is_finite() and float in numbers and Decimal not in numbers:
+        is_exact_int = int in numbers and wanted == wanted.to_integral_value()
+        if not is_exact_int:
+            return float(wanted)
+    return wanted
 
 
 def _comparable(field: IndexedField, value: Any) -> Any:
@@ -647,9 +672,16 @@ class Indexes(Generic[V]):
             keys = _switching(keys, spans.size // _LISTED_PER_CHECK, lambda: best.among(spans.unordered()))
         return self._check(keys, [each for each in selections if each is not best], where, most)
 
+    def steps(self, conditions: Mapping[str, Any]) -> int:
+        """Estimate how many keys ``find`` checks at most."""
+        steps = [each.steps() for name, wanted in conditions.items() for each in self.index(name).select(wanted)]
+        return min([len(self._entries), *steps])
+
     def conditions(self, field: str, wanted: Any) -> list[Condition]:
-        """Validate an argument of ``View.select``. No argument yields an empty list, which would match everything."""
+        """Validate an argument of ``View.select``. Only ``ANY`` yields an empty list, which matches everything."""
         index = self.index(field)
+        if wanted is ANY:
+            return []
         if isinstance(wanted, OneOf):
             if any(isinstance(value, Range | Mapping) for value in wanted.values):
                 raise TypeError(f"one_of for {field} has a range or a mapping. Pass only single values.")
@@ -659,7 +691,7 @@ class Indexes(Generic[V]):
         if not terms or (isinstance(wanted, Range) and lacks_bound(wanted)):
             raise TypeError(
                 f"The condition on {field} is an empty mapping, or a range with None as a bound. select never takes "
-                "that to mean everything. Leave the condition out, or use a range with one bound, such as at_least."
+                "that to mean everything. Pass ANY for that, or use a range with one bound, such as at_least."
             )
         return [Condition(field, frozenset([term])) for term in terms]
 
@@ -732,6 +764,6 @@ class Indexes(Generic[V]):
             known = ", ".join(self._by_field) or "none"
             raise DeclarationError(
                 f"There is no index on {field!r}, only on {known}. Declare one with @published(indexes=...), or filter "
-                "with find(where=...)."
+                "with where=...."
             )
         return index

@@ -82,23 +82,30 @@ class Order:
         self._kinds = () if index is None else index.field.kinds
         self._name = f"{view}, sorted by {order_by or 'id'},"
 
-    def cursor(self, key: str) -> str:
-        """Return the cursor for the place of an entry."""
-        code, data = _encode(self._value(key))
+    def place_of(self, key: str) -> Place:
+        """Return the present place of an entry."""
+        return Place(self._value(key), key)
+
+    def cursor(self, place: Place) -> str:
+        """Return the cursor for a place."""
+        code, data = _encode(place.value)
         if len(data) > _VALUE_MAX_BYTES:
             code = _DIGEST
             data = blake2b(data).digest()
-        return self._text(msgspec.msgpack.encode((code, data, key.encode())))
+        return self._text(msgspec.msgpack.encode((code, data, place.key.encode())))
 
-    def place(self, cursor: object) -> Place:
-        """Return the place that a cursor stands for. Raises ``InvalidCursor``."""
+    def place(self, cursor: object, is_match: Callable[[str], bool]) -> Place:
+        """Return the place that a cursor stands for. Raises ``InvalidCursor``.
+
+        Anybody can write a cursor with any id. So the outcome depends only on entries that the query matches.
+        """
         try:
-            return self._read(cursor)
+            return self._read(cursor, is_match)
         except (ValueError, ArithmeticError, KeyError, msgspec.DecodeError) as error:
             why = error if isinstance(error, InvalidCursor) else "It is damaged, or belongs to another view or order."
             raise InvalidCursor(f"{self._name} cannot use this cursor. {why} Start at the first page.") from None
 
-    def _read(self, cursor: object) -> Place:
+    def _read(self, cursor: object, is_match: Callable[[str], bool]) -> Place:
         if not isinstance(cursor, str) or len(cursor) > _CURSOR_MAX:
             raise InvalidCursor(f"It is not a text of at most {_CURSOR_MAX} characters.")
         payload = urlsafe_b64decode(cursor + "==")[_CHECKSUM_BYTES:]
@@ -107,9 +114,9 @@ class Order:
         code, data, encoded_key = _decode(payload)
         key = encoded_key.decode()
         if code == _DIGEST:
-            if blake2b(_encode(self._value(key))[1]).digest() != data:
-                raise InvalidCursor("It depends on a very long sort value, which has changed.")
-            return Place(self._value(key), key)
+            if not is_match(key) or blake2b(_encode(self._value(key))[1]).digest() != data:
+                raise InvalidCursor("It depends on a very long sort value, whose entry has changed.")
+            return self.place_of(key)
         value = _CODECS[code][2](data)
         sorted_as = int if self._kinds in [(date,), (datetime,)] else self._kinds
         if value is not None and (not isinstance(value, sorted_as) or value != value):

@@ -18,6 +18,7 @@ from actorkit.cluster.cluster import Cluster
 from actorkit.errors import ConfigurationError, DeclarationError, Unavailable
 from actorkit.logs import get_logger
 from actorkit.persistence.indexes import Declared
+from actorkit.readmodel.guards import Connection
 from actorkit.readmodel.index import Entry, Indexes
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.presence_state import SLICE, PresenceAck, PresenceBatch, PresenceState, Write
@@ -35,6 +36,8 @@ _NAMES_MAX: Final = 1000
 _FIRST_USE_SLICES: Final = 40
 """The most work that the first use of a presence does at once."""
 _SWEEP_S: Final = 10.0
+_CLOSE_MAX_S: Final = 2.0
+_POLL_S: Final = 0.01
 _OVERDUE_S: Final = 1.0
 _TURN_S: Final = 0.001
 """The pause between two slices of work, which leaves time for commands and heartbeats."""
@@ -43,8 +46,10 @@ _TURN_S: Final = 0.001
 class _Table(LwwMap[Any]):
     """The entries of one presence. The protocol picks the winning write, so this map keeps no versions of its own."""
 
-    def __init__(self, type: Any, decode: Callable[[bytes], Any], indexed: Declared, subscribers_max: int) -> None:
-        super().__init__(indexed=indexed, subscribers_max=subscribers_max)
+    def __init__(
+        self, type: Any, decode: Callable[[bytes], Any], indexed: Declared, settings: ReadModelSettings
+    ) -> None:
+        super().__init__(indexed=indexed, waiting_max=settings.waiting_max, subscribers_max=settings.subscribers_max)
         self.type = type
         self._decode = decode
         self.undecodable: set[str] = set()
@@ -84,9 +89,6 @@ class _Table(LwwMap[Any]):
 
 
 class _PresenceView(View[V]):
-    def partial(self) -> View[V]:
-        return _PresenceView(self._values, self._plain_name, self._check, incomplete=self._incomplete)
-
     async def wait_for(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise ConfigurationError(
             f"{self._name} shows a presence, which has no versions or tokens to wait for. A write shows on its own "
@@ -102,6 +104,7 @@ class PresenceHost:
     def __init__(self, cluster: Cluster, remoting: Remoting, clock: Clock, settings: ReadModelSettings) -> None:
         self.clock = clock
         self.state = PresenceState(remoting.address, settings, self._show)
+        self.connection = Connection(settings.waiting_max)
         self._cluster = cluster
         self._remoting = remoting
         self._settings = settings
@@ -113,6 +116,8 @@ class PresenceHost:
         """This node's latest incarnation that has had all its peers."""
         self._is_starting = True
         """True until this node has had all its peers. Until then, it may not know how high their stamps are."""
+        self.has_loaded = False
+        """Whether this node has ever had the entries of all its peers."""
         self._is_used = False
         self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
@@ -132,13 +137,13 @@ class PresenceHost:
                     f"The presence {name!r} is one more than the {_NAMES_MAX} that a node can use. Declare one "
                     "presence for all rooms or users, and tell them apart by an indexed field."
                 )
-            table = self._tables[name] = _Table(type, decode, indexed, self._settings.subscribers_max)
+            table = self._tables[name] = _Table(type, decode, indexed, self._settings)
             if self._is_closed:
                 table.close()
             self.state.show_all(name)
             self._filling.add(name)
             self._work(_FIRST_USE_SLICES)
-            self._use()
+            self.use()
             self.schedule()
         elif table.type != type or table.indexed != indexed:
             raise DeclarationError(
@@ -154,9 +159,14 @@ class PresenceHost:
             if name in self._filling:
                 why = "this node is still decoding its entries. Retry, and get the view when the application starts"
                 raise Unavailable(f"The presence {name!r}", why)
+            # A node that starts alone lacks nothing.
+            if not self.has_loaded and (self.connection.is_strict or self._peers()):
+                why = "the entries of the other nodes have not arrived yet. Retry once view.incomplete is None"
+                self.connection.refuse_or_warn(f"The presence {name!r}", why)
 
         check = partial(check_loop, self._loop)
-        return _PresenceView(table, name, check, incomplete=partial(self._incomplete, table), require=require)
+        incomplete = partial(self._incomplete, table)
+        return _PresenceView(table, name, check, incomplete=incomplete, require=require, connection=self.connection)
 
     def check_writable(self, name: str) -> None:
         """Raise unless the caller runs on the loop of a running node."""
@@ -164,12 +174,29 @@ class PresenceHost:
         if self._is_closed:
             raise Unavailable(f"The presence {name!r}", "its ActorSystem has stopped")
 
-    def close(self) -> None:
-        """Stop the timer, and end the iteration of subscribers. Peers drop the entries when the connections close."""
-        self._is_closed = True
-        self.schedule()
-        for table in self._tables.values():
-            table.close()
+    async def close(self) -> None:
+        """Deliver this node's removals, stop the timer, and end the iteration of subscribers.
+
+        Peers drop this node's entries when the connections close.
+        """
+        until_s = self._loop.time() + _CLOSE_MAX_S
+        try:
+            while self._owes_notices() and self._loop.time() < until_s:
+                await asyncio.sleep(_POLL_S)
+        finally:
+            self._is_closed = True
+            self.schedule()
+            for table in self._tables.values():
+                table.close()
+
+    def _owes_notices(self) -> bool:
+        """Return whether a peer may still show an entry that this node has removed or overwritten."""
+        links = self.state.links
+        if self.state.recent and not self.has_loaded:
+            for address in self._peers():
+                if address not in links or not links[address].is_complete:
+                    return True
+        return any(link.outdated or (link.awaits_ack and link.sent_notices) for link in links.values())
 
     def _show(self, name: str, key: str, write: Write | None) -> None:
         table = self._tables.get(name)
@@ -205,7 +232,8 @@ class PresenceHost:
         members = (each for each in self._cluster.members if not each.client and each.protocol >= Since.PRESENCE)
         return [member.address for member in members if member.address != self._remoting.address]
 
-    def _use(self) -> None:
+    def use(self) -> None:
+        """Start to exchange entries with the peers."""
         if not self._is_used:
             self._is_used = True
             self._incarnation = self._cluster.myself.node
@@ -222,6 +250,7 @@ class PresenceHost:
         if self._missing_peer() is None:
             self._incarnation = self._cluster.myself.node
             self._is_starting = False
+            self.has_loaded = True
         self.schedule()
 
     def _peer_changed(self, event: PeerEvent) -> None:
@@ -237,10 +266,11 @@ class PresenceHost:
         self._remoting.send(peer.address, PresenceAck(), inf)
         # A client may have taken over the address of a member that is still listed.
         if not self._cluster.myself.client:
-            self._use()
+            self.use()
             if self._is_starting and not self.state.connected(peer.address).is_complete:
                 self.state.repeat_if_behind(batch.stamp, self.clock.wall_us())
             self.state.take(peer.address, batch)
+            self.has_loaded = self.has_loaded or self._missing_peer() is None
             self.schedule()
 
     def _acknowledged(self, peer: Peer, _: PresenceAck) -> None:

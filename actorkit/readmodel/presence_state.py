@@ -76,6 +76,8 @@ class Link:
         self.needs_stamp = True
         """Whether a batch is due even if it is empty, so that the peer's next writes beat those that it never gets."""
         self.awaits_ack = False
+        self.sent_notices = False
+        """Whether the last batch has reported outdated writes."""
 
     @property
     def has_batch(self) -> bool:
@@ -315,6 +317,7 @@ class PresenceState:
         link.initial = min(link.initial - len(writes), len(link.unsent))
         link.needs_stamp = False
         link.awaits_ack = True
+        link.sent_notices = bool(outdated)
         _shrink(link.unsent, link.outdated)
         return PresenceBatch(self._stamp, writes, outdated, is_complete=link.initial <= 0)
 

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterable
 from decimal import Inexact
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, overload
 
-from actorkit.errors import DeclarationError, Unavailable
+from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import check_field
-from actorkit.readmodel.index import ByRange, Condition
+from actorkit.readmodel.conditions import ANY, Anything, id_set
+from actorkit.readmodel.guards import Guards
+from actorkit.readmodel.index import ByRange, Entry
 from actorkit.readmodel.live_pages import LivePage
 from actorkit.readmodel.lww_map import LwwMap
-from actorkit.readmodel.pages import Order, Page, ReadOnlyEntries
-from actorkit.readmodel.search import Search
+from actorkit.readmodel.pages import Order, Page, Place, ReadOnlyEntries
+from actorkit.readmodel.search import SLICE, Filter, Search
 
 V = TypeVar("V")
 
@@ -29,28 +31,44 @@ class Query(Generic[V]):
     A query is immutable and holds no entries: each method reads the view as it is then. Like `View.find`, the methods
     raise `JournalUnavailable` if the view lacks a partition. Once the system has stopped, `page`, `count` and `sum`
     raise `Unavailable`.
+
+    These three have awaitable forms, which let other tasks run during a long read. The view may change meanwhile, so
+    they see each entry as it was at some time during the call.
     """
 
-    def __init__(
-        self,
-        values: LwwMap[V],
-        name: str,
-        check: Callable[[str], None],
-        require: Callable[[None], None],
-        conditions: tuple[Condition, ...] = (),
-    ) -> None:
+    def __init__(self, values: LwwMap[V], guards: Guards, filter: Filter) -> None:
         self._values = values
-        self._name = name
-        self._check = check
-        self._require = require
-        self._conditions = conditions
+        self._name = guards.name
+        self._guards = guards
+        self._filter = filter
 
-    def select(self, /, **conditions: Any) -> Query[V]:
+    def select(
+        self,
+        /,
+        *,
+        where: Callable[[V], object] | Anything | None = None,
+        ids: Iterable[str] | Anything = ANY,
+        **conditions: Any,
+    ) -> Query[V]:
         """Return a query for the entries that also meet these conditions, even on the same field. See `View.select`."""
         more = [each for name, wanted in conditions.items() for each in self._values.indexes.conditions(name, wanted)]
-        return Query(self._values, self._name, self._check, self._require, (*self._conditions, *more))
+        listed = id_set(ids)
+        if listed is None:
+            if ids is not ANY:
+                raise TypeError("ids is None, and select never takes that to mean everything. Pass ANY for that.")
+            listed = self._filter.ids
+        elif self._filter.ids is not None:
+            listed &= self._filter.ids
+        predicates = self._filter.where
+        if where is not None and not isinstance(where, Anything):
+            if not callable(where):
+                raise TypeError(f"where is {where!r}. Pass a function of a value.")
+            predicates = (*predicates, where)
+        return Query(self._values, self._guards, Filter((*self._filter.conditions, *more), listed, predicates))
 
-    def page(self, order_by: str | None = None, *, limit: int = 20, cursor: str | None = None) -> Page[V]:
+    def page(
+        self, order_by: str | None = None, *, limit: int = 20, cursor: str | None = None, offset: int = 0
+    ) -> Page[V]:
         """Return one page of the entries: `query.page("-created", cursor=previous.next)`.
 
         Args:
@@ -58,14 +76,21 @@ class Query(Generic[V]):
                 Ties are sorted by id, in the same direction. Entries without a value come last, by ascending id.
             limit: The maximum number of entries, at least 1.
             cursor: The `next` of the previous page, from any node, or `None` for the first page.
+            offset: The number of entries to skip first, for numbered pages. Skipped entries cost time too.
 
         Raises:
             DeclarationError: The field has no range index.
             InvalidCursor: The cursor is damaged, or belongs to another view or order.
-            ValueError: `limit` is below 1.
+            ValueError: `limit` is below 1, or `offset` is negative.
         """
         self._check_readable()
-        return self._page(order_by, limit, cursor)[0]
+        return self._page(order_by, limit, cursor, offset)[0]
+
+    async def page_async(
+        self, order_by: str | None = None, *, limit: int = 20, cursor: str | None = None, offset: int = 0
+    ) -> Page[V]:
+        """Like `page`, but lets other tasks run. It may miss an entry whose sort value changes, as a cursor may."""
+        return await self._guards.run(self._page_in_slices(order_by, limit, cursor, offset), self._filter.ids)
 
     def follow(self, order_by: str | None = None, *, limit: int = 20) -> LivePage[V]:
         """Follow the first page: `async for page in query.follow("-created")`. The arguments are those of `page`.
@@ -76,12 +101,13 @@ class Query(Generic[V]):
         Raises:
             Overloaded: The view has `ReadModelSettings.waiting_max` followers, or `subscribers_max` distinct queries.
         """
-        self._check(self._name)
-        require = partial(self._require, None)
-        require()
+        conditions, ids, where = self._filter
+        self._guards.check(ids)
         self._order(order_by, limit)  # Raises for a wrong argument.
-        compute = partial(self._page, order_by, limit, None)
-        return self._values.feeds.follow((frozenset(self._conditions), order_by, limit), compute, require)
+        compute = partial(self._page, order_by, limit, None, 0)
+        # The feed holds the predicates, so their identities are not reused.
+        key = (frozenset(conditions), ids, tuple(map(id, where)), order_by, limit)
+        return self._values.feeds.follow(key, compute, partial(self._guards.check, ids))
 
     @overload
     def count(self, by: None = None) -> int: ...
@@ -95,10 +121,23 @@ class Query(Generic[V]):
                 group of each of its items, or of each `(key, value)` pair. Empty groups are left out.
         """
         self._check_readable()
-        search = Search(self._values.entries, self._values.indexes, self._conditions)
+        search = self._search()
         if by is None and search.is_size_exact:
             return search.size
         total: int | dict[Any, int] = self._total(None, by)
+        return total
+
+    @overload
+    async def count_async(self, by: None = None) -> int: ...
+    @overload
+    async def count_async(self, by: str) -> dict[Any, int]: ...
+    async def count_async(self, by: str | None = None) -> int | dict[Any, int]:
+        """Like `count`, but lets other tasks run."""
+        self._check_readable()
+        search = self._search()
+        if by is None and search.is_size_exact:
+            return search.size
+        total: int | dict[Any, int] = await self._total_async(None, by)
         return total
 
     @overload
@@ -120,29 +159,54 @@ class Query(Generic[V]):
             OverflowError: The exact sum of decimals has more than 2,000 digits.
         """
         self._check_readable()
-        sample = next(iter(self._values.entries.values()), None)
-        if sample is None or not hasattr(sample.value, field):
-            check_field(self._name, self._values.indexed.type, field)
+        self._check_summed(field)
         try:
             return self._total(field, by)
         except Inexact:
-            raise OverflowError(
-                f"{self._name} cannot sum {field!r}, because the exact sum has over 2,000 digits. Limit its values."
-            ) from None
+            raise self._overflow(field) from None
+
+    @overload
+    async def sum_async(self, field: str, by: None = None) -> Any: ...
+    @overload
+    async def sum_async(self, field: str, by: str) -> dict[Any, Any]: ...
+    async def sum_async(self, field: str, by: str | None = None) -> Any:
+        """Like `sum`, but lets other tasks run."""
+        self._check_readable()
+        self._check_summed(field)
+        try:
+            return await self._total_async(field, by)
+        except Inexact:
+            raise self._overflow(field) from None
+
+    def _check_summed(self, field: str) -> None:
+        sample = next(iter(self._values.entries.values()), None)
+        if sample is None or not hasattr(sample.value, field):
+            check_field(self._name, self._values.indexed.type, field)
+
+    def _overflow(self, field: str) -> OverflowError:
+        return OverflowError(
+            f"{self._name} cannot sum {field!r}, because the exact sum has over 2,000 digits. Limit its values."
+        )
 
     def _total(self, field: str | None, by: str | None) -> Any:
-        groups = self._values.totals.get(self._values.indexes, self._conditions, field, by)
-        return groups.get(None, 0) if by is None else groups
+        return _result(self._values.totals.get(self._values.indexes, self._filter, field, by), by)
+
+    async def _total_async(self, field: str | None, by: str | None) -> Any:
+        # A presence replaces its indexes when it becomes empty.
+        slices = self._values.totals.get_in_slices(lambda: self._values.indexes, self._filter, field, by)
+        return _result(await self._guards.run(slices, self._filter.ids), by)
 
     def _check_readable(self) -> None:
-        self._check(self._name)
-        if self._values.feeds.closed:
-            raise Unavailable(self._name, "its ActorSystem has stopped. After a new start, call system.view again")
-        self._require(None)
+        self._guards.check_running(self._filter.ids)
 
-    def _order(self, order_by: str | None, limit: int) -> Order:
+    def _search(self) -> Search:
+        return Search(self._values.entries, self._values.indexes, self._filter)
+
+    def _order(self, order_by: str | None, limit: int, offset: int = 0) -> Order:
         if operator.index(limit) < 1:
             raise ValueError(f"The limit of a page must be 1 or more, not {limit}.")
+        if operator.index(offset) < 0:
+            raise ValueError(f"The offset of a page must be 0 or more, not {offset}.")
         if order_by is None:
             return Order(self._name, None, None)
         name = order_by.removeprefix("-")
@@ -151,15 +215,51 @@ class Query(Generic[V]):
             raise DeclarationError(f"{self._name} cannot be sorted by {name!r}. Declare by_range({name!r}).")
         return Order(self._name, order_by, index)
 
-    def _page(self, order_by: str | None, limit: int, cursor: str | None) -> tuple[Page[V], float]:
-        order = self._order(order_by, limit)
+    def _page(self, order_by: str | None, limit: int, cursor: str | None, offset: int) -> tuple[Page[V], float]:
+        order = self._order(order_by, limit, offset)
         entries = self._values.entries
-        search = Search(entries, self._values.indexes, self._conditions)
-        after = None if cursor is None else order.place(cursor)
+        search = self._search()
+        after = None if cursor is None else order.place(cursor, search.has)
         # One more key tells whether another page follows.
-        keys = search.first(min(limit, len(entries)) + 1, order, after)
+        keys = search.first(min(offset + limit, len(entries)) + 1, order, after)[offset:]
         shown = ReadOnlyEntries({key: entries[key] for key in keys[:limit]})
         next_cursor = None
         if len(keys) > limit:
-            next_cursor = order.cursor(keys[limit - 1])
+            next_cursor = order.cursor(order.place_of(keys[limit - 1]))
         return Page(shown, next_cursor), _PAGE_S + _STEP_S * (search.steps + 2 * len(keys))
+
+    def _page_in_slices(
+        self, order_by: str | None, limit: int, cursor: str | None, offset: int
+    ) -> Generator[None, None, Page[V]]:
+        search = self._search()
+        if search.size <= SLICE:
+            return self._page(order_by, limit, cursor, offset)[0]
+        order = self._order(order_by, limit, offset)
+        after: Place | None = None
+        if cursor is not None:
+            after = order.place(cursor, search.has)
+        shown: dict[str, Entry[V]] = {}
+        next_cursor = None
+        while True:
+            keys = search.slice(order, after)
+            for key in search.among(keys):
+                if offset:
+                    offset -= 1
+                elif next_cursor is not None:
+                    return Page(ReadOnlyEntries(shown), next_cursor)
+                elif key not in shown:  # An entry comes again if its sort value has changed.
+                    shown[key] = self._values.entries[key]
+                    if len(shown) == limit:
+                        next_cursor = order.cursor(order.place_of(key))
+            if len(keys) < SLICE:
+                return Page(ReadOnlyEntries(shown), None)
+            after = order.place_of(keys[-1])
+            yield
+            search = self._search()
+            order = self._order(order_by, limit)
+
+
+def _result(groups: dict[Any, Any], by: str | None) -> Any:
+    if by is None:
+        return groups.get(None, 0)
+    return groups

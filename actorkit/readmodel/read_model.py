@@ -35,6 +35,7 @@ from actorkit.readmodel.catching_up import CatchingUp, Goal, read_model_tasks
 from actorkit.readmodel.documents import REMOVED
 from actorkit.readmodel.followed_states import FollowedStates
 from actorkit.readmodel.following import Following
+from actorkit.readmodel.guards import Connection
 from actorkit.readmodel.journal_reader import JournalReader
 from actorkit.readmodel.missing import Missing, placeholder
 from actorkit.readmodel.replicator import OwnedShards, Replicator
@@ -74,6 +75,7 @@ class ReadModel:
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
         self._expire_totals_s = 0.0
+        self.connection = Connection(settings.waiting_max)
         self.counters = ReadModelCounters()
         self.tables = Tables(self.counters, settings)
         self._types: dict[str, EntityType] = {}
@@ -197,7 +199,8 @@ class ReadModel:
             incomplete=partial(self._why_incomplete, table.prefix),
             look_up=partial(self._look_up, entity_type.name),
             caught_up=partial(self._wait_for_writes, entity_type.name, table),
-            require=partial(self._require, entity_type.name) if self._never_loaded else None,
+            require=partial(self._require, entity_type.name, published.name),
+            connection=self.connection,
         )
 
     async def _wait_for_writes(self, type: str, table: ViewTable, token: str | None, deadline_s: float) -> None:
@@ -259,18 +262,23 @@ class ReadModel:
             return "The value of an entity cannot be computed or decoded. See readmodel.stream_skipped in the log."
         return ""
 
-    def _require(self, type: str, ids: Iterable[str] | None) -> None:
-        """Raise if an outage has kept these entities, or any, out of the views. Other threads may call it."""
-        shards = self._never_loaded
-        count = self._catching_up.count
-        if shards and ids is not None:
-            shards = shards & {shard_of(f"{type}/{id}", self._store.shards) for id in ids}
-        for shard in shards:
-            if self._is_cut_off(shard) and not self.has_loaded(shard):
+    def _require(self, type: str, view: str, ids: Iterable[str] | None) -> None:
+        """Check that these entities, or all, have loaded. Other threads may call it."""
+        if self._was_ready and not self._never_loaded:
+            return
+        shards: Iterable[int] = range(self._store.shards)
+        if ids is not None:
+            shards = {shard_of(f"{type}/{id}", self._store.shards) for id in ids}
+        lacking = [shard for shard in shards if not self.has_loaded(shard)]
+        for shard in lacking:
+            if shard in self._never_loaded and self._is_cut_off(shard):
                 raise JournalUnavailable(
-                    f"Partition {shard % count} has been unavailable since this node started, so the views of {type} "
-                    "lack its entities. Retry later, or read the other entities with view.partial()."
+                    f"Partition {shard % self._catching_up.count} has been unavailable since this node started, so the "
+                    f"views of {type} lack its entities. Retry later, or read the other entities with view.partial()."
                 )
+        if lacking and not self._was_ready:
+            why = "it has not loaded yet. First await view.caught_up(deadline_s=...), or read view.partial()"
+            self.connection.refuse_or_warn(f"The view {type}.{view}", why)
 
     def _is_cut_off(self, shard: int) -> bool:
         return shard % self._catching_up.count in self.excused or bool(self._outages.of_shard(shard))

@@ -8,14 +8,16 @@ term that pages ask for, such as a tag, keeps its keys presorted, so that its wa
 from __future__ import annotations
 
 import heapq
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import compress, count, islice
 from operator import attrgetter, itemgetter
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from actorkit.readmodel.index import ByRange, Condition, Entry, Indexes, Matches, Union
+from actorkit.readmodel.index import ByRange, Condition, Entry, Indexes, Listed, Matches, Union
 from actorkit.readmodel.pages import Order, Place
 
+SLICE: Final = 2_000
+"""The entries that a long read handles in one turn of the event loop."""
 _SORTING_STEPS: Final = 3
 """The cost of sorting one key. A step is the cost of checking one key in a walk."""
 _TERMS_STEPS: Final = 10
@@ -23,15 +25,33 @@ _TERMS_STEPS: Final = 10
 _size: Final = attrgetter("size")
 
 
+class Filter(NamedTuple):
+    """All that the entries of a query must meet."""
+
+    conditions: tuple[Condition, ...] = ()
+    ids: frozenset[str] | None = None
+    where: tuple[Callable[[Any], object], ...] = ()
+    """The predicates. They come last, so that they never see an entry that the rest has excluded."""
+
+    @property
+    def is_indexed(self) -> bool:
+        """Whether the filter has only conditions."""
+        return self.ids is None and not self.where
+
+
 class Search:
     """One execution of a query. Any change of the view invalidates it."""
 
-    def __init__(self, entries: Mapping[str, Entry[Any]], indexes: Indexes[Any], conditions: Collection[Condition]):
+    def __init__(self, entries: Mapping[str, Entry[Any]], indexes: Indexes[Any], filter: Filter):
         self._entries = entries
         self._indexes = indexes
-        self._conditions = conditions
-        self._matches = sorted(indexes.matches(conditions), key=_size)
-        self.steps = _TERMS_STEPS * sum([len(terms) for _, terms in conditions])
+        self._conditions = filter.conditions
+        self._where = filter.where
+        self._matches = indexes.matches(filter.conditions)
+        if filter.ids is not None:
+            self._matches.append(Listed(filter.ids, entries))
+        self._matches.sort(key=_size)
+        self.steps = _TERMS_STEPS * sum([len(terms) for _, terms in filter.conditions])
         """The work done so far. Unlike a measured time, it is the same in each run of a simulation."""
 
     @property
@@ -42,20 +62,51 @@ class Search:
     @property
     def is_size_exact(self) -> bool:
         """Whether all of those keys match."""
-        return len(self._matches) <= 1 and not any(isinstance(each, Union) for each in self._matches)
+        if self._where or len(self._matches) > 1:
+            return False
+        return not any(isinstance(each, Union | Listed) for each in self._matches)
+
+    def has(self, key: str) -> bool:
+        """Return whether a key has an entry that matches."""
+        return key in self._entries and key in self.among([key])
+
+    def among(self, keys: Iterable[str]) -> Iterable[str]:
+        """Return the matches among these keys of entries, lazily."""
+        return self._filtered(keys, self._matches)
+
+    def slice_by_key(self, after: str | None) -> list[str]:
+        """Return the next keys that a long read must check. Only the last slice is shorter than ``SLICE``."""
+        return list(islice(self._indexes.keys_after(after, self._matches), SLICE))
+
+    def slice(self, order: Order, after: Place | None) -> list[str]:
+        """Like ``slice_by_key``, for any order."""
+        if order.index is not None:
+            name = order.index.field.name
+            limits = tuple(each for each in self._conditions if each.field == name and len(each.terms) == 1)
+            return Search(self._entries, self._indexes, Filter(limits)).first(SLICE, order, after)
+        if after is None:
+            return self.slice_by_key(None)
+        return self.slice_by_key(after.key)
 
     def groups(self, field: str | None) -> Mapping[Any, Collection[str]]:
         """Return the keys of the matches for each term of a field. Without a field, the only term is ``None``."""
-        keys = self._matching(self._matches) if self._matches else self._entries
+        keys = self._matching(self._matches)
         if field is None:
             return {None: keys}
         index = self._indexes.index(field)
         if isinstance(index, ByRange) or len(keys) * _TERMS_STEPS < len(self._entries):
             return self._indexes.grouped({key: self._entries[key] for key in keys}, (), field)
-        if not self._matches:
+        if keys is self._entries:
             return dict(index.groups())
         found = set(keys)
-        return {term: found.intersection(members) for term, members in index.groups()}
+        groups: dict[Any, Collection[str]] = {}
+        for term, members in index.groups():
+            matching = found.intersection(members)
+            if matching:
+                # The index may have the term from an entry outside the query, which writes 1.5 as 1.50.
+                own = index.terms_of(getattr(self._entries[next(iter(matching))].value, field))
+                groups[next((each for each in own if each == term), term)] = matching
+        return groups
 
     def first(self, wanted: int, order: Order, after: Place | None) -> list[str]:
         """Return the keys of the first matches beyond the place ``after``."""
@@ -83,7 +134,7 @@ class Search:
     def _by_value(
         self, wanted: int, index: ByRange, limits: list[frozenset[Any]], after: Place | None, descending: bool
     ) -> list[str]:
-        if not self._conditions:
+        if not self._matches and not self._where:
             return list(islice(index.pairs.walk(0, len(index.pairs), after, descending=descending), wanted))
         presorted, sorted_now = self._indexes.presorted(() if limits else self._conditions, index)
         self.steps += _SORTING_STEPS * sorted_now
@@ -109,21 +160,39 @@ class Search:
     def _walk(self, wanted: int, keys: Iterator[str], matches: list[Matches]) -> list[str] | None:
         """Return the first ``keys`` that match, or ``None`` if sorting the matches has become the cheaper plan."""
         if not matches:
-            return list(islice(keys, wanted))
+            return list(islice(self._filtered(keys, matches), wanted))
         most = _SORTING_STEPS * matches[0].size // _checking_steps(matches[:1])
         walked = count(1)  # Its numbers are all true, so ``compress`` passes each key and only counts it.
-        found = list(islice(_filtered(compress(islice(keys, most), walked), matches), wanted))
+        found = list(islice(self._filtered(compress(islice(keys, most), walked), matches), wanted))
         self.steps += next(walked) * _checking_steps(matches)
         if len(found) == wanted or next(keys, None) is None:
             return found
         return None
 
     def _matching(self, matches: list[Matches]) -> Collection[str]:
+        if not matches:
+            if self._where:
+                return list(self._filtered(self._entries, matches))
+            return self._entries
         smallest, *others = matches
         self.steps += (_SORTING_STEPS + _checking_steps(others)) * smallest.size
-        if not others:
+        if not others and not self._where:
             return smallest.unordered()
-        return list(_filtered(smallest.unordered(), others))
+        return list(self._filtered(smallest.unordered(), others))
+
+    def _filtered(self, keys: Iterable[str], matches: list[Matches]) -> Iterable[str]:
+        for each in matches:
+            keys = filter(each.has, keys)
+        for predicate in self._where:
+            keys = self._accepted(keys, predicate)
+        return keys
+
+    def _accepted(self, keys: Iterable[str], predicate: Callable[[Any], object]) -> Iterator[str]:
+        # In ``filter``, a predicate that raises StopIteration would end the search without an error.
+        for key in keys:
+            self.steps += _TERMS_STEPS
+            if predicate(self._entries[key].value):
+                yield key
 
 
 def _positions(index: ByRange, limits: list[frozenset[Any]]) -> tuple[int, int]:
@@ -135,12 +204,6 @@ def _positions(index: ByRange, limits: list[frozenset[Any]]) -> tuple[int, int]:
         first = max(first, min((span.first for span in spans), default=0))
         last = min(last, max((span.last for span in spans), default=0))
     return first, last
-
-
-def _filtered(keys: Iterable[str], matches: list[Matches]) -> Iterable[str]:
-    for each in matches:
-        keys = filter(each.has, keys)
-    return keys
 
 
 def _checking_steps(matches: list[Matches]) -> int:

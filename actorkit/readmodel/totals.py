@@ -7,19 +7,19 @@ successors in. The arithmetic is exact, so the result equals that of a scan.
 from __future__ import annotations
 
 import decimal
+import heapq
 import math
-from collections.abc import Collection, Hashable, Mapping
+import sys
+from collections.abc import Callable, Collection, Generator, Hashable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
 from functools import reduce
-from typing import Any, Final, TypeAlias
+from itertools import islice
+from typing import Any, Final
 
 from actorkit.readmodel.index import Condition, Entry, Indexes
-from actorkit.readmodel.search import Search
-
-_Change: TypeAlias = tuple[Mapping[str, Entry[Any]], Mapping[Any, Collection[str]], int]
-"""Some entries, their keys by group, and 1 to add them or -1 to take them out."""
+from actorkit.readmodel.search import SLICE, Filter, Search
 
 _KEPT_MAX: Final = 64
 _GROUPS_MAX: Final = 100_000
@@ -28,6 +28,7 @@ _SCANNED_MAX: Final = 1_000
 """A total that reads no more entries than this is not kept."""
 _SCANNED_PER_CHANGE: Final = 8
 """Scanning this many entries costs about as much as applying one change."""
+_CHANGES_PER_TURN_MAX: Final = 5 * SLICE
 _EXACT: Final = decimal.Context(prec=2_000, traps=[decimal.Inexact])
 """Has enough digits for any sum of floats."""
 
@@ -66,66 +67,173 @@ class Totals:
         else:
             del self._log[:]
 
-    def get(
-        self, indexes: Indexes[Any], conditions: Collection[Condition], field: str | None, by: str | None
-    ) -> dict[Any, Any]:
+    def get(self, indexes: Indexes[Any], filter: Filter, field: str | None, by: str | None) -> dict[Any, Any]:
         """Return the sum of ``field`` for each group, or its count. Without ``by``, the only group is ``None``."""
-        query = (frozenset(conditions), field, by)
-        total = self.kept.pop(query, None)
-        if total is not None and (self._position - total.position) * _SCANNED_PER_CHANGE <= total.scanned:
-            oldest = dict(reversed(self._log[len(self._log) - (self._position - total.position) :]))
-            before = {key: entry for key, entry in oldest.items() if entry is not None}
-            after = {key: self._entries[key] for key in oldest if key in self._entries}
-            added = (after, indexes.grouped(after, conditions, by), 1)
-            total.apply(added, (before, indexes.grouped(before, conditions, by), -1))
+        query = _key_of(filter, field, by)
+        total = self._take(query, sys.maxsize)
+        if total is None:
+            search = Search(self._entries, indexes, filter)
+            total = _Total(field, search.size, self._position)
+            total.add(self._entries, search.groups(by), 1)
         else:
-            search = Search(self._entries, indexes, conditions)
-            total = _Total(field, search.size)
-            total.apply((self._entries, search.groups(by), 1))
+            self._catch_up(total, indexes, filter.conditions, by)
+        for _ in total.finish(sys.maxsize):
+            pass
+        self._store(query, total)
+        return dict(total.results)
+
+    def get_in_slices(
+        self, indexes: Callable[[], Indexes[Any]], filter: Filter, field: str | None, by: str | None
+    ) -> Generator[None, None, dict[Any, Any]]:
+        """Do the work of ``get``, and yield between slices. The view may change at each yield.
+
+        The total reads the entries in the order of their keys, and so counts each once. Meanwhile it is kept under a
+        key of its own, and follows the changes of those that it has read. If it is dropped, it goes on without them.
+        """
+        size = Search(self._entries, indexes(), filter).size
+        if size <= SLICE:
+            return self.get(indexes(), filter, field, by)
+        query = _key_of(filter, field, by)
+        own = object()
+        total = _Total(field, size, self._position)
+        if query is not None:
+            self.kept[own] = total
+        last: str | None = None
+        try:
+            while True:
+                # Another reader of the same query may have finished meanwhile.
+                finished = self._take(query, _CHANGES_PER_TURN_MAX)
+                if finished is not None:
+                    total = finished
+                    self.kept[own] = total
+                    self._catch_up(total, indexes(), filter.conditions, by)
+                    break
+                if self._position - total.position > _CHANGES_PER_TURN_MAX:
+                    self.kept.pop(own, None)
+                if own in self.kept:
+                    self._catch_up(total, indexes(), filter.conditions, by, last)
+                search = Search(self._entries, indexes(), filter)
+                keys = search.slice_by_key(last)
+                entries = {key: self._entries[key] for key in search.among(keys)}
+                total.add(entries, indexes().grouped(entries, (), by), 1)
+                if len(keys) < SLICE:
+                    break
+                last = keys[-1]
+                yield
+            yield from total.finish(SLICE)
+            if len(total.results) > _GROUPS_MAX:
+                yield from total.free()
+                return total.results
+            if self.kept.pop(own, None) is not None:
+                self._store(query, total)
+            return dict(total.results)
+        finally:
+            self.kept.pop(own, None)
+
+    def _take(self, query: Hashable, changes_max: int) -> _Total | None:
+        """Remove a kept total. Return it if catching up is cheaper than a scan."""
+        total = self.kept.pop(query, None)
+        if total is None or self._position - total.position > min(changes_max, total.scanned // _SCANNED_PER_CHANGE):
+            return None
+        return total
+
+    def _catch_up(
+        self,
+        total: _Total,
+        indexes: Indexes[Any],
+        conditions: Collection[Condition],
+        by: str | None,
+        last: str | None = None,
+    ) -> None:
+        """Apply the logged changes of all keys, or of those up to ``last``."""
+        oldest = dict(reversed(self._log[len(self._log) - (self._position - total.position) :]))
+        if last is not None:
+            oldest = {key: entry for key, entry in oldest.items() if key <= last}
+        before = {key: entry for key, entry in oldest.items() if entry is not None}
+        after = {key: self._entries[key] for key in oldest if key in self._entries}
+        total.add(after, indexes.grouped(after, conditions, by), 1)
+        total.add(before, indexes.grouped(before, conditions, by), -1)
         total.position = self._position
-        if total.scanned > _SCANNED_MAX and len(total.results) <= _GROUPS_MAX:
+
+    def _store(self, query: Hashable, total: _Total) -> None:
+        if query is not None and total.scanned > _SCANNED_MAX and len(total.results) <= _GROUPS_MAX:
             self.kept[query] = total
         while len(self.kept) > _KEPT_MAX or sum(len(kept.results) for kept in self.kept.values()) > _GROUPS_MAX:
             del self.kept[next(iter(self.kept))]
         if all(kept.position == self._position for kept in self.kept.values()):
             self._log.clear()
-        return dict(total.results)
+
+
+def _key_of(filter: Filter, field: str | None, by: str | None) -> Hashable:
+    """Return the key of a total, or ``None`` if it is never kept: a predicate may change, and ids may be many."""
+    if not filter.is_indexed:
+        return None
+    return frozenset(filter.conditions), field, by
 
 
 class _Total:
     """The counts or sums of one query, as they were at ``position`` in the log."""
 
-    def __init__(self, field: str | None, scanned: int) -> None:
+    def __init__(self, field: str | None, scanned: int, position: int) -> None:
         self._field = field
         self.scanned = scanned
-        self.position = 0
+        self.position = position
         self._counts: dict[Any, int] = {}
         self._sums: dict[Any, _Sum] = {}
+        self._touched: dict[Any, None] = {}
         self.results: dict[Any, Any] = {}
-        """The groups have the same order on each node."""
+        """The results as of the last ``finish``. The groups have the same order on each node."""
 
-    def apply(self, *changes: _Change) -> None:
+    def add(self, entries: Mapping[str, Entry[Any]], groups: Mapping[Any, Collection[str]], sign: int) -> None:
+        """Add some entries, whose keys are given by group. With a ``sign`` of -1, take them out."""
         field = self._field
-        touched: set[Any] = set()
-        for entries, groups, sign in changes:
-            touched.update(groups)
-            for term, keys in groups.items():
-                self._counts[term] = self._counts.get(term, 0) + sign * len(keys)
-                if field is not None:
-                    members = entries.values() if keys is entries else map(entries.__getitem__, keys)
-                    values = [value for entry in members if (value := getattr(entry.value, field)) is not None]
-                    self._sums.setdefault(term, _Sum(field)).add(values, sign)
-        has_new_groups = not touched <= self.results.keys()
-        for term in touched:
+        for term, keys in groups.items():
+            self._touched[term] = None
+            self._counts[term] = self._counts.get(term, 0) + sign * len(keys)
+            if field is not None:
+                members = entries.values() if keys is entries else map(entries.__getitem__, keys)
+                values = [value for entry in members if (value := getattr(entry.value, field)) is not None]
+                self._sums.setdefault(term, _Sum(field)).add(values, sign)
+
+    def finish(self, size: int) -> Iterator[None]:
+        """Update ``results``, and yield after each ``size`` groups."""
+        has_new_groups = False
+        while self._touched:
+            term, _ = self._touched.popitem()
             if not self._counts[term]:
                 for table in (self._counts, self._sums, self.results):
                     table.pop(term, None)
-            elif field is None:
-                self.results[term] = self._counts[term]
             else:
-                self.results[term] = self._sums[term].result()
+                has_new_groups = has_new_groups or term not in self.results
+                if self._field is None:
+                    self.results[term] = self._counts[term]
+                else:
+                    self.results[term] = self._sums[term].result()
+            if self._touched and not len(self._touched) % size:
+                yield
         if has_new_groups:
-            self.results = {term: self.results[term] for term in sorted(self.results, key=_group_order)}
+            yield from self._sort(size)
+
+    def _sort(self, size: int) -> Iterator[None]:
+        terms = iter(self.results)
+        runs = [sorted(islice(terms, size), key=_group_order)]
+        while len(runs[-1]) == size:
+            yield
+            runs.append(sorted(islice(terms, size), key=_group_order))
+        results: dict[Any, Any] = {}
+        for term in heapq.merge(*runs, key=_group_order):
+            results[term] = self.results.pop(term)
+            if not len(results) % size:
+                yield
+        self.results = results
+
+    def free(self) -> Iterator[None]:
+        """Free all but the results, in slices."""
+        while self._counts:
+            term, _ = self._counts.popitem()
+            self._sums.pop(term, None)
+            if not len(self._counts) % SLICE:
+                yield
 
 
 class _Sum:

@@ -3,23 +3,32 @@
 from __future__ import annotations
 
 import asyncio
+import warnings
 import weakref
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from contextlib import suppress
+from copy import copy
+from dataclasses import replace
 from typing import Any, Final, Generic, TypeVar
 
 from actorkit.errors import ConfigurationError
 from actorkit.readmodel.changes import Changes
-from actorkit.readmodel.conditions import is_condition
+from actorkit.readmodel.conditions import ANY, Anything, id_set, is_condition
+from actorkit.readmodel.guards import Connection, Guards
 from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.query import Query
+from actorkit.readmodel.search import SLICE, Filter, Search
 
 T = TypeVar("T")
 V = TypeVar("V")
 
 _LOOK_UP_FIRST_S: Final = 0.1
 _LOOK_UP_MAX_S: Final = 5.0
+
+
+def _require_nothing(ids: Iterable[str] | None) -> None:
+    pass
 
 
 class View(Generic[V]):
@@ -29,7 +38,10 @@ class View(Generic[V]):
     lag behind other nodes. An entry goes back to an older version only if the journal does, as in a fail-over that
     loses commits. There is no consistency between entries.
 
-    `get` and `len` work in any thread. The other methods raise `RuntimeError` outside of the system's event loop.
+    `get`, `len` and `revision` work in any thread. Other reads raise `RuntimeError` outside of the system's event loop.
+
+    A read warns before the view has loaded, and after its system has stopped. In a `Client`, and once the system has
+    started again, it raises `Unavailable` instead.
 
     A node that starts during the outage of a partition lacks that partition's entities. A read that could miss one of
     them raises `JournalUnavailable`; see `partial`.
@@ -45,6 +57,7 @@ class View(Generic[V]):
         look_up: Callable[[str], Awaitable[None]] | None = None,
         require: Callable[[Iterable[str] | None], None] | None = None,
         caught_up: Callable[[str | None, float], Awaitable[None]] | None = None,
+        connection: Connection | None = None,
     ) -> None:
         """Wrap the map ``values``. ``name`` identifies the view in error messages.
 
@@ -54,24 +67,17 @@ class View(Generic[V]):
         or any if ``ids`` is ``None``.
         """
         self._values = values
-        self._plain_name = name
         self._name = f"The view {name}" if name else "The view"
-        self._check = check
         self._incomplete = incomplete
         self._look_up = look_up
         self._caught_up = caught_up
-        self._require: Callable[[Iterable[str] | None], None] = require or (lambda ids: None)
+        self._guards = Guards(self._name, values, connection or Connection(), check, require or _require_nothing)
 
     def partial(self) -> View[V]:
-        """Return a view whose reads leave out the entities of a missing partition, and do not raise."""
-        return View(
-            self._values,
-            self._plain_name,
-            self._check,
-            incomplete=self._incomplete,
-            look_up=self._look_up,
-            caught_up=self._caught_up,
-        )
+        """Return a view whose reads leave out the entities that have not loaded, as of a missing partition."""
+        view = copy(self)
+        view._guards = replace(self._guards, require=_require_nothing)  # noqa: SLF001 - of the same class
+        return view
 
     @property
     def incomplete(self) -> str | None:
@@ -80,7 +86,9 @@ class View(Generic[V]):
         A view is incomplete while it is filled, after a start or a database fail-over, and while a value cannot be
         computed or decoded. A complete view may still lag; see `ActorSystem.read_model_age_s`.
         """
-        self._check(self._name)
+        self._guards.check_loop(self._name)
+        if self._values.feeds.closed:
+            return "The view's ActorSystem has stopped."
         return self._incomplete()
 
     def get(self, id: str) -> Entry[V] | None:
@@ -92,23 +100,25 @@ class View(Generic[V]):
         Returns:
             Its value and version, or `None` if it publishes nothing.
         """
+        self._guards.check_current()
         entry = self._values.entries.get(id)
         if entry is None:
-            self._require([id])
+            self._guards.require([id])
         return entry
 
     def items(self) -> Mapping[str, Entry[V]]:
         """Return all entries as a live, read-only mapping. Do not await while you iterate over it."""
-        self._require(None)
+        self._guards.check(None)
         return self._values.entries
 
     @property
     def revision(self) -> int:
         """A counter that increases with each change. Query results stay valid while it is unchanged."""
+        self._guards.check_current()
         return self._values.revision
 
     def scan(self, predicate: Callable[[V], object], *, limit: int | None = None) -> Found[V]:
-        """Search all entries, without an index.
+        """Search all entries, without an index. In a large view, prefer `await view.find_async(where=predicate)`.
 
         Args:
             predicate: Returns true for the values to include.
@@ -117,14 +127,14 @@ class View(Generic[V]):
         Returns:
             The first matching entries, sorted by id.
         """
-        self._require(None)
+        self._guards.check(None)
         return self._values.find({}, where=predicate, limit=limit)
 
     def find(
         self,
         *,
         where: Callable[[V], object] | None = None,
-        ids: Iterable[str] | None = None,
+        ids: Iterable[str] | Anything | None = None,
         limit: int | None = None,
         **conditions: Any,
     ) -> Found[V]:
@@ -138,8 +148,8 @@ class View(Generic[V]):
             ids: Consider only these entities.
             limit: The maximum number of entries, or `None` for all.
             **conditions: For fields named in `@published(indexes=...)`, a value or a range from `actorkit.readmodel`.
-                For `by_each`, one item, or a mapping of pairs that must all match. A condition of `None` or `{}` is
-                ignored. An entry whose field is `None` meets no condition.
+                For `by_each`, one item, or a mapping of pairs that must all match. A condition of `ANY` or `{}` is
+                ignored. So is `None`, with a warning. An entry whose field is `None` meets no condition.
 
         Returns:
             The first entries that meet all conditions, sorted by id.
@@ -149,35 +159,91 @@ class View(Generic[V]):
             TypeError: A condition does not suit its field, such as a datetime without a time zone.
             ValueError: `limit` is negative.
         """
-        self._check(self._name)
-        if ids is not None and isinstance(ids, Collection):
-            self._require(ids)
-        else:
-            # An iterator of ids can be read only once, and the search needs it.
-            self._require(None)
-        return self._values.find(conditions, where=where, ids=ids, limit=limit)
+        listed = id_set(ids)
+        self._guards.check(listed)
+        return self._values.find(self._effective(conditions), where=where, ids=listed, limit=limit)
 
-    def select(self, /, **conditions: Any) -> Query[V]:
+    async def find_async(
+        self,
+        *,
+        where: Callable[[V], object] | None = None,
+        ids: Iterable[str] | Anything | None = None,
+        limit: int | None = None,
+        **conditions: Any,
+    ) -> Found[V]:
+        """Like `find`, but lets other tasks run. It sees each entry as it was at some time during the call."""
+        listed = id_set(ids)
+        return await self._guards.run(self._find_in_slices(self._effective(conditions), where, listed, limit), listed)
+
+    def _find_in_slices(
+        self,
+        conditions: Mapping[str, Any],
+        where: Callable[[V], object] | None,
+        ids: frozenset[str] | None,
+        limit: int | None,
+    ) -> Generator[None, None, Found[V]]:
+        values = self._values
+        if values.indexes.steps(conditions) <= SLICE and ids is None:
+            return values.find(conditions, where=where, limit=limit)
+        if ids is not None and len(ids) <= SLICE:
+            return values.find(conditions, where=where, ids=ids, limit=limit)
+        entries: dict[str, Entry[V]] = {}
+        last = None
+        while True:
+            search = Search(values.entries, values.indexes, Filter(ids=ids))
+            keys = search.slice_by_key(last)
+            found = values.find(conditions, where=where, ids=search.among(keys), limit=limit)
+            entries.update(found.entries)
+            if found.truncated or len(keys) < SLICE:
+                return Found(entries, found.truncated)
+            if limit is not None:
+                limit -= len(found.entries)
+            last = keys[-1]
+            yield
+
+    def _effective(self, conditions: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the conditions of ``find`` or ``changes`` that filter, and warn of those that are ``None``."""
+        effective: dict[str, Any] = {}
+        for name, wanted in conditions.items():
+            if wanted is None:
+                warnings.warn(
+                    f"{self._name} ignores the condition {name}=None, and so returns the entries of every {name}. Pass "
+                    f"actorkit.readmodel.ANY if you mean that. select({name}=None) finds the entries without a value.",
+                    stacklevel=3,
+                )
+            elif wanted is ANY:
+                self._values.indexes.index(name)  # Raises for a misspelled field.
+            else:
+                effective[name] = wanted
+        return effective
+
+    def select(
+        self,
+        /,
+        *,
+        where: Callable[[V], object] | Anything | None = None,
+        ids: Iterable[str] | Anything = ANY,
+        **conditions: Any,
+    ) -> Query[V]:
         """Create a query for ordered pages, counts and sums: `view.select(tags="python", author=one_of(names))`.
 
         Args:
-            **conditions: As for `find`, or `one_of`. But no condition is ever ignored: `None` matches the entries
-                whose field is `None`.
+            where: A further filter, applied only to the values that meet the rest.
+            ids: Consider only these entities. `None` is refused.
+            **conditions: As for `find`, or `one_of`. But only `ANY` is ignored: `None` matches the entries whose field
+                is `None`.
 
         Raises:
             DeclarationError: A field has no index.
             TypeError: A condition does not suit its field, is `{}`, or is a range with `None` as a bound.
         """
-        query = Query(self._values, self._name, self._check, self._require)
-        if conditions:
-            return query.select(**conditions)
-        return query
+        return Query(self._values, self._guards, Filter()).select(where=where, ids=ids, **conditions)
 
     def changes(
         self,
         *,
         where: Callable[[V], object] | None = None,
-        ids: Iterable[str] | None = None,
+        ids: Iterable[str] | Anything | None = None,
         present: bool | None = None,
         after: int | None = None,
         **conditions: Any,
@@ -203,7 +269,6 @@ class View(Generic[V]):
         Raises:
             Overloaded: The view has `ReadModelSettings.subscribers_max` subscribers.
         """
-        self._check(self._name)
         if is_condition("present", present, self._values.indexed):
             conditions["present"] = present
             present = None
@@ -212,7 +277,12 @@ class View(Generic[V]):
             after = None
         # The caller may reuse a mapping, which must not change this subscription.
         conditions |= {name: {**wanted} for name, wanted in conditions.items() if isinstance(wanted, Mapping)}
-        return Changes(self._values, conditions, where, ids=ids, present=bool(present), after=after)
+        listed = id_set(ids)
+        self._guards.check(())
+        if present:
+            self._guards.require(listed)
+        conditions = self._effective(conditions)
+        return Changes(self._values, self._guards, conditions, where, ids=listed, present=bool(present), after=after)
 
     def derive(self, function: Callable[[V], T]) -> Derived[V, T]:
         """Create a cache of values computed from the entries, such as their JSON encoding.
@@ -223,11 +293,13 @@ class View(Generic[V]):
         Returns:
             The cache.
         """
-        self._check(self._name)
-        return Derived(self._values, function)
+        self._guards.check(())
+        return Derived(self._values, self._guards, function)
 
     def __len__(self) -> int:
-        return len(self.items())
+        self._guards.check_current()
+        self._guards.require(None)
+        return len(self._values.entries)
 
     async def caught_up(self, token: str | None = None, *, deadline_s: float = 2.0) -> None:
         """Wait until this node's view shows the writes of a token. Use it to read your own writes on any node.
@@ -244,7 +316,7 @@ class View(Generic[V]):
             Overloaded: `ReadModelSettings.waiting_max` callers are already waiting.
             ConfigurationError: The view does not show entities, as with `Presence`.
         """
-        self._check(self._name)
+        self._guards.check(())
         if self._caught_up is None:
             raise ConfigurationError(f"{self._name} shows no entities, so no token covers it. Read it without one.")
         await self._caught_up(token, deadline_s)
@@ -261,7 +333,7 @@ class View(Generic[V]):
             TimeoutError: The view did not reach the version in time.
             Overloaded: `ReadModelSettings.waiting_max` callers are already waiting.
         """
-        self._check(self._name)
+        self._guards.check(())
         if self._values.version(id) >= version:
             return
         seen = asyncio.Event()
@@ -297,7 +369,8 @@ class View(Generic[V]):
 class Derived(Generic[V, T]):
     """A cache with one computed result for each entry of a view. Create it with `View.derive`."""
 
-    def __init__(self, values: LwwMap[V], function: Callable[[V], T]) -> None:
+    def __init__(self, values: LwwMap[V], guards: Guards, function: Callable[[V], T]) -> None:
+        self._guards = guards
         self._current = values.entries
         self._function = function
         self._kept: dict[str, T] = {}
@@ -311,6 +384,7 @@ class Derived(Generic[V, T]):
 
     def of(self, entries: Mapping[str, Entry[V]]) -> list[T]:
         """Return the derived value of each entry in `entries`, in order. Pass only current entries of the view."""
+        self._guards.check(())
         kept = self._kept
         try:
             return [kept[key] for key in entries]

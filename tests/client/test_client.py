@@ -17,6 +17,7 @@ from actorkit import (
     Client,
     Event,
     PersistentActor,
+    Presence,
     Rejected,
     Run,
     State,
@@ -289,3 +290,33 @@ def test_a_token_covers_the_calls_of_a_client_from_any_thread(url, node, client)
             assert reader.run(partial(shown, written.token)) == dict.fromkeys("abcd", count)
     scope = Scope(written.token, ["ClientCard"], 4)
     assert [id for id in "abcde" if scope.covers(f"ClientCard/{id}")] == list("abcd")
+
+
+@pytest.mark.long_cases("postgres*")
+def test_the_first_read_of_each_connection_is_complete_and_an_earlier_view_is_refused(url, node):
+    vans = Presence("vans", int)
+    node(node.get(ClientCard, "a").punch())
+    node.run(lambda system: vans.set(system, "a", 1, ttl_s=600))
+    reader = Client(url, read_model=True)
+    for source in [ClientCard.shown, vans]:
+        with reader:
+            view = reader.run(partial(ActorSystem.view, published=source))
+            assert len(view) == 1
+        with pytest.raises(Unavailable):
+            view.get("a")
+
+
+@pytest.mark.thorough
+@pytest.mark.long_cases("postgres*")
+def test_a_script_that_stops_at_once_still_removes_a_presence_entry(url, node):
+    vans = Presence("vans", int)
+
+    async def script():
+        async with ActorSystem(url, owns=False) as system:
+            vans.remove(system, "b")
+
+    node.run(lambda system: [vans.set(system, key, 1, ttl_s=600) for key in "abc"])
+    with Client(url, read_model=True) as client:
+        client.run(lambda system: vans.remove(system, "a"))
+    asyncio.run(script())
+    assert node.run(lambda system: list(system.view(vans).items())) == ["c"]

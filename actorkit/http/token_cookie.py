@@ -1,0 +1,173 @@
+"""Middleware for ASGI and aiohttp that keeps a browser's write token in a cookie."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from actorkit.errors import ConfigurationError, InvalidToken
+from actorkit.write_tokens import writes
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+_NAME: Final = "actorkit-writes"
+_NO_WRITES: Final = writes().token
+_ALL_WRITES: Final = writes("*").token
+
+
+@dataclass(frozen=True)
+class _Cookie:
+    name: str
+    max_age_s: int
+    parallel: bool
+
+    def __post_init__(self) -> None:
+        if not re.fullmatch(r"[\w.-]+", self.name, re.ASCII):
+            raise ConfigurationError(f"{self.name!r} cannot name a cookie. Use letters, digits, '.', '-' and '_'.")
+        if not isinstance(self.max_age_s, int) or self.max_age_s < 1:
+            raise ConfigurationError(f"max_age_s is {self.max_age_s!r}. Pass a whole number of seconds, at least 1.")
+
+
+class _Visit:
+    """The writes of one request, and the earlier ones of its browser."""
+
+    def __init__(self, cookie: _Cookie, headers: Iterable[str], *, is_secure: bool) -> None:
+        self._cookie = cookie
+        self._is_secure = is_secure or cookie.name.startswith(("__Host-", "__Secure-"))
+        self._is_damaged = False
+        tokens: list[str] = []
+        # ``http.cookies`` would drop all cookies if another application's cookie is malformed.
+        for pair in ";".join(headers).split(";"):
+            name, _, value = pair.partition("=")
+            if name.strip() == cookie.name:
+                try:
+                    tokens.append(writes(value.strip(' "')).token)
+                except InvalidToken:
+                    self._is_damaged = True
+        self.all = writes(*tokens)
+        self._own = writes()
+
+    @contextmanager
+    def recording(self) -> Generator[None]:
+        previous = _visit.set(self)
+        try:
+            with self.all, self._own:
+                yield
+        finally:
+            _visit.reset(previous)
+
+    def set_cookie(self) -> str | None:
+        """Return the ``Set-Cookie`` header. A read sends none, or a slow one could undo the cookie of a later write."""
+        max_age_s = self._cookie.max_age_s
+        if self._own.token == _NO_WRITES:
+            if not self._is_damaged or self.all.token != _NO_WRITES:
+                return None
+            value = ""
+            max_age_s = 0
+        elif self._cookie.parallel:
+            value = _ALL_WRITES
+        else:
+            value = self.all.token
+        header = f"{self._cookie.name}={value}; Max-Age={max_age_s}; Path=/; HttpOnly; SameSite=Lax"
+        if self._is_secure:
+            header += "; Secure"
+        return header
+
+
+_visit: Final[ContextVar[_Visit | None]] = ContextVar("actorkit_visit", default=None)
+
+
+def request_token() -> str:
+    """Return the token for the recent writes of this request's browser: `await view.caught_up(request_token())`.
+
+    The token also covers what the request itself has written so far.
+
+    Raises:
+        ConfigurationError: The request has not passed `WriteTokenCookie`.
+    """
+    visit = _visit.get()
+    if visit is None:
+        raise ConfigurationError(
+            "request_token() works only in a request that has passed WriteTokenCookie. Call "
+            "app.add_middleware(WriteTokenCookie), or WriteTokenCookie.aiohttp(app)."
+        )
+    return visit.all.token
+
+
+class WriteTokenCookie:
+    """ASGI middleware that records each request's writes in a cookie: `app.add_middleware(WriteTokenCookie)`.
+
+    Handlers get the token from `request_token`. A damaged cookie is ignored and deleted.
+
+    Args:
+        app: The ASGI application.
+        name: The cookie's name.
+        max_age_s: How long the browser keeps the cookie after its last write.
+        parallel: Set it if a page sends several writes at once, because the last response replaces the cookies of the
+            others. The token then covers all entities, and so needs the owners of all shards.
+
+    Raises:
+        ConfigurationError: The name or the age is invalid.
+    """
+
+    def __init__(
+        self, app: Callable[..., Awaitable[None]], *, name: str = _NAME, max_age_s: int = 60, parallel: bool = False
+    ) -> None:
+        self._app = app
+        self._cookie = _Cookie(name, max_age_s, parallel)
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        """Serve the ASGI connection `scope`, with its functions `receive` and `send`."""
+        if scope["type"] not in ("http", "websocket"):
+            await self._app(scope, receive, send)
+            return
+        headers = [value.decode("latin-1") for name, value in scope["headers"] if name.lower() == b"cookie"]
+        visit = _Visit(self._cookie, headers, is_secure=scope.get("scheme") == "https")
+
+        async def send_with_cookie(message: dict[str, Any]) -> None:
+            if message["type"] == "http.response.start":
+                header = visit.set_cookie()
+                if header is not None:
+                    message = {**message, "headers": [*message.get("headers", ()), (b"set-cookie", header.encode())]}
+            await send(message)
+
+        with visit.recording():
+            await self._app(scope, receive, send_with_cookie)
+
+    @staticmethod
+    def aiohttp(app: web.Application, *, name: str = _NAME, max_age_s: int = 60, parallel: bool = False) -> None:
+        """Add the middleware to aiohttp's `app`. `name`, `max_age_s` and `parallel` are as for the class."""
+        from aiohttp import web
+
+        cookie = _Cookie(name, max_age_s, parallel)
+
+        async def add_cookie(request: web.Request, response: web.StreamResponse) -> None:
+            visit = _visit.get()
+            if visit is not None:
+                header = visit.set_cookie()
+                if header is not None:
+                    response.headers.add("Set-Cookie", header)
+
+        @web.middleware
+        async def record(
+            request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+        ) -> web.StreamResponse:
+            with _Visit(cookie, request.headers.getall("Cookie", ()), is_secure=request.secure).recording():
+                try:
+                    response = await handler(request)
+                except web.HTTPException as raised:
+                    await add_cookie(request, raised)
+                    raise
+                if not response.prepared:
+                    await add_cookie(request, response)
+                return response
+
+        # As the outermost middleware, it also sees the responses that the others make of errors.
+        app.middlewares.insert(0, record)
+        # A handler that streams sends its headers before it returns.
+        app.on_response_prepare.append(add_cookie)
