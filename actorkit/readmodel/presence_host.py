@@ -193,6 +193,8 @@ class PresenceHost:
         """Return whether a peer may still show an entry that this node has removed or overwritten."""
         links = self.state.links
         if self.state.recent and not self.has_loaded:
+            if not self._cluster.valid():
+                return True
             for address in self._peers():
                 if address not in links or not links[address].is_complete:
                     return True
@@ -250,7 +252,8 @@ class PresenceHost:
         if self._missing_peer() is None:
             self._incarnation = self._cluster.myself.node
             self._is_starting = False
-            self.has_loaded = True
+            # A node that leaves before its first heartbeat is no longer joining, but knows no peers yet.
+            self.has_loaded = self.has_loaded or self._cluster.valid()
         self.schedule()
 
     def _peer_changed(self, event: PeerEvent) -> None:

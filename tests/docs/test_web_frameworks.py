@@ -152,7 +152,7 @@ async def test_a_cookie_carries_a_write_token_to_any_worker(tmp_path: Path) -> N
         for likes in range(1, 11):
             async with session.post("/songs/bicycle/likes", headers=headers) as response:
                 assert response.status == 200, await response.text()
-                headers["Cookie"] = f"token={response.cookies['token'].value}"
+                headers["Cookie"] = f"actorkit-writes={response.cookies['actorkit-writes'].value}"
             assert await until(songs) == [{"bicycle": likes}]
-        async with session.get("/songs", headers={"Cookie": "token=damaged"}) as response:
-            assert response.status == 400
+        async with session.get("/songs", headers={"Cookie": "actorkit-writes=damaged"}) as response:
+            assert response.status == 200

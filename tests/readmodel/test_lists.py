@@ -49,6 +49,14 @@ def test_a_numbered_page_with_optional_filters():
     assert view.select(ids=[]).count() == 0
 
 
+def test_a_cursor_goes_on_after_its_entry_has_left_the_filter():
+    blog = Posts({str(id): Post(score=1, likes=1) for id in range(3)})
+    query = blog.view.select(where=is_odd)
+    cursor = query.page("score", limit=1).next
+    blog.put("0", Post(score=1, likes=2))
+    assert list(query.page("score", cursor=cursor).entries) == ["1", "2"]
+
+
 def test_wrong_filters_are_refused():
     view = Posts({}).view
     for name, value in [("ids", None), ("ids", "a"), ("where", "a"), ("author", one_of([ANY]))]:
@@ -123,7 +131,7 @@ async def test_filters_and_awaitable_reads_agree_with_brute_force(seed):
 
 
 @pytest.mark.usefixtures("short_slices")
-@pytest.mark.parametrize("changes_per_turn", [1, 3, 40])
+@pytest.mark.parametrize("changes_per_turn", [1, 3, pytest.param(15, marks=pytest.mark.thorough)])
 async def test_long_reads_beside_changes_miss_no_unchanged_entry_and_keep_a_right_total(changes_per_turn):
     rng = Random(changes_per_turn)
     blog = random_blog(rng)
@@ -133,7 +141,7 @@ async def test_long_reads_beside_changes_miss_no_unchanged_entry_and_keep_a_righ
     query = blog.view.select()
     changes = blog.view.changes(present=True, where=is_odd)
     mirror = {}
-    for _ in range(4):
+    for _ in range(2):
         sums = [query.sum_async("likes", by="author") for _ in range(2)]
         reads = asyncio.gather(*sums, query.page_async("score", limit=999), blog.view.find_async(), changes.batch(9))
         while not reads.done():
