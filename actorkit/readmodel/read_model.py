@@ -51,6 +51,7 @@ _log = structlog.get_logger("actorkit.readmodel")
 _TOTALS_EXPIRY_S: Final = 30.0
 _UNKNOWN: Final = float("inf")
 _POLL_S: Final = 0.05
+_STARTING_MAX_S: Final = 5.0
 _RECORDS_MAX: Final = 1_000
 
 
@@ -74,6 +75,7 @@ class ReadModel:
         self._randomness = randomness
         self._fatal = fatal
         self._loop = asyncio.get_running_loop()
+        self._starting_until_s = self._loop.time() + _STARTING_MAX_S
         self._expire_totals_s = 0.0
         self.connection = Connection(settings.waiting_max)
         self.counters = ReadModelCounters()
@@ -201,7 +203,14 @@ class ReadModel:
             caught_up=partial(self._wait_for_writes, entity_type.name, table),
             require=partial(self._require, entity_type.name, published.name),
             connection=self.connection,
+            is_starting=self._is_starting,
         )
+
+    def _is_starting(self) -> bool:
+        """Return whether the views are still loading, in the node's first seconds and without a known outage."""
+        if self._was_ready or self.excused or self._loop.time() >= self._starting_until_s:
+            return False
+        return self.oldest_s == _UNKNOWN
 
     async def _wait_for_writes(self, type: str, table: ViewTable, token: str | None, deadline_s: float) -> None:
         """Implement ``View.caught_up``."""

@@ -25,6 +25,7 @@ V = TypeVar("V")
 
 _LOOK_UP_FIRST_S: Final = 0.1
 _LOOK_UP_MAX_S: Final = 5.0
+_POLL_S: Final = 0.01
 
 
 def _require_nothing(ids: Iterable[str] | None) -> None:
@@ -58,6 +59,7 @@ class View(Generic[V]):
         require: Callable[[Iterable[str] | None], None] | None = None,
         caught_up: Callable[[str | None, float], Awaitable[None]] | None = None,
         connection: Connection | None = None,
+        is_starting: Callable[[], bool] = lambda: False,
     ) -> None:
         """Wrap the map ``values``. ``name`` identifies the view in error messages.
 
@@ -69,6 +71,7 @@ class View(Generic[V]):
         self._values = values
         self._name = f"The view {name}" if name else "The view"
         self._incomplete = incomplete
+        self._is_starting = is_starting
         self._look_up = look_up
         self._caught_up = caught_up
         self._guards = Guards(self._name, values, connection or Connection(), check, require or _require_nothing)
@@ -319,7 +322,14 @@ class View(Generic[V]):
         self._guards.check(())
         if self._caught_up is None:
             raise ConfigurationError(f"{self._name} shows no entities, so no token covers it. Read it without one.")
+        until_s = asyncio.get_running_loop().time() + deadline_s / 2
         await self._caught_up(token, deadline_s)
+        await self._let_load(until_s)
+
+    async def _let_load(self, until_s: float) -> None:
+        """Give a starting node time to load, because a script that has awaited its own write often lists all next."""
+        while self._is_starting() and asyncio.get_running_loop().time() < until_s:
+            await asyncio.sleep(_POLL_S)
 
     async def wait_for(self, id: str, *, version: int, deadline_s: float) -> None:
         """Wait until the view reflects a version of an entity. Use it to read your own writes.
@@ -334,8 +344,12 @@ class View(Generic[V]):
             Overloaded: `ReadModelSettings.waiting_max` callers are already waiting.
         """
         self._guards.check(())
-        if self._values.version(id) >= version:
-            return
+        until_s = asyncio.get_running_loop().time() + deadline_s / 2
+        if self._values.version(id) < version:
+            await self._wait_for_version(id, version, deadline_s)
+        await self._let_load(until_s)
+
+    async def _wait_for_version(self, id: str, version: int, deadline_s: float) -> None:
         seen = asyncio.Event()
         self._values.when(id, version, seen.set)
         try:

@@ -124,6 +124,16 @@ async def test_reads_before_the_view_has_loaded():
         assert await refused(view, Unavailable) == guarded_by("loaded")
 
 
+async def test_a_script_that_has_awaited_its_write_lists_all_entries_after_a_restart():
+    system = ActorSystem("memory://", shards=16)
+    async with system:
+        await asyncio.gather(*(system.get(GuardedSong, str(id)).like() for id in range(30)))
+    async with system:
+        view = system.view(GuardedSong.liked)
+        await view.wait_for("0", version=1, deadline_s=5)
+        assert len(view) == 30
+
+
 async def test_reads_of_an_earlier_connection():
     system = ActorSystem("memory://", shards=4)
     async with system:
