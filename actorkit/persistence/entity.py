@@ -47,7 +47,7 @@ from actorkit.persistence.services import EntityServices
 from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
 from actorkit.persistence.undo.log import UndoLog
-from actorkit.persistence.undo.policy import is_exact_copy
+from actorkit.persistence.undo_policy import is_exact_copy
 
 _CALLS_AT_ONCE: Final = 100
 """The number of waiting calls that one entity handles before other work gets a turn of the loop."""

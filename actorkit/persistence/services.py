@@ -21,7 +21,7 @@ from actorkit.persistence.known_schemas import KnownSchemas
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.persistence.snapshot_writer import SnapshotWriter
 from actorkit.persistence.stamps import Stamps
-from actorkit.persistence.undo.policy import UndoPolicy
+from actorkit.persistence.undo_policy import UndoPolicy
 
 T = TypeVar("T")
 OnCommit: TypeAlias = Callable[[Append, Appended], None]
