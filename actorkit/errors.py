@@ -81,6 +81,7 @@ __all__ = [
     "IdempotencyKeyReused",
     "InvalidCursor",
     "InvalidId",
+    "InvalidValue",
     "JournalCorrupt",
     "JournalError",
     "JournalFailed",
@@ -428,6 +429,13 @@ class InvalidToken(ActorkitError, ValueError):
     """A token of `actorkit.writes` is damaged. `Problem.of` turns this error into HTTP status 400.
 
     You will *not* get it for an old token, or for one whose writes a restore has taken back.
+    """
+
+
+class InvalidValue(ActorkitError, TypeError):
+    """An argument or a signal breaks a declared check. Nothing was sent. `Problem.of` turns this into HTTP status 400.
+
+    You will *not* get it for an event or a reply: that is a failure of the handler, so the caller gets `HandlerFailed`.
     """
 
 

@@ -12,8 +12,9 @@ In an aiohttp handler::
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -23,17 +24,23 @@ from actorkit.errors import (
     InvalidCursor,
     InvalidId,
     InvalidToken,
+    InvalidValue,
     JournalUnavailable,
     OutcomeUnknown,
     Overloaded,
     RecoveryFailed,
     Rejected,
+    RunTerminated,
     StepFailed,
+    Unanswered,
     Unavailable,
     ValueTooLarge,
 )
 
 __all__ = ["Problem"]
+
+_SEND_AGAIN: Final = "The request was not executed. Send it again later."
+"""Replaces an error's own text, which may have the address of a node or a database."""
 
 
 class Problem(Exception):
@@ -59,7 +66,7 @@ class Problem(Exception):
             detail: An explanation for people.
             retryable: Whether the client may send the same request again.
             headers: Response headers, such as `Retry-After`.
-            members: Additional members of the JSON body.
+            members: Additional members of the JSON body. One with a standard name, such as `status`, is in `details`.
         """
         super().__init__(status, name, detail)
         self.status = status
@@ -91,7 +98,7 @@ class Problem(Exception):
                     "idempotency-key-reused",
                     "This idempotency key was already used for a different request. Use a new key.",
                 )
-            case InvalidId():
+            case InvalidId() | InvalidValue():
                 return cls(400, "invalid-request", str(error))
             case InvalidCursor():
                 return cls(400, "invalid-cursor", str(error))
@@ -105,12 +112,12 @@ class Problem(Exception):
                 return cls(413, "request-too-large", str(error))
             case Rejected():
                 status = (statuses or {}).get(error.code, 409)
-                return cls(status, error.code, error.reason or _title(error.code), members=error.details)
+                return cls(status, error.code, _reason(error), members=error.details)
             case Overloaded():
                 retry_after_s = max(1, math.ceil(error.retry_after_s))
-                return cls(429, "overloaded", str(error), retryable=True, headers={"Retry-After": str(retry_after_s)})
+                return cls(429, "overloaded", _SEND_AGAIN, retryable=True, headers={"Retry-After": str(retry_after_s)})
             case Unavailable() | JournalUnavailable() if not isinstance(error, HandlerFailed | RecoveryFailed):
-                return cls(503, "unavailable", str(error), retryable=True)
+                return cls(503, "unavailable", _SEND_AGAIN, retryable=True)
             case OutcomeUnknown():
                 advice = (
                     "Retry it with the same idempotency key."
@@ -121,6 +128,9 @@ class Problem(Exception):
                     504, "outcome-unknown", f"It is unknown whether the request was executed. {advice}", retryable=keyed
                 )
             case _:
+                broken = _broken_checks(error)
+                if broken:
+                    return cls(400, "invalid-request", broken)
                 return cls(500, "internal-error", "The request was not executed because of an internal error.")
 
     def __str__(self) -> str:
@@ -135,7 +145,27 @@ class Problem(Exception):
             "detail": self.detail,
             "retryable": self.retryable,
         }
-        return msgspec.json.encode({**self.members, **said}, enc_hook=str)
+        members = dict(self.members)
+        if members.keys() & said.keys():
+            members["details"] = {name: members[name] for name in (*said, "details") if name in members}
+        return msgspec.json.encode({**members, **said}, enc_hook=str)
+
+
+def _broken_checks(error: Any) -> str:
+    """Describe a validation error of Pydantic without the values that its text quotes. Return "" for other errors."""
+    core = sys.modules.get("pydantic_core")
+    if core is None or type(error) is not core.ValidationError:
+        return ""
+    return "; ".join(f"{'.'.join(map(str, each['loc'])) or 'the value'}: {each['msg']}" for each in error.errors()[:8])
+
+
+def _reason(error: Rejected) -> str:
+    """Return a rejection's reason, unless it may quote an operator or an internal error."""
+    if isinstance(error, RunTerminated):
+        return "The run was terminated."
+    if isinstance(error, Unanswered):
+        return "The run has received the request, but will not answer it. It may have taken effect."
+    return error.reason or _title(error.code)
 
 
 def _title(name: str) -> str:

@@ -4,16 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from actorkit.errors import (
-    HandlerFailed,
-    JournalUnavailable,
-    OutcomeUnknown,
-    Overloaded,
-    RecoveryFailed,
-    RunTerminated,
-    Unanswered,
-    Unavailable,
-)
+from actorkit.errors import ActorkitError, HandlerFailed, OutcomeUnknown, RecoveryFailed
 from actorkit.logs import get_logger
 from actorkit.problems import Problem
 
@@ -23,6 +14,9 @@ _log = get_logger("actorkit.http")
 def problem_of(error: Exception, where: str, statuses: Mapping[str, int], *, wrote: bool, keyed: bool) -> Problem:
     """Convert an error, and log an unexpected one. ``wrote`` means that a write may have been sent before it."""
     problem = Problem.of(error, statuses=statuses, keyed=keyed)
+    if not isinstance(error, ActorkitError | Problem):
+        # The route has checked the client's values, so even a validation error is the server's own.
+        problem = Problem.of(RuntimeError())
     match error:
         case Problem():
             pass
@@ -30,13 +24,6 @@ def problem_of(error: Exception, where: str, statuses: Mapping[str, int], *, wro
             log_failure(where, error)
         case OutcomeUnknown() if not wrote:
             return Problem(503, "unavailable", "The request was not answered in time.", retryable=True)
-        case Unavailable() | JournalUnavailable() | Overloaded():
-            # The error's text may have the address of a node or a database.
-            problem.detail = "The request was not executed. Send it again later."
-        case RunTerminated():
-            problem.detail = "The run was terminated."
-        case Unanswered():
-            problem.detail = "The run has received the request, but will not answer it. It may have taken effect."
         case _ if problem.name == "internal-error":
             log_failure(where, error)
             if wrote:

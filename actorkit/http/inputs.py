@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, cast
@@ -10,7 +13,7 @@ from urllib.parse import parse_qs
 
 import msgspec
 
-from actorkit.errors import ValueTooLarge
+from actorkit.errors import DeclarationError, ValueTooLarge
 from actorkit.http.schemas import REF, Schema, Schemas, encode
 from actorkit.http.settings import ApiSettings
 from actorkit.problems import Problem
@@ -21,6 +24,9 @@ _PARAMETERS_MAX: Final = 200
 _SHOWN_MAX: Final = 8
 _CONTAINER_VALUES: Final = 10
 """Decoding an object or an array costs about as much as this many scalars."""
+_EXACT_MAX: Final = 2**53
+"""From here on, a float may not be the integer that the client wrote."""
+_NUMBER: Final = re.compile(r"[-+]?[\d.]+([eE][-+]?\d+)?")
 _ANYTHING: Final[Schema] = {}
 _TYPES: Final[dict[Any, tuple[str, ...]]] = {
     dict: ("object",),
@@ -87,9 +93,13 @@ def read_query(query: str, parameters: Mapping[str, Parameter]) -> dict[str, Any
         given = parse_qs(query, keep_blank_values=True, errors="strict", max_num_fields=_PARAMETERS_MAX)
     except ValueError:
         raise invalid(f"The query is not UTF-8, or has more than {_PARAMETERS_MAX} parameters.") from None
-    for name, texts in given.items():
+    for name, sent in given.items():
         if (parameter := parameters.get(name)) is None:
             raise invalid(f"The query parameter {name!r:.80} is unknown. Known: {', '.join(parameters) or 'none'}.")
+        # A form sends the fields that were left blank.
+        texts = [text for text in sent if text]
+        if not texts:
+            continue
         if len(texts) > 1 and not parameter.is_list:
             raise invalid(f"The query parameter {name!r} is repeated. Give it once.")
         try:
@@ -126,12 +136,17 @@ class Body:
     def read(self, body: bytes, settings: ApiSettings) -> dict[str, Any]:
         """Return the decoded arguments by name, or raise a ``Problem``. An empty body is an empty object."""
         try:
-            value = msgspec.json.decode(body or b"{}")
-            if fault := _Check(self._named, settings.values_max).fault(value, self._schema, settings.depth_max):
+            root = [msgspec.json.decode(body.removeprefix(BOM_UTF8).strip() or b"{}")]
+            if root[0] is None and self._schema.get("properties") == {}:
+                root[0] = {}
+            check = _Check(self._named, settings.values_max)
+            if fault := check.fault(root, 0, self._schema, settings.depth_max):
                 raise invalid(f"The body is invalid at ${fault}")
+            for parent, key in check.integers:
+                parent[key] = int(parent[key])
             # The body itself may repeat a name, and only its last value has been checked.
-            return self._decode(msgspec.json.encode(value).decode())
-        except ValueTooLarge:
+            return self._decode(msgspec.json.encode(root[0]).decode())
+        except (ValueTooLarge, DeclarationError):
             raise
         except (*UNDECODABLE, TypeError) as error:
             raise _undecodable("The body", error) from None
@@ -147,24 +162,45 @@ class _Check:
     def __init__(self, named: Mapping[str, Schema], values_max: int) -> None:
         self._named = named
         self._values_left = values_max
+        self.integers: list[tuple[Any, Any]] = []
+        """The container and the key of each number such as ``2.0`` that stands for an integer."""
 
-    def fault(self, value: Any, schema: Schema, depth: int) -> str:
-        """Return the path and the description of the first misfit, or an empty string."""
+    def _union_fault(self, parent: Any, key: Any, members: list[Schema], depth: int) -> str:
+        before = self.integers
+        faults: list[str] = []
+        fitting: list[list[tuple[Any, Any]]] = []
+        for member in members:
+            self.integers = []
+            faults.append(self.fault(parent, key, member, depth))
+            if not faults[-1]:
+                fitting.append(self.integers)
+        self.integers = before
+        if not fitting:
+            # The member that fits furthest is probably the intended one.
+            return max(faults, key=_closeness)
+        fewest = min(fitting, key=len)
+        self.integers += fewest
+        return ""
+
+    def fault(self, parent: Any, key: Any, schema: Schema, depth: int) -> str:
+        """Return the path and the description of the first misfit in ``parent[key]``, or an empty string."""
+        value = parent[key]
         while "$ref" in schema:
             schema = self._named[schema["$ref"]]
         if members := schema.get("anyOf") or schema.get("oneOf"):
-            faults = [self.fault(value, member, depth) for member in _tagged(schema, value) or members]
-            # The member that fits furthest is probably the intended one.
-            return max(faults, key=_closeness) if all(faults) else ""
+            return self._union_fault(parent, key, _tagged(schema, value) or members, depth)
         kind = value.__class__
+        if kind is float and _stands_for_integer(value, schema):
+            self.integers.append((parent, key))
+            kind = int
         expected = schema.get("type")
         if isinstance(expected, str) and expected not in _TYPES[kind]:
             return f": expected {expected}, got {_TYPES[kind][0]}."
         allowed = [schema["const"]] if "const" in schema else schema.get("enum")
         if allowed is not None and value not in allowed:
             return f": expected one of {allowed[:_SHOWN_MAX]}{' and others' * (len(allowed) > _SHOWN_MAX)}."
-        if kind is str and schema.get("format") == "decimal" and "n" in value.lower():  # NaN or Infinity
-            return ": expected a finite number."
+        if kind is str and "format" in schema:
+            return _format_fault(value, schema)
         if kind is not dict and kind is not list:
             return ""
         if not depth:
@@ -173,12 +209,14 @@ class _Check:
         if self._values_left < 0:
             raise Problem(413, "request-too-large", "The body has too many values. Send it in several requests.")
         first = ""
-        parts = value.items() if kind is dict else enumerate(value)
-        for name, part in parts:
+        names = value if kind is dict else range(len(value))
+        for name in names:
+            if "propertyNames" in schema:
+                first = first or _format_fault(str(name), schema["propertyNames"])
             inner = _schema_of_part(schema, name)
             if inner is False:
                 first = first or f".{name!s:.80}: there is no such field."
-            elif fault := self.fault(part, _ANYTHING if inner is True else inner, depth - 1):
+            elif fault := self.fault(value, name, _ANYTHING if inner is True else inner, depth - 1):
                 first = first or f".{name!s:.80}{fault}"
         for name in schema.get("required", ()):
             if name not in value:
@@ -209,9 +247,29 @@ class Arguments(Body):
         for field in self._signature.parameters:
             properties[field.name] = schemas.of(field.type, self._where, is_input=True)
             if callable(field.default_factory):
-                properties[field.name]["default"] = msgspec.json.decode(encode(field.default_factory()))
+                with suppress(ValueError):  # JSON has no infinity.
+                    properties[field.name]["default"] = msgspec.json.decode(encode(field.default_factory()))
         required = [field.name for field in self._signature.parameters if field.required]
         return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
+
+
+def _stands_for_integer(number: float, schema: Schema) -> bool:
+    if not number.is_integer() or abs(number) >= _EXACT_MAX:
+        return False
+    return schema.get("type") == "integer" or any(
+        type(each) is int and each == number for each in schema.get("enum", ())
+    )
+
+
+def _format_fault(text: str, schema: Schema) -> str:
+    """Describe text that breaks its format, and that a decoder would accept all the same."""
+    form = schema.get("format")
+    if form == "decimal" and "n" in text.lower():  # NaN or Infinity
+        return ": expected a finite number."
+    if form in ("date-time", "date", "time", "duration") and _NUMBER.fullmatch(text.strip()):
+        # Pydantic reads ``20300101`` as seconds since 1970.
+        return f": expected a {form} as in RFC 3339, got only a number."
+    return ""
 
 
 def _tagged(union: Schema, value: Any) -> list[Schema]:

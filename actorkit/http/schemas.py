@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from enum import Flag
 from functools import partial
 from itertools import count
-from types import GenericAlias
-from typing import Any, Final, TypeAlias, cast, get_origin
+from types import GenericAlias, NoneType
+from typing import Annotated, Any, Final, TypeAlias, Union, cast, get_origin
 
 import msgspec
 from msgspec import inspect
 
 from actorkit.errors import DeclarationError
+from actorkit.serialization.checks import ignored_mask
+from actorkit.serialization.metadata import Node, Role, TypeGraph, role_of
 from actorkit.serialization.model_types import Choice, is_model, storable
 from actorkit.serialization.models import parts_of_type, type_info
 from actorkit.serialization.sealed import Sealed, with_sealed_hidden
@@ -24,6 +27,21 @@ Schema: TypeAlias = dict[str, Any]
 REF: Final = "#/components/schemas/"
 _UNNAMED: Final = "#/unnamed/"
 """The start of a reference to a definition that has no name among the components yet."""
+_RANGE: Final = {
+    "gt": "exclusiveMinimum",
+    "ge": "minimum",
+    "lt": "exclusiveMaximum",
+    "le": "maximum",
+    "multiple_of": "multipleOf",
+}
+_KEYWORDS: Final = {
+    "integer": _RANGE,
+    "number": _RANGE,
+    "string": {"min_length": "minLength", "max_length": "maxLength", "pattern": "pattern"},
+    "array": {"min_length": "minItems", "max_length": "maxItems"},
+    "object": {"min_length": "minProperties", "max_length": "maxProperties"},
+}
+"""For each JSON type, the keywords of JSON Schema by the names of Pydantic's constraints."""
 
 
 def _model_json(model: Any) -> msgspec.Raw:
@@ -43,7 +61,7 @@ def encode(value: Any) -> bytes:
     body = _encode(value)
     if value is not None and b"null" in body:  # msgspec and Pydantic write those floats as null.
         _check_finite(msgspec.to_builtins(value, enc_hook=_model_fields))
-    return without_sealed(body)
+    return body
 
 
 def with_named_floats(value: Any) -> Any:
@@ -74,12 +92,12 @@ class Schemas:
                     "open. List a method without one, or write a route that uses the Vault."
                 )
         if not is_input:
-            for part in parts_of_type(type_info(declared), within_models=False):
-                if isinstance(part, inspect.DataclassType) and _declares_serializer(get_origin(part.cls) or part.cls):
-                    raise DeclarationError(
-                        f"{where} cannot be in an Api, because the serializers of the dataclass {part.cls.__name__} "
-                        "would be ignored. Make it a BaseModel."
-                    )
+            masked = ignored_mask(declared)
+            if masked:
+                raise DeclarationError(
+                    f"{where} cannot be in an Api, because the serializers of {masked} would be ignored, as would "
+                    "exclude=True. Make it a BaseModel, or a field of one."
+                )
         adopt = partial(self._adopt, where, is_input, parts)
         try:
             hook = partial(_of_model, adopt, is_input)
@@ -88,28 +106,75 @@ class Schemas:
             )
         except (TypeError, RuntimeError) as error:
             raise DeclarationError(f"{where} cannot be in an Api, because it has no JSON form: {error}") from error
+        if is_input:  # An answer may show stored values that break a check.
+            _add_bounds(TypeGraph(declared, where).root, roots[0], named, set())
         return adopt(roots[0], named)
 
     def _adopt(self, where: str, is_input: bool, parts: list[Any], root: Schema, named: dict[str, Schema]) -> Schema:
         """Add definitions to the components, each under the first name that is free or has the same definition."""
-        named = {name: _corrected(schema, parts, is_input) for name, schema in named.items()}
+        named = {name: _valid(_corrected(schema, parts, is_input)) for name, schema in named.items()}
         candidates = {name: _names(name, where, is_input) for name in named}
         chosen = {name: next(candidates[name]) for name in named}
         while True:
             merged = dict(self.components)
             for name, schema in named.items():
                 definition = _renamed(schema, chosen)
+                # Generators of clients name a class after the title, and drop the second class of one name.
+                definition["title"] = chosen[name]
                 if merged.setdefault(chosen[name], definition) != definition:
                     chosen[name] = next(candidates[name])
                     break
             else:
                 self.components.update(merged)
-                return dict(_renamed(root, chosen))
+                return dict(_renamed(_valid(root), chosen))
 
 
-def _declares_serializer(cls: Any) -> bool:
-    decorators = getattr(cls, "__pydantic_decorators__", None)
-    return decorators is not None and bool(decorators.field_serializers or decorators.model_serializers)
+def _add_bounds(node: Node, schema: Schema, named: dict[str, Schema], seen: set[Node]) -> None:
+    """Add the constraints that msgspec does not know to its schema of a type."""
+    if node in seen or is_model(node.origin):
+        return
+    seen.add(node)
+    if node.origin is Annotated:
+        for member in schema.get("anyOf", [schema]):
+            for item in node.items:
+                for name, keyword in _KEYWORDS.get(str(member.get("type")), {}).items():
+                    bound = getattr(item, name, None)
+                    if role_of(item) is Role.CHECK and isinstance(bound, int | float | str):
+                        member[keyword] = bound
+        _add_bounds(node.arguments[0], schema, named, seen)
+    elif node.origin is Union:
+        parts = [each for each in node.arguments if each.origin is not NoneType]
+        members = [each for each in schema.get("anyOf", ()) if each.get("type") != "null"]
+        if len(parts) == len(members) == 1:
+            _add_bounds(parts[0], members[0], named, seen)
+    elif node.fields:
+        properties = named.get(schema.get("$ref", "").removeprefix(_UNNAMED), {}).get("properties", {})
+        names = getattr(node.origin, "__struct_encode_fields__", node.fields)
+        for name, field in zip(names, node.fields.values(), strict=True):
+            _add_bounds(field, properties.get(name, {}), named, seen)
+    elif node.arguments:
+        _add_bounds(node.arguments[-1], schema.get("items") or schema.get("additionalProperties") or {}, named, seen)
+
+
+def _valid(part: Any) -> Any:
+    """Return a schema without the defaults and bounds that JSON lacks, and the discriminators that OpenAPI forbids."""
+    if isinstance(part, list):
+        return [_valid(each) for each in cast("list[object]", part)]
+    if not isinstance(part, dict):
+        return part
+    schema: Schema = {}
+    for key, each in cast("Schema", part).items():
+        if key == "properties":  # Its keys are names of fields, and no keywords.
+            schema[key] = {name: _valid(field) for name, field in each.items()}
+        elif key == "discriminator":
+            if all(isinstance(target, str) for target in each.get("mapping", {}).values()):
+                schema[key] = each
+        elif key in ("default", "examples", "example", "enum", "const") or isinstance(each, float):
+            with suppress(ValueError, TypeError):
+                schema[key] = msgspec.json.decode(encode(each))
+        else:
+            schema[key] = _valid(each)
+    return schema
 
 
 def _of_model(adopt: Callable[[Schema, dict[str, Schema]], Schema], is_input: bool, cls: Any) -> Schema:

@@ -105,6 +105,8 @@ class Guard:
             problem = Problem.of(error) if isinstance(error, ActorkitError | Problem) else _failed()
             if problem.status == 500:
                 _log.exception("operations.failed", path=request.path)
+            elif problem.retryable and problem is not error:  # An operator may see addresses.
+                problem.detail = str(error)
         return web.Response(
             status=problem.status, headers=problem.headers, body=problem.json(), content_type=problem.media_type
         )

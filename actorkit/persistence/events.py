@@ -26,6 +26,7 @@ from actorkit.errors import (
     UnknownEventVersion,
     ValueTooLarge,
 )
+from actorkit.serialization.checks import already_checked
 from actorkit.serialization.codec import converted
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.schemas import Added
@@ -237,7 +238,8 @@ class EventCodec:
                 "the entity's PersistentActor[State, Events]."
             )
         try:
-            return encoding.store(event)
+            with already_checked():  # A given history may be older than a check.
+                return encoding.store(event)
         except TypeError as error:
             raise unstorable(event, error)  # noqa: B904 - the function sets the cause
 

@@ -21,6 +21,7 @@ Pydantic:
 
 - ``models``: the stored layout of a model, and the hooks that msgspec calls for it.
 - ``model_types``: rewrites annotations that contain models, so that msgspec accepts them.
+- ``checks``: applies constraints and validators outside a model. ``metadata`` finds them in a type.
 - ``union_members``: tells models with equal fields apart in the digest of a call.
 - ``shapes``: preserves the types of the values in a model's ``Any`` fields.
 

@@ -20,7 +20,8 @@ import msgspec
 from msgspec import inspect
 from mypy_extensions import mypyc_attr
 
-from actorkit.errors import DeclarationError, ValueTooLarge
+from actorkit.errors import DeclarationError, InvalidValue, ValueTooLarge
+from actorkit.serialization.checks import Checks, checks_of
 from actorkit.serialization.codec import decoder_for, encoder_for
 from actorkit.serialization.containers import CONTAINERS
 from actorkit.serialization.model_types import Foreign, is_model, storable
@@ -76,9 +77,10 @@ class Encoding:
     """The encoder, decoder and round-trip check for one declared type.
 
     The constructor raises ``DeclarationError``, starting with ``error_prefix``, if the type cannot be serialized.
+    Without ``is_checked``, and for a state, ``store`` does not apply the type's ``checks``.
     """
 
-    def __init__(self, declared: Any, error_prefix: str, is_state: bool = False) -> None:
+    def __init__(self, declared: Any, error_prefix: str, is_state: bool = False, is_checked: bool = True) -> None:
         try:
             declared = storable(declared)
             parts = all_parts(declared)
@@ -109,12 +111,17 @@ class Encoding:
         """True if values of the type are deeply immutable, so that caller and handler may share one object."""
         self.is_plain = _test_for_plain(parts[0], is_value=self.is_value)
         """A fast test that a value is immutable and would be decoded unchanged. False means only "not sure"."""
+        self._checks: Checks | None = None
+        if is_checked and not is_state:
+            self._checks = checks_of(declared)
+        if self._checks is not None:
+            self.is_plain = _never
 
     def keep(self, value: Any, name: str = "") -> tuple[bytes, Any]:
         """Check a query's reply. Return its encoded bytes and a safe copy.
 
         A value that passes ``is_plain`` is returned as it is, with empty bytes. Unlike ``store``, this does not limit
-        the depth, because a query exposes state that is already stored.
+        the depth or apply ``checks``, because a query exposes state that is already stored.
         """
         return (b"", value) if self.is_plain(value) else self.store(value, name, limit_depth=False)
 
@@ -136,6 +143,8 @@ class Encoding:
         except _CODEC_ERRORS as error:
             if isinstance(error, RecursionError) or is_deeper_than(value, DEPTH_MAX):
                 raise _caused(_too_deep(name), None)
+            if isinstance(error, msgspec.ValidationError) and ", got `" not in str(error):  # The class is right.
+                raise _caused(InvalidValue(_describe_failure(value, name, error)), error)
             raise _caused(TypeError(_describe_failure(value, name, error)), error)
         # The codec accepts a string where a date is declared, or a number for an enum, and decodes a different value.
         # Only a comparison finds that.
@@ -146,7 +155,13 @@ class Encoding:
                 raise _caused(_too_deep(name), None)
             if why is not None:
                 raise TypeError(why)
+        if self._checks is not None and limit_depth:
+            return self.store(self._checks.apply(decoded, name), name, limit_depth=False)
         return data, decoded
+
+
+def _never(value: Any) -> bool:
+    return False
 
 
 def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
@@ -161,6 +176,9 @@ def check_size(name: str, data: bytes, limit: int = CONTENT_MAX_BYTES) -> None:
 def read_json(text: str | msgspec.Raw, declared: Any, *, strict: bool = False) -> Any:
     """Read and validate another program's JSON. Unless ``strict``, numbers may be text, and datetimes Unix seconds."""
     value = msgspec.json.decode(text, type=declared, strict=strict, dec_hook=validated)
+    constructors = checks_of(declared, constructors=True)
+    if constructors is not None:
+        value = constructors.apply(value, "")
     # msgspec does not set an omitted dataclass field on the instance, and so would not store it. Set it explicitly,
     # because the default may change later.
     pending = [value]

@@ -119,7 +119,7 @@ class _Rewriter:
         parts = tuple(map(self.type, given))
         is_unchanged = all(part is before for part, before in zip(parts, given, strict=True))
         if origin in (Union, UnionType):
-            return declared if is_unchanged and not _needs_choice(parts) else _union(parts)
+            return declared if is_unchanged and not _needs_choice(parts) else _union(declared, parts)
         return declared if is_unchanged else GenericAlias(origin, parts)
 
     def _struct(self, cls: Any) -> None:
@@ -133,7 +133,7 @@ def _needs_choice(members: tuple[Any, ...]) -> bool:
     return any(map(is_model, members)) and sum(member is not NoneType for member in members) > 1
 
 
-def _union(members: tuple[Any, ...]) -> Any:
+def _union(declared: Any, members: tuple[Any, ...]) -> Any:
     union: Any = Union
     if not _needs_choice(members):
         return union[members]
@@ -141,7 +141,7 @@ def _union(members: tuple[Any, ...]) -> Any:
     if len(models) < sum(map(is_model, members)):
         raise TypeError(f"two models in {union[members]} have the same class name. Rename one of them")
     others = tuple(member for member in members if not is_model(member))
-    attributes = {"declared": union[members], "models": models, "others": union[others] if others else NODEFAULT}
+    attributes = {"declared": declared, "models": models, "others": union[others] if others else NODEFAULT}
     choice = _Anything(" | ".join(map(name_of, members)), (Choice,), attributes)
     return union[choice, None] if NoneType in members else choice
 

@@ -112,9 +112,20 @@ def _chosen(choice: type[Choice], stored: Any, strict: bool) -> Any:
     name = stored.get(CLASS_KEY) if stored.__class__ is dict else None
     if isinstance(name, str) and name in choice.models:
         return layout_of(choice.models[name]).load(stored, strict)
-    if choice.others is NODEFAULT or name is not None:
+    if choice.others is NODEFAULT or (name is not None and not _has_model(choice.others, name)):
         raise ValueError(f"Expected `{choice.__name__}`, got `{name or stored.__class__.__name__}`")
     return _converted(stored, choice.others, strict)
+
+
+def _has_model(declared: Any, name: object) -> bool:
+    """Return whether a union has a model of this name, also in a union that it extends."""
+    if get_origin(declared) in (Annotated, Union, UnionType):
+        return any(_has_model(member, name) for member in get_args(declared))
+    if not isinstance(declared, type):
+        return False
+    if issubclass(declared, Choice):
+        return any(_has_model(member, name) for member in (*declared.models.values(), declared.others))
+    return is_model(declared) and generic_base(declared).__name__ == name
 
 
 def _converted(stored: Any, declared: Any, strict: bool) -> Any:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import collections.abc
 import inspect
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property
@@ -22,8 +22,9 @@ from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_
 
 import msgspec
 
-from actorkit.errors import DeclarationError, ValueTooLarge
+from actorkit.errors import DeclarationError, InvalidValue, ValueTooLarge
 from actorkit.serialization.call_schemas import ValueSchema, value_schema
+from actorkit.serialization.checks import Checks
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
 from actorkit.serialization.exchange import Exchange, ExchangedEncoding, exchanged, has_records
 from actorkit.serialization.model_types import storable
@@ -76,7 +77,9 @@ class Signature:
             )
         except TypeError as error:
             raise DeclarationError(f"The parameters of {self.where} cannot be serialized: {error}") from error
-        self._arguments = Encoding(self._struct, f"The parameters of {self.where} cannot be serialized")
+        self._arguments = Encoding(
+            self._struct, f"The parameters of {self.where} cannot be serialized", is_checked=False
+        )
         self.depends_on_schema = self._arguments.depends_on_schema or self.reply.depends_on_schema
         """True if a release with another signature could misread the encoded arguments or reply."""
         self.arguments_are_values = self._arguments.is_value
@@ -90,6 +93,12 @@ class Signature:
         self._plain = plain_fields(info)
         """For each parameter, the immutable scalar classes whose values can be accepted without encoding or copying."""
         self._names = [name for name, _ in fields_of(self._struct)]
+        self._checks: dict[str, Checks] = {}
+        for name in self._names:
+            checks = Checks(hints[name], f"the parameter {name!r} of {self.where}", is_parameter=True)
+            if not checks.is_empty:
+                self._checks[name] = checks
+                self._plain = (frozenset[type[Any]](),) * len(self._names)
         self._by_position = msgspec.defstruct(self.name, self._names, gc=False)
         """A struct class with one field per parameter. It turns a tuple of arguments into a map by name for encoding.
         """
@@ -122,7 +131,7 @@ class Signature:
         declared = hints[name]
         if default is inspect.Parameter.empty:
             return name, declared
-        encoding = Encoding(declared, f"The parameters of {self.where} cannot be serialized")
+        encoding = Encoding(declared, f"The parameters of {self.where} cannot be serialized", is_checked=False)
         try:
             default = encoding.store(_of_kind(_concrete_class(declared), default), name)[1]
         except TypeError as error:
@@ -177,11 +186,24 @@ class Signature:
         if are_plain(values, self._plain):
             return values
         try:
-            return msgspec.structs.astuple(self._arguments.store(bound)[1])
-        except ValueTooLarge as error:
-            raise ValueTooLarge(self._describe_error(error)) from None
+            bound = self._arguments.store(bound)[1]
+            if self._checks:
+                bound = self._checked(bound, named)
+            return msgspec.structs.astuple(bound)
+        except (ValueTooLarge, InvalidValue) as error:
+            raise type(error)(self._describe_error(error)) from error.__cause__
+        except DeclarationError:
+            raise
         except TypeError as error:
             raise TypeError(self._describe_error(error)) from error.__cause__
+
+    def _checked(self, arguments: Any, given: Container[str]) -> Any:
+        """Apply the declared checks to the ``given`` arguments. As in Pydantic, a default is not checked."""
+        values = msgspec.structs.asdict(arguments)
+        for name, checks in self._checks.items():
+            if name in given:
+                values[name] = checks.apply(values[name], name)
+        return self._arguments.store(self._struct(**values))[1]
 
     def encode(self, bound: tuple[Any, ...]) -> bytes:
         """Encode bound arguments. Defaults are included, because another release may have different ones."""
@@ -212,9 +234,14 @@ class Signature:
 
         Raises ``TypeError`` if the arguments do not match the signature.
         """
+        arguments = arguments.removeprefix("\ufeff")
         try:
-            given = read_json(arguments.removeprefix("\ufeff"), self._struct, strict=strict)
-            return msgspec.structs.astuple(self._arguments.store(given)[1])
+            bound = self._arguments.store(read_json(arguments, self._struct, strict=strict))[1]
+            if self._checks:
+                bound = self._checked(bound, msgspec.json.decode(arguments, type=dict[str, msgspec.Raw]))
+            return msgspec.structs.astuple(bound)
+        except DeclarationError:
+            raise
         except (*UNDECODABLE, TypeError) as error:
             raise TypeError(self._describe_error(error)) from error
 

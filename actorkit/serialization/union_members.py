@@ -28,6 +28,8 @@ def confusable_models(info: inspect.Type) -> frozenset[Any]:
     for part in parts_of_type(info):
         if isinstance(part, inspect.UnionType):
             members: list[Any] = [described(each) for each in part.types]
+            for member in members:  # A union of models may extend another.
+                members += map(described, getattr(member, "types", ()))
             records = [each for each in members if hasattr(each, "fields")]
             found = {generic_base(each.cls) for each in records if is_model(each.cls)}
             if found and len(records) > 1:

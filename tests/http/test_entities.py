@@ -210,7 +210,7 @@ async def test_unknown_fields_are_refused_at_every_depth(http):
 
 async def test_invalid_bodies_are_refused(http, system):
     counts = [
-        b'{"item": "a", "count": %b}' % each for each in (b'"2"', b"0", b"1.5", b"2.0", b"true", b"1e999", b"9" * 5000)
+        b'{"item": "a", "count": %b}' % each for each in (b'"2"', b"0", b"1.5", b"0.0", b"true", b"1e999", b"9" * 5000)
     ]
     for body in (b"", b"{", b"[]", b"null", b'{"item": "\xff"}', b'{"item": "\\ud800"}', b"[" * 60_000, *counts):
         assert problem(await http.post("/cart/1/put", content=body, headers=JSON)) == (400, "invalid-request")

@@ -25,9 +25,9 @@ from actorkit.problems import Problem
     [
         (Rejected("only 2 are left", left=2), 409, "rejected", False),
         (IdempotencyKeyReused("k"), 422, "idempotency-key-reused", False),
-        (Overloaded("its queue", limit=1), 429, "overloaded", True),
-        (Unavailable("pool/p", "nobody is there"), 503, "unavailable", True),
-        (JournalUnavailable("the disk is full"), 503, "unavailable", True),
+        (Overloaded("secret", limit=1), 429, "overloaded", True),
+        (Unavailable("pool/p", "secret"), 503, "unavailable", True),
+        (JournalUnavailable("secret"), 503, "unavailable", True),
         (OutcomeUnknown("pool/p", "late"), 504, "outcome-unknown", False),
         (StepFailed("ask has failed 3 times: ?key=secret"), 502, "actorkit.step-failed", False),
         (HandlerFailed("pool/p", "secret"), 500, "internal-error", False),
@@ -54,6 +54,7 @@ def test_a_refusal_tells_its_facts_and_has_the_status_that_the_application_gives
     problem = Problem.of(NoSuchConcert("there is none", id="queen", status="odd"), statuses={"no-such-concert": 404})
     body = json.loads(problem.json())
     assert (body["id"], body["status"], body["title"]) == ("queen", 404, "No such concert")
+    assert body["details"] == {"status": "odd"}
 
 
 def test_an_unknown_outcome_may_be_repeated_where_the_request_has_a_key() -> None:
