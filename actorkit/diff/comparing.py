@@ -25,7 +25,7 @@ from actorkit.journal.removal import newest_origin
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.recovery import recover
 from actorkit.queries.changes import changes
-from actorkit.serialization.call_schemas import conflicts
+from actorkit.serialization.call_schemas import conflicts, unsent_fields
 from actorkit.serialization.sealed import with_sealed_hidden
 from actorkit.sharding.interfaces import TWO_STEPS
 from actorkit.workflow.model.messages import HistorySummary, summary_of
@@ -159,6 +159,14 @@ class Comparison:
         if found:
             self._report.problems.extend(f"A rolling deploy would be refused because of {why}." for why in found)
             self._report.notes.append(TWO_STEPS)
+        for name in sorted(filter(self._is_selected, old.calls.keys() & new.calls.keys())):
+            for kind, before, after in zip(("calls", "replies"), old.calls[name], new.calls[name], strict=True):
+                unsent = ", ".join(unsent_fields(before, after))
+                if unsent:
+                    self._report.notes.append(
+                        f"New {kind} of {name} lack {unsent}, so the old release reads the default. Stop reading a "
+                        "field one release before you remove it."
+                    )
         removed = sorted(filter(self._is_selected, old.calls.keys() - new.calls.keys()))
         if removed:
             self._report.notes.append(f"Removed, so calls from the old release would fail: {', '.join(removed)}.")

@@ -10,10 +10,12 @@ from actorkit.errors import ConfigurationError, InvalidId
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.commands import command
 from actorkit.persistence.decision import current_decision
+from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
 from actorkit.persistence.housekeeping import checkpoint_if_due, delete_if_possible
 from actorkit.persistence.state import State, applies
 from actorkit.workflow.declaration import Workflow
+from actorkit.workflow.model.beginnings import without_marks
 from actorkit.workflow.names import start_call, workflow_named
 
 P = ParamSpec("P")
@@ -110,6 +112,9 @@ class Caller(Protocol):
     """A system, a client, a run or an entity."""
 
     def get(self, cls: type[Debouncer], id: str) -> Debouncer: ...
+
+
+entity_type_of(Debouncer).by_stored_name["poke"].signature.unmarked = without_marks
 
 
 class Debounce(Generic[P]):

@@ -118,13 +118,14 @@ def _first_answer(call: Call[Any], stored: bytes) -> tuple[Any, CallError | None
     if call.key is not None and not call.handler.signature.is_digest_of(digest, call.args, call.pid.type):
         return None, IdempotencyKeyReused(
             f"The idempotency key {call.key!r} was already used on {call.pid} for another command or other arguments. "
-            "Use a new key for each new command."
+            "Use a new key for each new command. If this is a retry, a deploy has changed the form of its arguments: "
+            "the first attempt was executed, so do not repeat it under a new key."
         )
     try:
         if call.handler.recall is not None:
             return call.handler.recall(outcome), None
         if outcome.code:
             return None, checked_rejection(outcome, str(call.pid))
-        return call.handler.signature.decode_stored_reply(outcome.reply), None
+        return call.handler.signature.reply.decode(outcome.reply), None
     except Exception as error:  # noqa: BLE001 - classes of the user's check their values, and may raise anything
         return None, unreadable_reply(str(call.pid), call.handler.name, error, writes=True)

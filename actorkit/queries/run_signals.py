@@ -12,7 +12,8 @@ from msgspec import inspect
 
 from actorkit.errors import ConfigurationError
 from actorkit.queries.typed_json import read_typed
-from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.serialization.encoding import check_size
+from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.model_types import is_model
 from actorkit.workflow.model.outcomes import GIVEN_MAX_BYTES
 from actorkit.workflow.model.state import RunState
@@ -86,7 +87,7 @@ def encode_signal(name: str, json: str, *, workflow: Any = None) -> bytes:
     """
     cls = _signal_class(name, workflow)
     try:
-        value, _ = Encoding(cls, f"{name} cannot be a signal").store(read_typed(json, cls), name)
+        value, _ = exchanged_encoding(cls, f"{name} cannot be a signal").store(read_typed(json, cls), name)
         check_size(name, value, GIVEN_MAX_BYTES)
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError) as error:
         raise ConfigurationError(f"This value is not valid for the signal {name}: {error}.") from None

@@ -11,6 +11,7 @@ import msgspec
 from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.persistence.history import plain
 from actorkit.serialization.encoding import UNDECODABLE
+from actorkit.serialization.marks import unmarked
 from actorkit.serialization.untyped import restored
 
 PLACEHOLDER: Final = re.compile(r"<sealed [0-9a-f]{8}>|<[\d,]+ bytes, (not shown|cannot be decoded)>")
@@ -23,7 +24,7 @@ def decoded(data: bytes, *, max_bytes: int | None = None) -> Any:
     if max_bytes is not None and len(data) > max_bytes:
         return f"<{len(data):,} bytes, not shown>"
     try:
-        value = msgspec.msgpack.decode(data, ext_hook=restored)
+        value = msgspec.msgpack.decode(unmarked(bytes(data)), ext_hook=restored)
         try:
             return plain(value)
         except TypeError:

@@ -18,6 +18,7 @@ import msgspec
 from actorkit.cluster.member import Member
 from actorkit.persistence.events import added
 from actorkit.schedules.cron import SchedulePlan
+from actorkit.serialization.marks import unmarked
 
 _DIGEST_LABEL: Final = "actorkit.schedules"
 """A digest of all declarations. Nodes of 0.2.0 publish and read only this label."""
@@ -74,7 +75,7 @@ def summary_of(digests: Mapping[str, bytes], *, owns: bool = True, jobs: str = "
 
 def jobs_of(plans: Iterable[SchedulePlan]) -> str:
     """Summarize what the plans run, whatever their times."""
-    return "".join(sorted({_plan_hash(plan.workflow.encode() + plan.arguments) for plan in plans}))
+    return "".join(sorted({_plan_hash(plan.workflow.encode() + unmarked(plan.arguments)) for plan in plans}))
 
 
 def labels_of(digests: Mapping[str, bytes], jobs: str) -> dict[str, str]:

@@ -158,7 +158,7 @@ class Cron:
                 f"{str(error).rstrip('.')}. Note that a scheduled workflow takes the tick first, as in "
                 f"`async def {workflow.name}(run: Run, tick: datetime, ...)`, and then the arguments of runs()."
             ) from error
-        members = _members(workflow.signature.encode(bound))
+        members = _members(workflow.signature.encode_sent(bound))
         del members[_tick_parameter(workflow)]
         arguments = msgspec.msgpack.encode(members)
         check_size(f"the scheduled arguments of {workflow.name}", arguments, _ARGUMENTS_MAX_BYTES)

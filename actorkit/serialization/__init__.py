@@ -29,6 +29,7 @@ Changes of the code:
 
 - ``schemas``: describes an event class, and checks that it is compatible with a stored schema.
 - ``exchange``: checks and converts an argument, reply or presence value that another release has written.
+- ``marks``: the keys that ``exchange`` adds to such a value.
 - ``call_schemas``: compares the types that two releases declare for a call.
 - ``rejections``: notices a renamed attribute of a rejection.
 - ``fingerprint``: digests the code that builds a state, so that outdated snapshots are ignored.

@@ -62,6 +62,14 @@ def conflicts(reader: ValueSchema, writer: ValueSchema) -> list[str]:
     return list(dict.fromkeys(_Conflicts(reader, writer).all()))
 
 
+def unsent_fields(reader: ValueSchema, writer: ValueSchema) -> list[str]:
+    """Return the fields that get their default in the values of a compatible release."""
+    comparison = _Conflicts(reader, writer)
+    if list(comparison.all()):
+        return []
+    return comparison.defaulted
+
+
 class _Conflicts:
     def __init__(self, reader: ValueSchema, writer: ValueSchema) -> None:
         self._reader = reader
@@ -69,13 +77,13 @@ class _Conflicts:
         self._forward = Comparison(reader.records, writer.records)
         self._backward = Comparison(writer.records, reader.records)
         self._compared: set[tuple[int, int, bool]] = set()
-        self._defaulted: list[str] = []
+        self.defaulted: list[str] = []
         self._dropped: list[str] = []
 
     def all(self) -> Iterator[str]:
         yield from self._types(self._reader.type, self._writer.type, "the value", in_event=False)
-        if self._defaulted and self._dropped:
-            yield f"{', '.join(self._dropped)} would be dropped, and {', '.join(self._defaulted)} would get its default"
+        if self.defaulted and self._dropped:
+            yield f"{', '.join(self._dropped)} would be dropped, and {', '.join(self.defaulted)} would get its default"
 
     def _types(self, own: Type, sent: Type, where: str, *, in_event: bool) -> Iterator[str]:
         for shape in sent:
@@ -130,7 +138,7 @@ class _Conflicts:
                     yield f"{field} is omitted where it has its default, and the default differs"
                 yield from self._types(type, sent.fields[name], field, in_event=in_event or known is not None)
             elif name in own.assumed:
-                self._defaulted.append(field)
+                self.defaulted.append(field)
             elif name not in own.added:
                 yield f"{field} has no default, and is not sent (the fields sent: {', '.join(sent.fields) or 'none'})"
         for name in sent.fields:

@@ -1,16 +1,18 @@
-"""Values that one release of a program writes and another reads: arguments, replies and presence entries.
+"""Values that one release of a program writes and another reads: arguments, replies, signals and presence entries.
 
 The reader needs no schema of the writer, because records are encoded with the names of their fields:
 
 - A value that lacks a field with a default, and also has an unknown field, is refused. The field may have been renamed
   or moved. Either difference alone is an added or a removed field, and is accepted.
+- A value with ``omit_defaults`` structs names the fields that it may omit, so those do not count as lacking.
 - An event carries its version, and the result of its downcaster, under keys that actorkit 0.4.0 ignores. An event
   without these keys is taken to have the reader's version. As in the journal, only the outermost event is converted.
 """
 
 from __future__ import annotations
 
-from functools import cached_property
+from collections.abc import Iterator
+from functools import cached_property, lru_cache
 from itertools import repeat
 from typing import Any, Final
 
@@ -19,15 +21,11 @@ from msgspec import Raw
 
 from actorkit.serialization.codec import converted
 from actorkit.serialization.encoding import Encoding, check_size, encoder_of
-from actorkit.serialization.model_types import storable
-from actorkit.serialization.models import CLASS_KEY, dumped, parts_of_type, type_info
+from actorkit.serialization.marks import ARRAY_HEADS, DOWNCAST, MAP_HEADS, OMITTED, VERSION, joined_map, split_map
+from actorkit.serialization.model_types import is_model, storable
+from actorkit.serialization.models import CLASS_KEY, dumped, layout_of, parts_of_type, type_info
 from actorkit.serialization.schemas import Record, SchemaBuilder, Shape, Type, joined
 from actorkit.serialization.values import find_alteration
-
-_VERSION: Final = "@v"
-_DOWNCAST: Final = "@down"
-_MAP_HEADS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
-_ARRAY_HEADS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 _decode: Final = msgspec.msgpack.Decoder().decode
@@ -65,6 +63,15 @@ class Exchange:
             {name: type for name, type in record.fields.items() if _holds_records(type)} for record in self.schema
         ]
         """For each record, the fields that may contain further records."""
+        self.foreign = {cls: tuple(layout_of(cls).foreign) for cls in self.classes if is_model(cls)}
+        """For each model, the fields whose types only Pydantic knows. They may contain records with defaults."""
+        self.has_foreign = any(self.foreign.values())
+        self.omitted = [
+            f"{cls.__name__}.{name}"
+            for cls, record in zip(self.classes, self.schema, strict=True)
+            for name in record.assumed
+            if name in record.omitted
+        ]
 
     def marked(self, data: bytes) -> bytes:
         """Add their versions to the events in a value."""
@@ -78,18 +85,26 @@ class Exchange:
             return data
         return _encode(_Conversion(self).value(self.type, Raw(data), ""))
 
-    def check_names(self, data: bytes, *, trusts_omissions: bool = True) -> bool:
+    def with_omissions(self, data: bytes) -> bytes:
+        """Name the fields that a value may omit."""
+        if not self.omitted:
+            return data
+        return _encode(_Omissions(self).value(self.type, Raw(data), ""))
+
+    def check_names(self, data: bytes, rewritten: bytes = b"") -> bool:
         """Raise ``OtherRelease`` if a default might replace a renamed field of a converted value.
 
-        With ``trusts_omissions``, a struct that is declared with ``omit_defaults`` may always lack fields.
-        Return whether the value has an unknown field.
+        ``rewritten`` is the value as this release encodes it. Return whether the value has an unknown field.
         """
-        names = _Names(self, trusts_omissions)
-        names.value(self.type, Raw(data), "")
+        names = _Names(self, data)
+        if self.has_foreign and rewritten:
+            own = _Names(self, rewritten).foreign
+            names.lacking |= own - names.foreign
+            names.unknown |= names.foreign - own
         if names.lacking and names.unknown:
             raise OtherRelease(
-                f"another release wrote the unknown field {names.unknown!r} and no {names.lacking}. If the field was "
-                "renamed, keep its stored name, or declare both fields"
+                f"another release wrote the unknown field {min(names.unknown)!r} and no {min(names.lacking)}. If the "
+                "field was renamed, keep its stored name, or declare both fields"
             )
         return bool(names.unknown)
 
@@ -105,7 +120,7 @@ class ExchangedEncoding(Encoding):
         self.is_value = plain.is_value
         self.is_plain = plain.is_plain
         self.encode = self._write
-        self.decode = self.read
+        self.decode = self._read
 
     @cached_property
     def _exchange(self) -> Exchange:
@@ -113,22 +128,27 @@ class ExchangedEncoding(Encoding):
 
     def store(self, value: Any, name: str = "", limit_depth: bool = True) -> tuple[bytes, Any]:
         data, copy = self._plain.store(value, name, limit_depth)
-        if self._exchange.has_events:
-            data = self._exchange.marked(data)
+        if self._exchange.has_events or self._exchange.omitted:
+            data = self._exchange.with_omissions(self._exchange.marked(data))
             if limit_depth:  # Otherwise it is a query's reply, which the journal need not hold.
                 check_size(name or "the value", data)
         return data, copy
 
     def _write(self, value: Any) -> bytes:
-        return self._exchange.marked(self._plain.encode(value))
+        data = self._plain.encode(value)
+        if self._exchange.has_events or self._exchange.omitted:
+            return self._exchange.with_omissions(self._exchange.marked(data))
+        return data
 
-    def read(self, data: bytes, *, trusts_omissions: bool = True) -> Any:
+    def _read(self, data: bytes) -> Any:
         exchange = self._exchange
         data = exchange.converted(bytes(data))
         value = self._plain.decode(data)
         # Equal bytes prove that no field was dropped, and encoding is much faster than the check.
-        if exchange.has_defaults and self._plain.encode(value) != data:
-            exchange.check_names(data, trusts_omissions=trusts_omissions)
+        if exchange.has_defaults or exchange.has_foreign:
+            rewritten = self._plain.encode(value)
+            if rewritten != data and exchange.with_omissions(rewritten) != data:
+                exchange.check_names(data, rewritten)
         return value
 
 
@@ -139,12 +159,18 @@ def exchanged(declared: Any, plain: Encoding) -> Encoding:
     return plain
 
 
+@lru_cache(maxsize=1024)
+def exchanged_encoding(declared: Any, error_prefix: str) -> Encoding:
+    """Like ``Encoding(...)``, for values that other releases read."""
+    return exchanged(declared, Encoding(declared, error_prefix))
+
+
 def without_versions(value: Any) -> Any:
-    """Remove the versions of events from a value that was decoded without its type."""
+    """Remove the marks from a value that was decoded without its type."""
     if value.__class__ is list:
         return list(map(without_versions, value))
     if value.__class__ is dict:
-        return {key: without_versions(each) for key, each in value.items() if key not in (_VERSION, _DOWNCAST)}
+        return {key: without_versions(each) for key, each in value.items() if key not in (VERSION, DOWNCAST, OMITTED)}
     return value
 
 
@@ -162,9 +188,9 @@ class _Walk:
         if not data:
             return data
         head = memoryview(data)[0]
-        if head in _ARRAY_HEADS:
+        if head in ARRAY_HEADS:
             return self._array(type, _decode_array(data), path)
-        if head not in _MAP_HEADS:
+        if head not in MAP_HEADS:
             return data
         try:
             members = _decode_map(data)
@@ -174,18 +200,20 @@ class _Walk:
         if shape is None:
             return data
         if shape.kind == "record":
-            return self._record(shape.record, members, path)
+            record = self._record(shape.record, members, path)
+            if record.__class__ is dict and (head == 0xDE or len(record) > 15):
+                return Raw(joined_map([_encode(part) for pair in record.items() for part in pair], head))
+            return record
         return {key: self.value(shape.parts[1], each, path) for key, each in members.items()}
 
     def _pairs(self, type: Type, data: bytes, path: str) -> Raw:
         """Visit a map as an array of keys and values in turn, because a dict cannot have encoded keys."""
-        header = data[: {0xDE: 3, 0xDF: 5}.get(data[0], 1)]
-        count = int.from_bytes(header[1:]) or data[0] & 0x0F
-        items = _decode_array(b"\xdd" + (2 * count).to_bytes(4) + data[len(header) :])
+        items = split_map(data)
+        count = len(items) // 2
         for shape in type:
             if shape.kind == "dict":
                 items = list(map(self.value, shape.parts * count, items, repeat(path)))
-        return Raw(header + b"".join(map(_encode, items)))
+        return Raw(joined_map(list(map(_encode, items)), data[0]))
 
     def _shape_of(self, type: Type, members: dict[Any, Raw]) -> Shape | None:
         schema = self._exchange.schema
@@ -235,9 +263,26 @@ class _Marking(_Walk):
             return super()._record(number, members, path)
         if can_carry_version(self._exchange.schema[number]):
             if cls.event_downcaster is not None:
-                members[_DOWNCAST] = _downcast(cls, _encode(members))
-            members[_VERSION] = cls.event_version
+                members[DOWNCAST] = _downcast(cls, _encode(members))
+            members[VERSION] = cls.event_version
         return members
+
+
+class _Omissions(_Walk):
+    """Marks only the first record that tolerates an unknown key, so that a long list costs little."""
+
+    _is_done = False
+
+    def value(self, type: Type, data: Raw, path: str) -> Any:
+        if self._is_done:
+            return data
+        return super().value(type, data, path)
+
+    def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
+        if self._exchange.schema[number].closed:
+            return super()._record(number, members, path)
+        self._is_done = True
+        return members | {OMITTED: self._exchange.omitted}
 
 
 class _Conversion(_Walk):
@@ -245,12 +290,13 @@ class _Conversion(_Walk):
         cls = self._exchange.classes[number]
         if not is_event(cls):
             return super()._record(number, members, path)
-        if _VERSION not in members:
+        if VERSION not in members:
             return members
-        version = _decode(members.pop(_VERSION))
-        downcast = members.pop(_DOWNCAST, b"\xc0")
+        version = _decode(members.pop(VERSION))
+        downcast = members.pop(DOWNCAST, b"\xc0")
         if version == cls.event_version:
             return members
+        members.pop(OMITTED, None)
         fields = _decode(_encode(members))
         if version > cls.event_version:
             version, fields = _decode(downcast) or (version, fields)
@@ -269,25 +315,46 @@ class _Conversion(_Walk):
 
 
 class _Names(_Walk):
-    """Finds a field that would get its default, and a field that would be dropped."""
+    """Finds the fields that would get their default, and the fields that would be dropped."""
 
-    def __init__(self, exchange: Exchange, trusts_omissions: bool) -> None:
+    def __init__(self, exchange: Exchange, data: bytes) -> None:
         super().__init__(exchange)
-        self._trusts_omissions = trusts_omissions
-        self.lacking = ""
-        self.unknown = ""
+        self.lacking: set[str] = set()
+        self.unknown: set[str] = set()
+        self.foreign: set[str] = set()
+        """The paths of the keys in values that only Pydantic can read."""
+        self._omitted: list[str] = []
+        self.value(exchange.type, Raw(data), "")
+        self.lacking.difference_update(self._omitted)
 
     def _record(self, number: int, members: dict[Any, Any], path: str) -> Any:
         record = self._exchange.schema[number]
+        cls = self._exchange.classes[number]
+        if OMITTED in members:
+            self._omitted = _decode(members.pop(OMITTED))
         for name in record.assumed:
-            if name not in members and not (self._trusts_omissions and name in record.omitted):
-                self.lacking = f"{self._exchange.classes[number].__name__}.{name}"
+            if name not in members:
+                self.lacking.add(f"{cls.__name__}.{name}")
+        for name in self._exchange.foreign.get(cls, ()):
+            if name in members:
+                self.foreign.update(_key_paths(_decode(members[name]), joined(path, name)))
         for name in members:
             is_tag = record.tag is not None and name == record.tag[0]
             is_models_own = CLASS_KEY in members and str(name).startswith("__")
             if name not in record.fields and not is_tag and not is_models_own:
-                self.unknown = joined(path, str(name))
+                self.unknown.add(joined(path, str(name)))
         return super()._record(number, members, path)
+
+
+def _key_paths(value: Any, path: str) -> Iterator[str]:
+    if value.__class__ is list:
+        for each in value:
+            yield from _key_paths(each, path)
+    elif value.__class__ is dict:
+        for key, each in value.items():
+            inner = joined(path, str(key))
+            yield inner
+            yield from _key_paths(each, inner)
 
 
 def _downcast(event: Any, data: bytes) -> tuple[int, Raw] | None:

@@ -14,7 +14,7 @@ import inspect
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
-from copy import deepcopy
+from copy import copy, deepcopy
 from functools import cached_property
 from hashlib import blake2b
 from types import UnionType
@@ -26,7 +26,7 @@ from actorkit.errors import DeclarationError, InvalidValue, ValueTooLarge
 from actorkit.serialization.call_schemas import ValueSchema, value_schema
 from actorkit.serialization.checks import Checks
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
-from actorkit.serialization.exchange import Exchange, ExchangedEncoding, exchanged, has_records
+from actorkit.serialization.exchange import Exchange, exchanged, has_records
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
 from actorkit.serialization.union_members import classes_digest, confusable_models
@@ -50,6 +50,9 @@ _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
 class Signature:
     """The parameters and the reply of one handler. Raises ``DeclarationError`` for a missing or unserializable type."""
+
+    unmarked: Callable[[Any], Any] | None = None
+    """For a handler whose arguments contain encoded values: removes their marks, which must not change a digest."""
 
     def __init__(
         self, owner: str, function: Callable[..., Any], namespace: Mapping[str, Any], *, bound: bool = True
@@ -210,17 +213,11 @@ class Signature:
         return self._arguments.encode(self._by_position(*bound))
 
     def encode_sent(self, bound: tuple[Any, ...]) -> bytes:
-        """Encode the arguments of an entity's call for ``decode_sent``, with the versions of the events in them."""
+        """Encode the arguments of a call for ``decode_sent``, with the versions of the events in them."""
         arguments = self._arguments.encode(self._by_position(*bound))
         if self._exchange is None:
             return arguments
         return self._exchange.marked(arguments)
-
-    def decode_stored_reply(self, reply: Any) -> Any:
-        """Decode the reply under an idempotency key. No check at the start has seen the release that stored it."""
-        if isinstance(self.reply, ExchangedEncoding):
-            return self.reply.read(reply, trusts_omissions=False)
-        return self.reply.decode(reply)
 
     def decode(self, arguments: bytes) -> tuple[Any, ...]:
         """Decode encoded arguments. Raises ``TypeError`` if they do not match the signature."""
@@ -309,6 +306,8 @@ class Signature:
 
     def digest(self, bound: tuple[Any, ...], defaults: Mapping[int, Any] | None = None) -> bytes:
         """Return a hash of the handler's name and of the arguments that differ from their defaults."""
+        if self.unmarked is not None:
+            bound = self.unmarked(bound)
         values: list[Any] = [self.name]
         for name, place, default in self._by_name:
             if (value := canonical(bound[place], defaults)) != default:
@@ -325,6 +324,11 @@ class Signature:
         A digest omits the fields that have their default. So with a default such as ``date.today``, the same arguments
         get another digest after midnight.
         """
+        if self.unmarked is not None and self.unmarked(bound) != bound:
+            # An owner of release 0.4.0 has included the marks.
+            former = copy(self)
+            former.unmarked = None
+            yield former.digest(bound)
         if self.earlier_arguments is not None:
             yield from map(self.digest, self.earlier_arguments(entity_type, bound))
         elif self.has_records:

@@ -407,7 +407,8 @@ class _Transaction:
             if index is not None:
                 why = (
                     f"The idempotency key {call.key!r} was already used on {self._items[index].pid} for a transaction "
-                    "with other arguments. Use a new key for each new transaction."
+                    "with other arguments. Use a new key for each new transaction. If this is a retry, a deploy has "
+                    "changed the form of its arguments: the first attempt was executed, so do not repeat it."
                 )
                 self._fail(IdempotencyKeyReused(why), index)
                 return

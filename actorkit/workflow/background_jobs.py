@@ -182,7 +182,12 @@ class _JobSignature(Signature):
         return bound
 
     def encode(self, bound: tuple[Any, ...]) -> bytes:
-        arguments, options = self._step.encode(bound[:-_COUNT]), bound[-_COUNT:]
+        return self._with_options(self._step.encode(bound[:-_COUNT]), bound[-_COUNT:])
+
+    def encode_sent(self, bound: tuple[Any, ...]) -> bytes:
+        return self._with_options(self._step.encode_sent(bound[:-_COUNT]), bound[-_COUNT:])
+
+    def _with_options(self, arguments: bytes, options: tuple[Any, ...]) -> bytes:
         if options == _DEFAULTS:
             return arguments
         # The options go first, because ``earlier_beginnings`` expects a newly added parameter at the end.

@@ -95,7 +95,7 @@ class Workflow(Generic[P, R]):
     def beginning(self, *args: P.args, **kwargs: P.kwargs) -> Beginning:
         """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature."""
         bound = self.signature.bind(args, kwargs)
-        arguments = self.signature.encode(bound)
+        arguments = self.signature.encode_sent(bound)
         check_size(f"the input of {self.name}", arguments, GIVEN_MAX_BYTES)
         return Beginning(self.version, arguments, self.signature.digest(bound))
 

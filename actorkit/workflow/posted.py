@@ -17,6 +17,7 @@ import msgspec
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
+from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.model.beginnings import Beginning
@@ -78,7 +79,7 @@ class PostedCommands:
             ) from error
         if signal.name not in self._signals:
             cls = self._class_named(signal.name)
-            self._signals[signal.name] = storable(cls), Encoding(cls, f"{signal.name} cannot be a signal")
+            self._signals[signal.name] = storable(cls), exchanged_encoding(cls, f"{signal.name} cannot be a signal")
         declared, encoding = self._signals[signal.name]
         try:
             given = read_json(signal.value, declared)

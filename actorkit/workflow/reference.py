@@ -12,6 +12,7 @@ from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import Call, CallTarget
 from actorkit.persistence.commands import HandlerDeclaration, Method
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
+from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.workflow.function.asking import Request, request_type
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.answers import Receipt
@@ -490,6 +491,6 @@ def _signal_arguments(signal: object, about: object) -> tuple[str, bytes, bytes]
     kind = type(signal)
     if isinstance(signal, Request):
         raise TypeError(f"{kind.__name__} is a request, not a signal. Send it with ask().")
-    value, _ = Encoding(kind, f"{kind.__name__} cannot be a signal").store(signal, kind.__name__)
+    value, _ = exchanged_encoding(kind, f"{kind.__name__} cannot be a signal").store(signal, kind.__name__)
     check_size(kind.__name__, value, GIVEN_MAX_BYTES)
     return kind.__name__, value, b"" if about is None else digest_of(about)

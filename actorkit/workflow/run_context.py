@@ -17,7 +17,7 @@ from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.commands import Addressed, EntityReference, addressed
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.values import canonical
 from actorkit.serialization.varying_defaults import earlier_defaults
 from actorkit.transactions.api import ATOMICALLY_METHOD
@@ -222,7 +222,7 @@ class Run:
             raise TypeError(f"{signal.__name__} is a request. Use `async with run.receive({signal.__name__})`.")
         name = f"signal {signal.__name__}"
         wait = Wait(signal.__name__, b"") if about is None else Wait(signal.__name__, digest_of(about), _shown(about))
-        reply = Encoding(signal, f"{signal.__name__} cannot be a signal")
+        reply = exchanged_encoding(signal, f"{signal.__name__} cannot be a signal")
         step = self._execution.begin_step(name, wait.about, wait, reply)
         step.earlier_digests = partial(_earlier_digests, about)
         return cast("T", await step.future)

@@ -196,7 +196,7 @@ class StepFunction(Generic[P, R]):
         signature = self.signature
         bound = signature.bind(args, kwargs)
         # An attempt may change its arguments, so each attempt decodes its own copy.
-        kept = bound if signature.arguments_are_values else signature.encode(bound)
+        kept = bound if signature.arguments_are_values else signature.encode_sent(bound)
         # A function that workflow code has declared can also use its variables.
         captures = Captures(execution.memory, self.declared, callers()) if self._is_local else None
         transaction = self._transaction and self.transaction
@@ -240,7 +240,7 @@ class StepFunction(Generic[P, R]):
         return FunctionCall(partial(self._begin, bound), self.attempts, timeout_s, self._slot)
 
     def _encoded(self, kept: tuple[Any, ...] | bytes) -> bytes:
-        return kept if isinstance(kept, bytes) else self.signature.encode(kept)
+        return kept if isinstance(kept, bytes) else self.signature.encode_sent(kept)
 
     def _begin(self, kept: tuple[Any, ...] | bytes, captured: bytes = b"") -> Coroutine[Any, Any, R]:
         bound = self.signature.decode(kept) if isinstance(kept, bytes) else kept

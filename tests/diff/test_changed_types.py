@@ -59,6 +59,10 @@ def test_a_renamed_field_is_a_finding_in_calls_and_views_but_not_in_a_state(tmp_
     (note,) = report["notes"]
     assert "Cart.shown" in note
 
+    status, report = repository.diff(domain=TYPED.replace("    amount: int = 0", "    pass"))
+    assert status == 0
+    assert "New replies of Cart.total lack Total.amount" in str(report["notes"])
+
 
 def test_an_added_field_hides_neither_other_fields_nor_the_keys_of_a_dict():
     def schema(*names):

@@ -1,5 +1,6 @@
 """One release reads the values of another as they were meant, or not at all."""
 
+from collections import deque
 from dataclasses import make_dataclass
 from datetime import datetime
 from enum import Enum
@@ -17,6 +18,7 @@ from actorkit.persistence.events import EventCodec
 from actorkit.persistence.records import decode_outcome, encode_outcome
 from actorkit.serialization.call_schemas import conflicts, value_schema
 from actorkit.serialization.exchange import OtherRelease
+from actorkit.serialization.marks import unmarked
 from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import EXACT
 from actorkit.testing.checkers import Model
@@ -41,6 +43,10 @@ def passed(value, writer, reader):
 
 def struct(*names, **options):
     return msgspec.defstruct("Money", [(name, int, 0) for name in names], **options)
+
+
+def omitting(*names):
+    return struct(*names, "untouched", omit_defaults=True)
 
 
 def dataclass(*names):
@@ -76,7 +82,7 @@ def nested(kinds, declared, value):
     return declared, value
 
 
-@pytest.mark.parametrize("record", [struct, dataclass, model])
+@pytest.mark.parametrize("record", [struct, omitting, dataclass, model])
 def test_a_value_is_refused_exactly_if_a_field_may_have_been_renamed(record, sim_seed):
     random = Random(sim_seed)
     for _ in range(40):
@@ -113,10 +119,22 @@ def test_an_added_field_is_no_renamed_one():
     assert replied(old(7), old, new) == new(3)
 
 
-def test_a_stored_reply_that_omits_defaults_is_checked_too():
-    old = struct("a", omit_defaults=True)
+def test_a_reply_of_0_4_0_that_omits_defaults_is_checked_too():
     with pytest.raises(OtherRelease):
-        echo_of(struct("b", omit_defaults=True)).decode_stored_reply(echo_of(old).reply.encode(old(7)))
+        echo_of(omitting("b")).reply.decode(msgspec.msgpack.encode({"a": 7}))
+
+
+@pytest.mark.parametrize("record", [model, dataclass])
+def test_a_rename_is_found_inside_a_type_that_only_pydantic_knows(record):
+    def box(*names):
+        return create_model("Box", items=(deque[record(*names)], ...))
+
+    old = box("a", "b")
+    value = old(items=[{"a": 7, "b": 8}])
+    assert replied(value, old, box("a")).items[0].a == 7
+    assert replied(value, old, box("a", "b", "c")).items[0].a == 7
+    with pytest.raises(OtherRelease, match=r"items.b.*items.c"):
+        replied(value, old, box("a", "c"))
 
 
 class Euros(Event, name="Paid"):
@@ -138,6 +156,17 @@ def test_an_event_is_converted_wherever_it_stands(send, kind):
     new, cents = nested([kind], Cents, Cents(700))
     assert send(euros, old, new) == cents
     assert send(cents, new, old) == euros
+
+
+@pytest.mark.parametrize("kind", range(7))
+@pytest.mark.parametrize(
+    "inner", [Cents(700), *(omitting(*"abcdefghijklmno"[:count])(*range(1, 16)) for count in (14, 15))]
+)
+def test_removing_the_marks_restores_the_bytes(inner, kind):
+    declared, value = nested([kind], type(inner), inner)
+    marked = echo_of(declared).reply.encode(value)
+    assert marked != unmarked(marked)
+    assert unmarked(marked) == msgspec.msgpack.encode(value)
 
 
 def test_an_event_that_the_old_version_cannot_express_fails_only_there():

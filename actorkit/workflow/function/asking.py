@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args, get_origi
 
 from actorkit.errors import DeclarationError, Rejected
 from actorkit.serialization.encoding import Encoding, check_size
+from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.workflow.attempt.work import Wait
 from actorkit.workflow.events import Answered
 from actorkit.workflow.function.endings import leaves
@@ -59,8 +60,8 @@ def _request_type(cls: type[Any]) -> RequestType:
             f"{name} is not a request. Name the type of its reply, as in class Rename(Request[str])."
         )
     prefix = f"{name} cannot be a request"
-    value, with_id = Encoding(cls, prefix), Encoding(GenericAlias(tuple, (str, cls)), prefix)
-    reply = Encoding(replies[0], f"The reply to {name} cannot be stored")
+    value, with_id = exchanged_encoding(cls, prefix), exchanged_encoding(GenericAlias(tuple, (str, cls)), prefix)
+    reply = exchanged_encoding(replies[0], f"The reply to {name} cannot be stored")
     return RequestType(REQUEST + name, value, with_id, reply, replies[0])
 
 

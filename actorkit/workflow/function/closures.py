@@ -11,6 +11,7 @@ from typing import Any
 from actorkit.errors import DeclarationError
 from actorkit.logs import get_logger
 from actorkit.serialization.encoding import Encoding
+from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.workflow.attempt.retries import Retry
 from actorkit.workflow.attempt.work import FunctionCall, check_limits
 from actorkit.workflow.function.execution import FunctionExecution
@@ -90,4 +91,4 @@ def _resuming(work: Coroutine[Any, Any, Any], before: Callable[[], None]) -> Gen
 @lru_cache(maxsize=1024)
 def result_encoding(returns: Any) -> Encoding:
     """Return the encoding of a step's result. Raises ``DeclarationError`` if the type cannot be stored."""
-    return Encoding(returns, f"{returns!r} cannot be the result of a step")
+    return exchanged_encoding(returns, f"{returns!r} cannot be the result of a step")

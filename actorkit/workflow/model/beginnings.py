@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import product
+from typing import Any
 
 import msgspec
 
+from actorkit.serialization.marks import unmarked
 from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import EXACT
 
@@ -27,6 +29,20 @@ class Beginning(msgspec.Struct, frozen=True):
     version: int
     arguments: bytes
     digest: bytes
+
+
+def without_marks(argument: Any) -> Any:
+    """Remove the marks from the beginning, signal or request in the arguments of a run's command."""
+    if argument.__class__ is tuple:
+        return tuple(map(without_marks, argument))
+    if isinstance(argument, Beginning):
+        return Beginning(argument.version, without_marks(argument.arguments), argument.digest)
+    if isinstance(argument, bytes):
+        try:
+            return unmarked(argument)
+        except msgspec.DecodeError:  # It is the hash of a signal's subject.
+            return argument
+    return argument
 
 
 def exact_digest(signature: Signature, beginning: Beginning) -> bytes:

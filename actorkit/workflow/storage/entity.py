@@ -56,7 +56,7 @@ from actorkit.workflow.events import (
 )
 from actorkit.workflow.model.answers import Receipt, closing_answers, request_id, with_id
 from actorkit.workflow.model.attributes import FORK_OF, PARENT
-from actorkit.workflow.model.beginnings import Beginning, earlier_beginnings, has_digest
+from actorkit.workflow.model.beginnings import Beginning, earlier_beginnings, has_digest, without_marks
 from actorkit.workflow.model.causes import encode_cause
 from actorkit.workflow.model.failures import EXHAUSTED, KEEPS_DYING, KEEPS_INTERRUPTING
 from actorkit.workflow.model.identity import seed_after_pause
@@ -687,3 +687,5 @@ def _earlier_arguments(name: str, bound: tuple[Any, ...]) -> Iterator[tuple[Any,
 
 for _name in ("start", "start_with", "request", "replace"):
     HANDLERS[_name].signature.earlier_arguments = _earlier_arguments
+for _name in ("start", "start_with", "request", "replace", "signal"):
+    HANDLERS[_name].signature.unmarked = without_marks

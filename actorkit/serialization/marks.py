@@ -1,0 +1,60 @@
+"""Marks: extra keys that tell another release how to read a record. Decoders ignore them, also in actorkit 0.4.0."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+from msgspec import Raw
+
+VERSION: Final = "@ak.v"
+"""The version of an event."""
+DOWNCAST: Final = "@ak.down"
+"""The version that an event's downcaster writes, and its result."""
+OMITTED: Final = "@ak.omit"
+"""The fields, anywhere in the value, that the writer leaves out when they have their default."""
+
+MAP_HEADS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
+ARRAY_HEADS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+
+_KEYS: Final = frozenset(map(msgspec.msgpack.encode, (VERSION, DOWNCAST, OMITTED)))
+_decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
+
+
+def split_map(data: bytes) -> list[Raw]:
+    """Return the keys and values of an encoded map in turn, still encoded. A dict could not have records as keys."""
+    header = data[: {0xDE: 3, 0xDF: 5}.get(data[0], 1)]
+    count = int.from_bytes(header[1:]) or data[0] & 0x0F
+    return _decode_array(b"\xdd" + (2 * count).to_bytes(4) + data[len(header) :])
+
+
+def joined_map(items: list[bytes], head: int) -> bytes:
+    """Encode a changed map from its encoded keys and values. ``head`` was its first byte.
+
+    msgspec chooses a header before it omits fields. So a 16-bit header is kept, and a map that outgrows the shortest
+    header gets one of 32 bits. ``unmarked`` can then restore both.
+    """
+    count = len(items) // 2
+    if head == 0xDE:
+        header = b"\xde" + count.to_bytes(2)
+    elif count < 16:
+        header = bytes([0x80 | count])
+    else:
+        header = b"\xdf" + count.to_bytes(4)
+    return header + b"".join(items)
+
+
+def unmarked(data: bytes) -> bytes:
+    """Return exactly the bytes that an encoded value had before it was marked."""
+    if b"@ak." not in data:
+        return data
+    if data[0] in ARRAY_HEADS:
+        return msgspec.msgpack.encode([Raw(unmarked(bytes(item))) for item in _decode_array(data)])
+    if data[0] not in MAP_HEADS:
+        return data
+    items = [bytes(item) for item in split_map(data)]
+    kept: list[bytes] = []
+    for key, value in zip(items[::2], items[1::2], strict=True):
+        if key not in _KEYS:
+            kept += [unmarked(key), unmarked(value)]
+    return joined_map(kept, data[0])
