@@ -33,4 +33,5 @@ Changes of the code:
 - ``call_schemas``: compares the types that two releases declare for a call.
 - ``rejections``: notices a renamed attribute of a rejection.
 - ``fingerprint``: digests the code that builds a state, so that outdated snapshots are ignored.
+- ``implicit_uses``: finds for it what code uses without naming it.
 """

@@ -19,26 +19,32 @@ from __future__ import annotations
 import copyreg
 import dis
 import inspect
+import logging
+import os
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from decimal import Context
 from enum import Enum
 from functools import cache
 from hashlib import blake2b
 from importlib import import_module
 from importlib.util import find_spec, resolve_name
-from types import CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
+from operator import attrgetter, methodcaller
+from types import CodeType, FunctionType, MappingProxyType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any, Final, get_args
+from weakref import WeakKeyDictionary
 
 import msgspec
 
+from actorkit.serialization.implicit_uses import looked_up, part_read, quoted_names, used_by_bases, words_in
 from actorkit.serialization.model_types import Choice, is_model
 from actorkit.serialization.models import described, info_of
 from actorkit.serialization.values import fields_of
 
 _ATOMS: Final = frozenset({str, bytes, bool, int, float, complex, type(None), type(Ellipsis)})
 _OBJECTS_MAX: Final = 100_000
-"""The most Python objects that one fingerprint covers. A single constant can refer to much of the program."""
+"""Beyond this many objects, a fingerprint skips instances. A single one can refer to much of the program."""
 _FLAGS: Final = (
     inspect.CO_VARARGS
     | inspect.CO_VARKEYWORDS
@@ -49,6 +55,7 @@ _FLAGS: Final = (
 _IS_NEVER_OWN: Final = sys.stdlib_module_names | {"actorkit", "msgspec"}
 _INSTALLED: Final = ("site-packages", "dist-packages")
 _NO_BEHAVIOUR: Final = frozenset({"__repr__", "__str__", "__rich_repr__", "__init_subclass__", "__annotate_func__"})
+_HOLDS_CODE: Final = (list, tuple, dict, ModuleType, property, classmethod, msgspec.inspect.Type, msgspec.inspect.Field)
 _PYDANTIC_HOOKS: Final = (
     "validators",
     "root_validators",
@@ -91,18 +98,53 @@ class _CodeWalk:
         """The attribute names that the visited code reads."""
         self._assigned: dict[str, None] = {}
         """The attribute names that the visited code assigns to. An assignment runs code if the name is a property."""
+        self._named: list[Any] = []
+        """The user's classes and functions that have been visited."""
+        self._quoted: dict[str, None] = {}
+        """The attribute names that the visited code has in strings."""
+        self._implicit: list[Any] = []
+        """Objects that the visited code uses without naming them."""
+        self._added: set[tuple[int, str]] = set()
         self._visit(state)
         for event, apply in sorted(state.appliers.items(), key=lambda item: item[0].event_name):
             self._feed(event.event_name, event.event_version)
             self._visit(apply, event, event.event_upcasters)
 
     def digest(self) -> bytes:
-        while self._queue and len(self._numbered) < _OBJECTS_MAX:
+        while self._queue:
+            self._drain()
+            # These come last, and only if there are any, so that other states keep the snapshots of release 0.4.0.
+            for obj in [*self._implicit, *self._reflected()]:
+                if id(obj) not in self._numbers:
+                    self._visit(obj)
+            self._implicit.clear()
+        return self._hash.digest()
+
+    def _drain(self) -> None:
+        while self._queue:
+            obj = self._queue.popleft()
             try:
-                self._describe(self._queue.popleft())
+                if len(self._numbered) < _OBJECTS_MAX or callable(obj) or isinstance(obj, _HOLDS_CODE):
+                    self._describe(obj)
             except Exception:  # noqa: BLE001 - a lock, a proxy, an import that fails: the object is skipped
                 self._feed("and so on")
-        return self._hash.digest()
+
+    def _reflected(self) -> Iterator[Any]:
+        """Yield, once, the members that strings name, and the names and subclasses that the code asks for."""
+        found: dict[tuple[int, str], Any] = {}
+        for name in self._quoted:
+            for namespace in self._namespaces:
+                if name in namespace and name not in self._names:
+                    found[id(namespace), name] = namespace[name]
+        for each in self._named:
+            if "__name__" in self._names or "__qualname__" in self._names:
+                found[id(each), "__name__"] = each.__name__
+            if "__subclasses__" in self._names and isinstance(each, type):
+                found[id(each), "__subclasses__"] = tuple(_sorted(type.__subclasses__(each)))
+        for key, member in found.items():
+            if key not in self._added and type(member) is not MemberDescriptorType:
+                self._added.add(key)
+                yield member
 
     # ---------------------------------------------------------------------------------------------------------- hashing
 
@@ -157,6 +199,7 @@ class _CodeWalk:
         code, namespace = function.__code__, function.__globals__
         cells = list(_closure_values(function))
         if self._is_own(str(namespace.get("__name__"))):
+            self._named.append(function)
             self._code(code, namespace)
             self._visit(function.__defaults__, function.__kwdefaults__, *cells)
         else:
@@ -171,6 +214,8 @@ class _CodeWalk:
             self._feed(_top(cls.__module__), cls.__qualname__)
             return
         self._visit(*cls.__bases__)
+        self._named.append(cls)
+        self._implicit += used_by_bases(cls, self._is_own)
         members = vars(cls)
         for name in sorted(members):
             # Python calls special methods implicitly, so no code names them.
@@ -200,6 +245,8 @@ class _CodeWalk:
         """Hash an instance by the values that ``pickle`` would save. For a third-party object, hash only its class."""
         cls = obj.__class__
         self._visit(cls)
+        if cls in (attrgetter, methodcaller):
+            self._quoted |= dict.fromkeys(words_in(repr(obj)))
         is_own = self._is_own(cls.__module__)
         if not is_own and _top(cls.__module__) not in sys.stdlib_module_names:
             return
@@ -224,9 +271,8 @@ class _CodeWalk:
         self._feed(code.co_argcount, code.co_posonlyargcount, code.co_varnames[:parameters], code.co_flags & _FLAGS)
         self._feed(code.co_exceptiontable)
         before: tuple[Any, Any] = (None, None)
-        for instruction in dis.get_instructions(code):
-            if instruction.opname == "EXTENDED_ARG":
-                continue
+        instructions = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+        for index, instruction in enumerate(instructions):
             self._feed(instruction.opname)
             if isinstance(instruction.argval, CodeType):
                 self._code(instruction.argval, namespace)
@@ -239,12 +285,17 @@ class _CodeWalk:
                 self._assigned[instruction.argval] = None
                 self._visit(*(_properties(namespace, (instruction.argval,)) for namespace in self._namespaces))
             elif instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME") and instruction.argval in namespace:
-                self._visit(namespace[instruction.argval])
+                self._global(namespace[instruction.argval], instructions[index + 1 :])
             elif instruction.opname == "IMPORT_NAME":
                 self._import(instruction.argval, before[0], namespace)
             else:
                 self._follow(instruction.argval)
             before = before[1], instruction.argval
+        self._quoted |= dict.fromkeys(quoted_names(instructions, namespace))
+        self._implicit += looked_up(instructions, namespace)
+
+    def _global(self, value: Any, after: Sequence[dis.Instruction]) -> None:
+        self._visit(value)
 
     def _import(self, name: str, level: Any, namespace: Mapping[str, Any]) -> None:
         """Follow an import inside a function. The module may not have been loaded yet."""
@@ -302,11 +353,31 @@ class _ViewWalk(_CodeWalk):
             self._feed(package, _versions_of(package))
         return self._hash.digest()
 
+    def _class(self, cls: type[Any]) -> None:
+        super()._class(cls)
+        if cls is not self._state and cls not in self._state.appliers:
+            # A model is encoded with the name of its class, and a generated ``repr`` has it too.
+            self._feed(cls.__name__)
+
+    def _global(self, value: Any, after: Sequence[dis.Instruction]) -> None:
+        part, is_iterated = part_read(value, after, self._is_own)
+        self._visit(part)
+        if is_iterated and part.__class__ is dict:
+            self._feed(*map(_stable_text, part))
+
     def _instance(self, obj: Any) -> None:
+        # These change with use, or differ between the processes of one release.
+        if obj is os.environ or issubclass(obj.__class__, logging.Logger | WeakKeyDictionary):
+            return
+        if isinstance(obj, Context):
+            self._feed(obj.prec, obj.rounding)
+            return
         super()._instance(obj)
         if _top(obj.__class__.__module__) == "actorkit":
             # A published method may call another one, which its decorator has wrapped.
             self._visit(getattr(obj, "function", None))
+        elif _top(obj.__class__.__module__) not in _IS_NEVER_OWN and not self._is_own(obj.__class__.__module__):
+            self._feed(_text_of_value(obj))
 
     def _computable_names(self) -> list[str]:
         return [*super()._computable_names(), *sorted(self._members)]
@@ -316,6 +387,18 @@ class _ViewWalk(_CodeWalk):
             return True
         self._packages.add(_top(module))
         return False
+
+
+def _text_of_value(obj: Any) -> str:
+    """Describe a third-party object that is an immutable value, such as a URL."""
+    cls = obj.__class__
+    if cls.__eq__ is object.__eq__ or cls.__hash__ is None:
+        return ""
+    text = repr(obj)
+    # An address, or the order of a set, differs between processes.
+    if "0x" in text or "{" in text:
+        return ""
+    return text
 
 
 def _text_methods(cls: type[Any]) -> Iterator[FunctionType]:

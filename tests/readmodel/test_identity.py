@@ -148,6 +148,54 @@ def test_it_does_not_change_with(identity, edit):
     assert identity(edited(*UNRELATED[edit])) == identity(SOURCE)
 
 
+# Declarations and an expression that the published method evaluates. Each § becomes 1 in one release and 2 in another.
+RATES = "class Rates:\n de = §\n"
+SETTINGS = "class Settings(BaseModel):\n host: str = '§'\n vat: int = 7\nsettings = Settings()"
+IMPLICIT = {
+    "a format string": (RATES, "'{0.de}'.format(Rates)"),
+    "an attrgetter": (RATES + "import operator; get = operator.attrgetter('de')", "get(Rates)"),
+    "a quoted attribute": (RATES, "getattr(Rates, 'de')"),
+    "a computed attribute": (RATES, "getattr(Rates, self.entity_id)"),
+    "a pattern": (RATES + "def get(x):\n match x:\n  case Rates(de=rate): return rate", "get(Rates())"),
+    "a computed global": ("rate_de = §", "globals()[f'rate_{self.entity_id}']"),
+    "a subclass": ("class Tax: ...\nclass Vat(Tax):\n rate = §", "Tax.__subclasses__()[0].rate"),
+    "a constructor": ("class Rate:\n def __new__(cls): return §", "Rate()"),
+    "a library's hook": ("import json\nclass Text(json.JSONEncoder):\n def default(self, o): return §", "Text()"),
+    "a metaclass": ("class Meta(type):\n de = §\nclass Rates(metaclass=Meta): ...", "Rates.de"),
+    "the name of a class": ("class Card§(BaseModel): ...", "Card§()"),
+    "the name of a function": ("def rule§(): ...", "rule§.__name__"),
+    "a model's option": ("class Card(BaseModel, str_to_upper=§ == 1): ...", "Card()"),
+    "the order of a dict": ("TIERS = dict.fromkeys([§, 1, 2])", "[tier for tier in TIERS]"),
+    "a third-party value": ("import pydantic; CDN = pydantic.HttpUrl('http://cdn§.example')", "CDN"),
+    "an environment variable": ("import os; os.environ['SHOP_VAT'] = '§'", "os.getenv('SHOP_VAT')"),
+    "a setting": (SETTINGS, "settings.host"),
+}
+OF_ONE_PROCESS = {
+    "another setting": (SETTINGS, "settings.vat"),
+    "another key": ("CONFIG = {'host': '§', 'vat': 7}", "CONFIG['vat']"),
+    "another environment variable": ("from os import environ; environ['SHOP_VAT'] = '§'", "environ.get('SHOP_FEE')"),
+    "a logger": ("import logging; log = logging.getLogger('shop§')", "log.debug('')"),
+    "the flags of a context": ("import decimal; EXACT = decimal.Context(); EXACT.divide(1, § + 1)", "EXACT.abs(1)"),
+}
+
+
+@pytest.mark.parametrize("case", IMPLICIT | OF_ONE_PROCESS)
+def test_it_covers_exactly_what_the_method_reads(identity, monkeypatch, case):
+    monkeypatch.setenv("SHOP_VAT", "")
+    declarations, expression = (IMPLICIT | OF_ONE_PROCESS)[case]
+    source = edited("Money(21)", expression) + declarations
+    first, again, second = (identity(source.replace("§", number)) for number in "112")
+    assert first == again
+    assert (first != second) == (case in IMPLICIT)
+
+
+def test_a_large_constant_hides_no_code(identity, monkeypatch):
+    monkeypatch.setattr(fingerprint, "_OBJECTS_MAX", 500)
+    source = edited("Money(21)", "TABLE or outer()")
+    source += "TABLE = [[n] for n in range(500)]\ndef outer(): return inner()\ndef inner(): return "
+    assert identity(source + "1") != identity(source + "2")
+
+
 def test_it_changes_with_the_version_of_a_package_that_the_code_uses(identity, monkeypatch):
     versions = {"pydantic": "2", "aiohttp": "3"}
     monkeypatch.setattr(fingerprint, "_versions_of", versions.get)
