@@ -9,5 +9,6 @@ from actorkit.http.access import Allow, ApiCall
 from actorkit.http.api import Api
 from actorkit.http.listener import Listener
 from actorkit.http.settings import ApiSettings
+from actorkit.http.token_cookie import WriteTokenCookie, request_token
 
-__all__ = ["Allow", "Api", "ApiCall", "ApiSettings", "Listener"]
+__all__ = ["Allow", "Api", "ApiCall", "ApiSettings", "Listener", "WriteTokenCookie", "request_token"]

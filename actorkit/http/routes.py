@@ -15,6 +15,7 @@ from actorkit.http.exchange import Exchange
 from actorkit.http.inputs import Arguments, Body, Parameter
 from actorkit.node import ActorSystem
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.serialization.checks import already_checked
 
 
 class Admitted(msgspec.Struct, frozen=True):
@@ -90,7 +91,8 @@ class HandlerRoute(Route):
             method = getattr(system.get(self.target, request.call.id), self.name)
             if key is not None:
                 method = method.options(idempotency_key=key)
-            return self._signature.taking_bound(method)(*request.arguments.values())
+            with already_checked():
+                return self._signature.taking_bound(method)(*request.arguments.values())
 
         return 200, await request.run(send)
 

@@ -21,6 +21,7 @@ from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
 from actorkit.persistence.commands import Method
 from actorkit.problems import Problem
+from actorkit.serialization.checks import already_checked
 from actorkit.serialization.encoding import Encoding, check_size, read_json
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.asking import Request, request_type
@@ -86,7 +87,8 @@ class _Start(_RunRoute):
 
         def start(system: ActorSystem) -> Any:
             run = system.get(self.target, request.call.id).with_attributes(**{OWNER: request.allow.user})
-            return self.target.signature.taking_bound(run.start)(*request.arguments.values())
+            with already_checked():
+                return self.target.signature.taking_bound(run.start)(*request.arguments.values())
 
         try:
             await request.run(start)

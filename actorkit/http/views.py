@@ -123,7 +123,7 @@ class ViewRoute(Route):
         view, query = await request.run(partial(self._query, request))
         order_by = self._orders.get(arguments.get("order_by", ""))
         if not prefers_stream(headers.get("Accept", "")):
-            page = query.page(order_by, limit=arguments["limit"], cursor=arguments.get("cursor"))
+            page = await query.page_async(order_by, limit=arguments["limit"], cursor=arguments.get("cursor"))
             return 200, _shown(page, view.incomplete is not None)
         if "cursor" in arguments:
             raise invalid("A stream shows the first page, so it takes no cursor. Raise limit instead.")

@@ -40,7 +40,8 @@ async def test_a_page_has_conditions_an_order_and_a_cursor(http):
     expected = {
         "": "abcd",
         "owner=ann": "ac",
-        "owner=": "",
+        "owner=": "abcd",
+        "cursor=": "abcd",
         "owner.in=bob&owner.in=cy": "bd",
         "items=fig&order_by=itemCount": "ba",
         "items.in=a,b": "c",
@@ -69,7 +70,7 @@ async def test_invalid_parameters_are_refused(http):
     await fill(http)
     queries = (
         "onwer=ann owner=ann&owner=bob limit=0 limit=101 limit=1&limit=2 order_by=owner item_count=1 owner.lt=a "
-        "size=xl itemCount=many cursor=x cursor= owner=%FF labels=fig due.lt=2030-01-01T00:00:00 "
+        "size=xl itemCount=many cursor=x owner=%FF labels=fig due.lt=2030-01-01T00:00:00 "
         "price.lt=NaN price=sNaN due.gt=2030 due.in=2030"
     )
     for query in [*queries.split(), "owner.in=a&" * 201]:
