@@ -144,6 +144,8 @@ def test_a_cold_start_does_not_read_a_long_history_again():
         cluster = await shop(clusters, 2, nodes=1)
         for _ in range(commands):
             await cluster.get(Item, "i0").stock_singly(1_000)
+        # A stop drops the snapshot that waits for the writer's pause to end.
+        await every(lambda: running(cluster)[0].system.snapshots.is_idle)
         counts = await cold_start(cluster)
         assert shown(running(cluster)[0]) == {"i0": 1_000 * commands + 1, "i1": 1}
         return counts
