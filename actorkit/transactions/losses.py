@@ -13,7 +13,6 @@ from actorkit.errors import JournalCorrupt
 from actorkit.ids import shard_of
 from actorkit.journal.notes import DECISION, INTENT, Note, first_key
 from actorkit.journal.partitioned.groups import by_partition, router_of
-from actorkit.journal.partitioned.partition import crossings_of
 from actorkit.journal.parts import parts_of
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.tools.comparing import lost_records
@@ -130,8 +129,7 @@ async def _decision_for(intent: Note, whole: Store | None) -> Note | None:
     router = router_of(whole)
     if router is None:
         return None
-    found = await router.peer_of(intent).call(lambda parts: crossings_of(parts).find_notes([intent.counterpart]))
-    return found.notes.get(intent.counterpart)
+    return await router.decisions.decision_for(intent)
 
 
 def _records_in(decision: Note | None) -> list[Recorded]:

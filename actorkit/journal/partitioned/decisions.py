@@ -92,6 +92,11 @@ class PartitionedPromises:
         await together(resolve(*each) for each in partitions.split(older, self._peer).items())
         return promises, undecided
 
+    async def decision_for(self, intent: Note) -> Note | None:
+        """Return an intent's decision if it is stored now. Unlike ``resolve``, this fences nothing."""
+        found = await self._peer(intent).call(lambda parts: crossings_of(parts).find_notes([intent.counterpart]))
+        return found.notes.get(intent.counterpart)
+
     def _peer(self, note: Note) -> Partition:
         return self._partitions.of_shard(note.peer)
 
