@@ -6,6 +6,7 @@ import asyncio
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 
 from actorkit.readmodel.guards import Guards
@@ -73,10 +74,11 @@ class Changes(Generic[V]):
         yields_present = present and not self.resumed
         filtered = where is not None or bool(conditions)
         matching: dict[str, Entry[V]] = {}
-        self._unchecked: deque[str] = deque()
-        """The ids of a large view's existing entries that have yet to be checked, in slices."""
+        self._has_unchecked = False
+        """Whether the existing entries of a large view are still being checked, in slices."""
+        self._checked_to: str | None = None
         if yields_present and ids is None and values.indexes.steps(conditions) > _CHECKED_AT_ONCE_MAX:
-            self._unchecked.extend(values.indexes.keys_after(None, []))
+            self._has_unchecked = True
         elif yields_present or filtered:
             matching = self._matching(self._ids)
         self._pending: deque[str] = deque(matching if yields_present else ())
@@ -121,7 +123,7 @@ class Changes(Generic[V]):
             changes = self._ready(most)
             if changes:
                 return changes
-            if self._unchecked:
+            if self._has_unchecked:
                 await self._guards.connection.next_turn()
                 self._check_slice()
                 continue
@@ -134,13 +136,18 @@ class Changes(Generic[V]):
     def ready(self, most: int) -> list[Change[V]]:
         """Return up to `most` changes without waiting. The list is empty if nothing has changed."""
         changes = self._ready(most)
-        while self._unchecked and len(changes) < most:
+        while self._has_unchecked and len(changes) < most:
             self._check_slice()
             changes += self._take(most - len(changes))
         return changes or self._ready(most)
 
     def _check_slice(self) -> None:
-        ids = [self._unchecked.popleft() for _ in range(min(SLICE, len(self._unchecked)))]
+        if not self._has_unchecked:
+            return  # The iterator was closed while it waited for its turn.
+        ids = list(islice(self._values.indexes.keys_after(self._checked_to, []), SLICE))
+        self._has_unchecked = len(ids) == SLICE
+        if ids:
+            self._checked_to = ids[-1]
         self._pending.extend(self._matching(ids))
 
     def _ready(self, most: int) -> list[Change[V]]:
@@ -148,7 +155,7 @@ class Changes(Generic[V]):
         if most < 1:
             raise ValueError(f"The maximum size of a batch must be 1 or more, not {most}.")
         changes = self._take(most)
-        if not changes and not self._unchecked and self._log.newest > self._fetched:
+        if not changes and not self._has_unchecked and self._log.newest > self._fetched:
             self._fetch()
             changes = self._take(most)
         return changes
@@ -159,7 +166,7 @@ class Changes(Generic[V]):
 
         It is `None` while the iterator is still yielding the existing entries, as requested by `present=True`.
         """
-        if not self._pending and not self._unchecked:
+        if not self._pending and not self._has_unchecked:
             return self._fetched
         return None if self._present else self._yielded_to
 
@@ -173,7 +180,7 @@ class Changes(Generic[V]):
         self._log.readers.discard(self)
         self._closed = True
         self._pending.clear()
-        self._unchecked.clear()
+        self._has_unchecked = False
         self._awake.set()
         self._unsubscribe()
 
