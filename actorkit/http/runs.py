@@ -22,7 +22,8 @@ from actorkit.node import ActorSystem
 from actorkit.persistence.commands import Method
 from actorkit.problems import Problem
 from actorkit.serialization.checks import already_checked
-from actorkit.serialization.encoding import Encoding, check_size, read_json
+from actorkit.serialization.encoding import check_size, read_json
+from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.asking import Request, request_type
 from actorkit.workflow.model.attributes import OWNER
@@ -139,7 +140,7 @@ class _Message(_RunRoute):
     def __init__(self, workflow: Workflow[..., Any], cls: type[Any]) -> None:
         is_generated = (cls.__doc__ or "").startswith(f"{cls.__name__}(")
         super().__init__(workflow, cls.__name__, "" if is_generated else cls.__doc__)
-        self._encoding = Encoding(cls, f"{self.where} cannot be sent to a run")
+        self._encoding = exchanged_encoding(cls, f"{self.where} cannot be sent to a run")
 
         def decode(text: str) -> dict[str, Any]:
             return {"value": self._encoding.store(read_json(text, cls, strict=True), self.name)[1]}

@@ -19,6 +19,7 @@ from actorkit.logs import get_logger
 from actorkit.persistence.events import added
 from actorkit.schedules.dialects import SHORTHANDS, interval_s, read_line, seconds_last
 from actorkit.serialization.encoding import check_size
+from actorkit.serialization.marks import marked_arguments, stored_arguments
 from actorkit.serialization.models import dumped
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.run_context import digest_of
@@ -158,9 +159,9 @@ class Cron:
                 f"{str(error).rstrip('.')}. Note that a scheduled workflow takes the tick first, as in "
                 f"`async def {workflow.name}(run: Run, tick: datetime, ...)`, and then the arguments of runs()."
             ) from error
-        members = _members(workflow.signature.encode_sent(bound))
+        members = marked_arguments(workflow.signature.encode_sent(bound))
         del members[_tick_parameter(workflow)]
-        arguments = msgspec.msgpack.encode(members)
+        arguments = stored_arguments(members)
         check_size(f"the scheduled arguments of {workflow.name}", arguments, _ARGUMENTS_MAX_BYTES)
         fields = " ".join(self.expression.split()), self.zone, self.overlap, self.catch_up, workflow.name
         # The encoded arguments would not do for the digest: the order of a set differs between processes.
@@ -173,7 +174,7 @@ class Cron:
 
 def with_tick(workflow: Workflow[..., Any], arguments: bytes, tick: datetime) -> bytes:
     """Return all encoded arguments of one scheduled run."""
-    return msgspec.msgpack.encode({_tick_parameter(workflow): tick, **_members(arguments)})
+    return msgspec.msgpack.encode({_tick_parameter(workflow): tick, **marked_arguments(arguments)})
 
 
 def ticks_after(expression: str, zone: str, after: datetime) -> Iterator[datetime]:
@@ -287,10 +288,6 @@ def _contents(values: object) -> bytes:
         return unordered(msgspec.to_builtins(values, enc_hook=dumped))
     except TypeError:
         return b""  # A dict has records as keys.
-
-
-def _members(arguments: bytes) -> dict[str, msgspec.Raw]:
-    return msgspec.msgpack.decode(arguments, type=dict[str, msgspec.Raw])
 
 
 def _tick_parameter(workflow: Workflow[..., Any]) -> str:

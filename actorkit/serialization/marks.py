@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
 
+PREFIX: Final = b"@ak."
 VERSION: Final = "@ak.v"
 """The version of an event."""
 DOWNCAST: Final = "@ak.down"
@@ -17,6 +19,7 @@ OMITTED: Final = "@ak.omit"
 MAP_HEADS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 ARRAY_HEADS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 
+_REPEATED_MAX_BYTES: Final = 100_000
 _KEYS: Final = frozenset(map(msgspec.msgpack.encode, (VERSION, DOWNCAST, OMITTED)))
 _decode_array: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 
@@ -46,15 +49,42 @@ def joined_map(items: list[bytes], head: int) -> bytes:
 
 def unmarked(data: bytes) -> bytes:
     """Return exactly the bytes that an encoded value had before it was marked."""
-    if b"@ak." not in data:
+    if PREFIX not in data:
         return data
     if data[0] in ARRAY_HEADS:
         return msgspec.msgpack.encode([Raw(unmarked(bytes(item))) for item in _decode_array(data)])
     if data[0] not in MAP_HEADS:
         return data
     items = [bytes(item) for item in split_map(data)]
-    kept: list[bytes] = []
+    kept: dict[bytes, bytes] = {}
     for key, value in zip(items[::2], items[1::2], strict=True):
         if key not in _KEYS:
-            kept += [unmarked(key), unmarked(value)]
-    return joined_map(kept, data[0])
+            kept[unmarked(key)] = unmarked(value)
+    return joined_map([part for pair in kept.items() for part in pair], data[0])
+
+
+def stored_arguments(arguments: Mapping[str, Any]) -> bytes:
+    """Encode the arguments of a run. Each one that has marks is repeated without them, unless the input is large.
+
+    Release 0.4.0 holds a run whose arguments have unknown keys. It sees only the last value under each name.
+    """
+    data = msgspec.msgpack.encode(arguments)
+    if PREFIX not in data or len(data) > _REPEATED_MAX_BYTES:
+        return data
+    items = [bytes(item) for item in split_map(data)]
+    for name, value in zip(items[::2], items[1::2], strict=True):
+        bare = unmarked(value)
+        if bare != value:
+            items += [name, bare]
+    return joined_map(items, data[0])
+
+
+def marked_arguments(data: bytes) -> dict[str, Raw]:
+    """Reverse ``stored_arguments``. The values stay encoded."""
+    arguments = msgspec.msgpack.decode(data, type=dict[str, Raw])
+    if PREFIX in data:
+        items = split_map(data)
+        while items:
+            value = items.pop()
+            arguments[msgspec.msgpack.decode(items.pop())] = value
+    return arguments

@@ -27,6 +27,7 @@ from actorkit.serialization.call_schemas import ValueSchema, value_schema
 from actorkit.serialization.checks import Checks
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
 from actorkit.serialization.exchange import Exchange, exchanged, has_records
+from actorkit.serialization.marks import marked_arguments
 from actorkit.serialization.model_types import storable
 from actorkit.serialization.models import dumped, type_info
 from actorkit.serialization.union_members import classes_digest, confusable_models
@@ -262,6 +263,8 @@ class Signature:
         digest = digest[:DIGEST_BYTES]
         if self._exchange is not None:
             try:
+                if self._exchange.has_events:
+                    arguments = _encode(marked_arguments(bytes(arguments)))
                 arguments = self._exchange.converted(arguments)
             except UNDECODABLE as error:
                 raise TypeError(self._describe_error(error)) from error

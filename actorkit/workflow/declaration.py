@@ -13,6 +13,7 @@ from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
 from actorkit.serialization.encoding import check_size
+from actorkit.serialization.marks import PREFIX, marked_arguments, stored_arguments
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.function.factories import Declared
 from actorkit.workflow.model.beginnings import Beginning
@@ -96,6 +97,8 @@ class Workflow(Generic[P, R]):
         """Serialize the arguments of a new run. Raises `TypeError` if they do not match the signature."""
         bound = self.signature.bind(args, kwargs)
         arguments = self.signature.encode_sent(bound)
+        if PREFIX in arguments:
+            arguments = stored_arguments(marked_arguments(arguments))
         check_size(f"the input of {self.name}", arguments, GIVEN_MAX_BYTES)
         return Beginning(self.version, arguments, self.signature.digest(bound))
 

@@ -1,13 +1,14 @@
 """A run reads the values that another release has stored as they were meant, or is held."""
 
 import asyncio
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import msgspec
 import pytest
 
-from actorkit import Event, Run, workflow
+from actorkit import Cron, Event, Run, upcasts, workflow
 from actorkit.persistence.calls import NOWHERE
+from actorkit.schedules.cron import with_tick
 from actorkit.testing import Release
 
 pytestmark = pytest.mark.thorough
@@ -99,10 +100,30 @@ class Tipped(Event):
 async def tipping(run: Run, tipped: Tipped) -> None: ...
 
 
+def test_an_event_in_a_schedule_passes_through_its_upcaster():
+    class InCents(Event, name="Tipped", version=2):
+        amount: int
+
+    upcasts(InCents, version=1)(lambda old: {"amount": old["amount"] * 100})
+
+    @workflow
+    async def tips_before(run: Run, tick: datetime, tipped: Tipped) -> None: ...
+
+    @workflow
+    async def tips_after(run: Run, tick: datetime, tipped: InCents) -> None: ...
+
+    plan = Cron("0 3 * * *", "UTC").runs(tips_before, Tipped(1))
+    assert msgspec.msgpack.decode(plan.arguments) == {"tipped": {"amount": 1}}
+    tick = datetime(2026, 1, 1, tzinfo=UTC)
+    assert tips_after.signature.decode_sent(with_tick(tips_after, plan.arguments, tick), b"") == (tick, InCents(100))
+
+
 def test_a_start_and_a_signal_have_the_digests_of_release_0_4_0():
     run = tipping.reference(NOWHERE, "a")
     start = run.start(Tipped(1))
     beginning = msgspec.structs.replace(start.args[0], arguments=msgspec.msgpack.encode({"tipped": Tipped(1)}))
+    # Release 0.4.0 holds a run if it finds an unknown key in this way.
+    assert msgspec.msgpack.decode(start.args[0].arguments) == {"tipped": {"amount": 1}}
     signal = ("Tipped", msgspec.msgpack.encode(Tipped(1)), b"")
     for call, earlier in (start, (beginning,)), (run.signal(Tipped(1)), signal):
         call.close()

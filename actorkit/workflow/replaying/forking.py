@@ -23,6 +23,7 @@ from actorkit.errors import ConfigurationError, Rejected, RunCancelled
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Journal
 from actorkit.remoting.handshake import Since
+from actorkit.serialization.marks import marked_arguments, stored_arguments
 from actorkit.sharding.region import Region
 from actorkit.workflow.background_jobs import JOB_PREFIX
 from actorkit.workflow.events import FOREIGN, Began, Ended, Paused, Restarts, RunHeld, Segment, SignalConsumed, Waits
@@ -257,12 +258,12 @@ def _shared_children(original: _Original, keep: int) -> list[str]:
 
 def _with_remaining_delay(began: Began, now_us: int) -> bytes:
     """Return the arguments of a job, with the part of its delay that has not passed."""
-    arguments = msgspec.msgpack.decode(began.arguments, type=dict[str, msgspec.Raw])
+    arguments = marked_arguments(began.arguments)
     if "job_delay_s" in arguments:
         delay_s = msgspec.msgpack.decode(arguments["job_delay_s"], type=float)
         passed_s = min(max(now_us - began.now_us, 0) / 1e6, delay_s)
         arguments["job_delay_s"] = msgspec.Raw(msgspec.msgpack.encode(delay_s - passed_s))
-    return msgspec.msgpack.encode(arguments)
+    return stored_arguments(arguments)
 
 
 def _reversing(region: Region, run: _Original, keep: int, restarts: Restarts) -> list[str]:
