@@ -18,6 +18,7 @@ from actorkit.journal.protocols import KeptStore, Recorded, Store
 from actorkit.journal.tools.comparing import lag_of
 from actorkit.persistence.history import plain
 from actorkit.persistence.records import Metadata, decode_metadata
+from actorkit.serialization import zones
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.transactions.history import callers_key
 from actorkit.transactions.losses import CrossingShare, crossing_shares, losses
@@ -228,6 +229,6 @@ def _exported(record: Recorded) -> dict[str, Any]:
 def _fields_of(record: Recorded) -> Any:
     """Return ``None`` for a record without an event, and for an event that only its class can decode."""
     try:
-        return plain(msgspec.msgpack.decode(record.payload))
+        return plain(zones.without_names(msgspec.msgpack.decode(record.payload)))
     except (*UNDECODABLE, TypeError):
         return None

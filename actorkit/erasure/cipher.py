@@ -18,6 +18,8 @@ import msgspec
 
 from actorkit._util.extras import missing_package
 from actorkit.errors import ConfigurationError, SealedValueInvalid
+from actorkit.serialization import zones
+from actorkit.serialization.comparison import has_equal_fields
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
 from actorkit.serialization.models import dumped
 
@@ -97,6 +99,10 @@ def plaintext_of(value: Any, declared: Any) -> bytes:
             f"This {value.__class__.__name__} would not come back unchanged as {_name(declared)} and was not sealed. "
             "Pass its exact type, as in seal(subject, value, list[Address])."
         )
+    if zones.MARK_BYTES in data:
+        # A value must be sealed alike by every release, or a retry with its idempotency key would be refused.
+        with suppress(TypeError):
+            data = msgspec.msgpack.encode(zones.without_names(msgspec.msgpack.decode(data)))
     return bytes([_TYPES.index(declared) if declared in _TYPES else 0]) + _sorted(value, _encoding(declared), data)
 
 
@@ -107,7 +113,8 @@ def _sorted(value: Any, encoding: Encoding, data: bytes) -> bytes:
         with suppress(TypeError, *UNDECODABLE):  # Only maps with text as keys can be sorted.
             ordered = msgspec.to_builtins(value, builtin_types=kept, enc_hook=dumped, order="deterministic")
             candidate = msgspec.msgpack.encode(ordered)
-            if encoding.decode(candidate) == encoding.decode(data):
+            copies = (encoding.decode(candidate), encoding.decode(data))
+            if copies[0] == copies[1] and has_equal_fields(*copies):
                 return candidate
     return data
 

@@ -35,7 +35,7 @@ Activation and failure:
 - ``undo``: reverses the events of a failed or aborted call. ``undo_policy`` decides when.
 - ``reconciliation``: sorts out the held answers after a failed commit or handler. ``kept_state``: spares the recovery.
 - ``snapshots``, ``snapshot_writer``: snapshots and their storing. ``slices``: the encoding of large ones.
-- ``state_code``, ``set_order``: what in a type's code rules out a snapshot, a copy or an undo.
+- ``state_code``, ``set_order``, ``hidden_values``: what in a type's code rules out a snapshot, a copy or an undo.
 
 Extension points and retention:
 

@@ -8,6 +8,7 @@ collection, it sees the length, the ends, and the items whose keys occur in the 
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import islice
@@ -19,7 +20,7 @@ import structlog
 from actorkit.errors import DeclarationError
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.state_code import may_change_without_events, writes_visibly
-from actorkit.persistence.undo.purity import may_change
+from actorkit.persistence.undo.purity import classes_in, may_change
 from actorkit.serialization import plain
 from actorkit.serialization.comparison import find_difference, is_same_atom
 
@@ -133,7 +134,7 @@ class Watch:
             path = _changed_path(group)
             if path is None:
                 continue
-            if plain.is_private(path) or _has_only_new_defaults(group):
+            if _may_fill_cache(group, path, self._state.__class__) or _has_only_new_defaults(group):
                 # Correct programs fill private caches and read missing keys, and they must keep working.
                 self._checks.warn(self._method, path)
             elif self._error is None:
@@ -183,6 +184,27 @@ def _changed_path(group: plain.Group) -> str | None:
 
 def _is_same(before: Sequence[Any], now: Sequence[Any]) -> bool:
     return len(before) == len(now) and (all(map(is_, before, now)) or all(map(is_same_atom, before, now)))
+
+
+def _may_fill_cache(group: plain.Group, path: str, state: Any) -> bool:
+    """Return whether a change is private, and either outside of the declared fields or like the use of a cache."""
+    private = set(re.findall(r"\b_\w*", path))
+    if not private:
+        return False
+    for cls in classes_in(state):
+        private -= set(plain.field_names(cls) or ()) - plain.uncompared_fields(cls)
+    if private:
+        return True
+    now = group.read()
+    if group.cls in plain.MAPPINGS:
+        return sum(now[plain.LENGTH]) > sum(group.held[plain.LENGTH])
+    if group.cls in plain.COLLECTIONS:
+        return False
+    for pattern, held in group.held.items():
+        for old, new in zip(held, now.get(pattern, ()), strict=False):
+            if old is not None and new is not None and not is_same_atom(old, new):
+                return False
+    return True
 
 
 def _has_only_new_defaults(group: plain.Group) -> bool:

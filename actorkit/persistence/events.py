@@ -12,6 +12,7 @@ See Young, "Versioning in an Event Sourced System" (2017), for the strategies be
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, ClassVar, Final, TypeVar, dataclass_transform, overload
 
 import msgspec
@@ -26,9 +27,11 @@ from actorkit.errors import (
     UnknownEventVersion,
     ValueTooLarge,
 )
+from actorkit.serialization import zones
 from actorkit.serialization.checks import already_checked
 from actorkit.serialization.codec import converted
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
+from actorkit.serialization.models import loaded
 from actorkit.serialization.schemas import Added
 from actorkit.serialization.values import find_alteration
 
@@ -251,7 +254,8 @@ class EventCodec:
         assert event.event_downcaster is not None
         version, downcaster = event.event_downcaster
         try:
-            downcast = msgspec.msgpack.encode(downcaster(msgspec.msgpack.decode(payload, type=dict[str, Any])))
+            fields = msgspec.msgpack.decode(payload, type=dict[str, Any])
+            downcast = msgspec.msgpack.encode(zones.cast_with(downcaster, fields))
             decoded = self.decode(event.event_name, version, downcast)
             why = find_alteration(event, decoded)
         except Exception as error:
@@ -295,12 +299,16 @@ class EventCodec:
                 "that program here too",
             )
         fields = msgspec.msgpack.decode(payload, type=dict[str, Any])
+        has_zones = zones.MARK_BYTES in bytes(payload)
         for step in range(version, event.event_version):
             upcaster = event.event_upcasters.get(step)
             if upcaster is None:
                 raise failure(UndecodableEvent, f"there is no upcaster from version {step}. Declare one with @upcasts")
+            run: Upcaster = upcaster
+            if has_zones:
+                run = partial(zones.cast_with, upcaster)
             try:
-                upcast: object = upcaster(fields)
+                upcast: object = run(fields)
             except Exception as error:
                 raise failure(UndecodableEvent, f"{_describe_upcaster(upcaster, step)} failed: {error!r}") from error
             if not isinstance(upcast, dict):
@@ -310,7 +318,9 @@ class EventCodec:
                     f"{_describe_upcaster(upcaster, step)} returned {what} instead of a dict of the event's fields",
                 )
             fields = upcast
-        return converted(fields, event)
+        if has_zones:
+            return converted(fields, event)
+        return msgspec.convert(fields, event, dec_hook=loaded)
 
 
 def _describe_upcaster(upcaster: Upcaster, step: int) -> str:

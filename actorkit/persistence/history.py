@@ -25,7 +25,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.records import decode_metadata
 from actorkit.persistence.recovery import Recovery, recover
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
-from actorkit.serialization import models
+from actorkit.serialization import models, zones
 from actorkit.serialization.model_types import is_model
 from actorkit.serialization.sealed import with_sealed_hidden
 from actorkit.serialization.untyped import restored
@@ -158,7 +158,7 @@ def _entry(record: Recorded, entity_type: EntityType | None, state: Any, shown: 
     if record.type and entity_type is not None:
         fields = entity_type.codec.decode(record.type, record.version, record.payload)
     elif record.type:
-        fields = msgspec.msgpack.decode(record.payload, ext_hook=restored)
+        fields = zones.without_names(msgspec.msgpack.decode(record.payload, ext_hook=restored))
     return HistoryEntry(
         version=record.sequence,
         time=from_unix_us(record.time_us),

@@ -19,9 +19,11 @@ import msgspec
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import NOTHING_INDEXED, Index, declared_indexes
+from actorkit.serialization.comparison import has_equal_fields, has_own_equality
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size
 from actorkit.serialization.fingerprint import view_fingerprint
 from actorkit.serialization.model_types import storable
+from actorkit.serialization.models import all_parts
 from actorkit.serialization.signatures import hints_of
 
 PUBLISHED_MAX_BYTES: Final = (1 << 16) - 11
@@ -79,6 +81,7 @@ class Published(Generic[A, R_co]):
         """The indexes of the view; known once the class has been defined."""
         self._indexes = tuple(indexes)
         self._encoding: Encoding
+        self._doubts_equality = False
         self._identity = ""
         self.__doc__ = function.__doc__
 
@@ -117,6 +120,8 @@ class Published(Generic[A, R_co]):
         where = f"{cls.__qualname__}.{self.name}"
         self.type = _declared_type(where, self.function, namespace)
         self._encoding = Encoding(self.type, f"The value that {where} publishes cannot be serialized")
+        classes = [getattr(part, "cls", object) for part in all_parts(storable(self.type))]
+        self._doubts_equality = any(has_own_equality(get_origin(each) or each) for each in classes)
         self.indexed = declared_indexes(where, self.type, self._indexes)
         self._identity = ""
 
@@ -148,6 +153,8 @@ class Published(Generic[A, R_co]):
             data = encoding.encode(value)
             shown = encoding.decode(data)
             round_trips = not strictly and bool(shown == value)
+            if round_trips and self._doubts_equality:
+                round_trips = has_equal_fields(value, shown)
         except (*UNDECODABLE, TypeError, ValueError, OverflowError):
             data = b""
             shown = None

@@ -36,7 +36,7 @@ class _Sets(NamedTuple):
 @lru_cache(4096)
 def find_use_of_set_order(state: Any) -> str | None:
     """Describe a place where applying an event may depend on the order of a set, or return ``None``."""
-    fields = _set_fields(state)
+    fields = set_fields(state)
     if not fields:
         return None
     code: dict[Any, list[ast.AST]] = {}
@@ -58,7 +58,9 @@ def find_use_of_set_order(state: Any) -> str | None:
     return None
 
 
-def _set_fields(state: Any) -> dict[str, _Sets]:
+@lru_cache(4096)
+def set_fields(state: Any) -> dict[str, _Sets]:
+    """Return the fields of a state and of its records that declare sets, by name."""
     found: dict[str, _Sets] = {}
     parts: Any = parts_in(state)
     for part in parts:

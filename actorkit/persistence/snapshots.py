@@ -20,7 +20,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.slices import decode_in_slices, decoder_of, encode_in_slices
 from actorkit.persistence.state import State
-from actorkit.persistence.state_code import trusts_early_snapshots
+from actorkit.persistence.state_code import trusts_early_snapshot
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.fingerprint import fingerprint
@@ -187,7 +187,7 @@ def _open(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | Non
         return OTHER_CODE
     if event is None or event.sequence != stored.sequence or event_digest(event) != opened.event:
         return OTHER_HISTORY
-    if not opened.is_exact and not trusts_early_snapshots(entity_type):
+    if not opened.is_exact and not trusts_early_snapshot(entity_type, opened.state):
         return _UNCHECKED
     return opened.state
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator
+import re
 from contextlib import suppress
+from datetime import timedelta, timezone, tzinfo
 from functools import lru_cache
 from types import FunctionType
 from typing import Any, Final
@@ -23,9 +24,13 @@ from actorkit.persistence.undo.purity import (
     reach,
 )
 from actorkit.serialization import plain
-from actorkit.serialization.fingerprint import is_own_module
+from actorkit.serialization.fingerprint import is_own_module, used_by
 
 _SETTING: Final = frozenset({"setattr", "__setattr__", "vars", "__dict__"})
+_CHANGING_TIMES: Final = frozenset(
+    {"ZoneInfo", "astimezone", "gettz", "localize", "relativedelta", "timedelta", "tzinfo"}
+)
+_UTC_OFFSET: Final = re.compile(rb":\d\d(?:\.\d+)?[+-]\d\d:\d\d")
 _ELEMENT_METHODS: Final = ("get", "values", "items")
 
 
@@ -126,24 +131,49 @@ def survives_pickling(state: Any) -> bool:
     return True
 
 
+def trusts_early_snapshot(entity_type: EntityType, encoded: bytes) -> bool:
+    """Return whether a state that a release up to 0.4.0 has encoded may be used."""
+    if not entity_type.cls.__in_transactions__:
+        return True
+    # In a rolling deploy, such a node reads the events of newer ones, and keeps only the offset of a time zone.
+    if _declares_times(entity_type.state) and _UTC_OFFSET.search(encoded):
+        return False
+    return _were_early_checks_enough(entity_type)
+
+
+def _declares_times(state: Any) -> bool:
+    return any(isinstance(part, inspect.DateTimeType | inspect.TimeType) for part in parts_in(state))
+
+
+def _may_use_zones(state: Any) -> bool:
+    """Return whether a state's code, defaults or upcasters name a time zone, or a duration to add in one."""
+    used = used_by(state)
+    if used is None:
+        return True
+    objects, names = used
+    classes = {*map(type, objects), *(each for each in objects if issubclass(type(each), type))} - {timezone}
+    names.update(each.__name__ for each in objects if type(each) is FunctionType or issubclass(type(each), type))
+    if any(issubclass(cls, tzinfo | timedelta | inspect.TimeDeltaType) for cls in classes):
+        return True
+    return not names.isdisjoint(_CHANGING_TIMES)
+
+
 @lru_cache(4096)
-def trusts_early_snapshots(entity_type: EntityType) -> bool:
+def _were_early_checks_enough(entity_type: EntityType) -> bool:
     """Return whether the checks of releases up to 0.4.0 were enough for this type's snapshots.
 
     They missed direct changes, time zones, attributes beside the fields, fields that ``==`` skips, and shared objects
     that are hashable. The snapshot does not show what it has lost, so the types must rule all of that out.
     """
     state: Any = entity_type.state
-    if not entity_type.cls.__in_transactions__:
-        return True
     if find_use_of_set_order(state) is not None:
         return False
-    if any(isinstance(part, inspect.DateTimeType | inspect.TimeType) for part in parts_in(state)):
+    if _declares_times(state) and _may_use_zones(state):
         return False
     for cls in classes_in(state):
         if plain.field_names(cls) is None:
             continue
-        if "__eq__" in _own_methods(cls, state) or not all(_compared(cls)):
+        if "__eq__" in _own_methods(cls, state) or plain.uncompared_fields(cls):
             return False
         seemed_immutable = cls.__hash__ is not None
         if hasattr(cls, "__struct_config__"):
@@ -151,13 +181,6 @@ def trusts_early_snapshots(entity_type: EntityType) -> bool:
         if seemed_immutable and plain.has_identity(cls):
             return False
     return not _may_have_other_attributes(state) and not may_change_without_events(entity_type)
-
-
-def _compared(cls: Any) -> Iterator[bool]:
-    for each in getattr(cls, "__dataclass_fields__", {}).values():
-        yield each.compare
-    for each in getattr(cls, "__attrs_attrs__", ()):
-        yield each.eq and each.eq_key is None
 
 
 def _own_methods(cls: Any, state: Any) -> set[str]:

@@ -10,20 +10,18 @@ from typing import Any
 import structlog
 
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.hidden_values import find_hidden_value
 from actorkit.persistence.set_order import find_use_of_set_order
-from actorkit.persistence.state_code import may_hold_undeclared, survives_pickling
+from actorkit.persistence.state_code import survives_pickling
 from actorkit.persistence.undo.log import UndoLog
 from actorkit.persistence.undo.ordering import may_see_order
 from actorkit.persistence.undo.purity import changes_implicitly, classes_in, may_change
-from actorkit.serialization.plain import Walk
 
 _CALLS_THAT_COPY = 100
 """After a rollback that needed the copy of a large container, this many calls of the type may make such copies.
 
 Together they cost about as much as the one recovery that they may prevent.
 """
-_SEARCHED_PARTS = 1_000
-"""The search for values that are not plain data takes only excerpts of collections beyond this many elements."""
 _REPORTED_MAX = 1_000
 _log = structlog.get_logger("actorkit.persistence")
 
@@ -67,11 +65,7 @@ class UndoPolicy:
         if log.needs_large_copy:
             self._copies_left[entity_type] = _CALLS_THAT_COPY
         if log.undo():
-            state: Any = entity_type.state
-            if not may_hold_undeclared(state):
-                return True
-            # Merely reading such a value may have changed it, as with an iterator.
-            unknown = Walk(log.state, _SEARCHED_PARTS).find_unknown()
+            unknown = find_hidden_value(log.state)
             if unknown is None:
                 return True
             log.unknown(None, f"ran on a state in which {unknown}")
@@ -88,11 +82,7 @@ def is_exact_copy(state: Any) -> bool:
     cls: Any = state.__class__
     if find_use_of_set_order(cls) is not None or not survives_pickling(cls):
         return False
-    if not may_hold_undeclared(cls):
-        return True
-    walk = Walk(state, _SEARCHED_PARTS)
-    # The code that uses a set is examined only if the set is declared.
-    return walk.find_unknown() is None and all(group.cls is not set for group in walk.groups)
+    return find_hidden_value(state) is None
 
 
 def _unordered_field(entity_type: EntityType, state: Any, target: Any) -> str:

@@ -15,6 +15,7 @@ from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.snapshots import event_digest, next_snapshot, restore_in_slices
 from actorkit.persistence.stream_starts import STREAM_START_NAMES
+from actorkit.persistence.undo_policy import is_exact_copy
 
 _PAGE_EVENTS: Final = 2_500
 _CACHE_MAX_BYTES: Final = 32 << 20
@@ -84,7 +85,9 @@ class Replayer:
         return Recovery(entity_type.new_state(), start)
 
     async def _keep(self, key: _Key, state: Any) -> int:
-        """Takes a checkpoint, and returns its size. A state that cannot be pickled counts as very large."""
+        """Takes a checkpoint, and returns its size. A state that cannot be pickled exactly counts as very large."""
+        if not is_exact_copy(state):
+            return _CACHE_MAX_BYTES
         event = await event_at(self._store, key.stream, key.sequence)
         try:
             pickled = pickle.dumps(state, pickle.HIGHEST_PROTOCOL)

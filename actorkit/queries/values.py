@@ -10,6 +10,7 @@ import msgspec
 
 from actorkit._util.unix_time import from_unix_us, to_unix_us
 from actorkit.persistence.history import plain
+from actorkit.serialization import zones
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.serialization.marks import unmarked
 from actorkit.serialization.untyped import restored
@@ -25,6 +26,8 @@ def decoded(data: bytes, *, max_bytes: int | None = None) -> Any:
         return f"<{len(data):,} bytes, not shown>"
     try:
         value = msgspec.msgpack.decode(unmarked(bytes(data)), ext_hook=restored)
+        if zones.MARK_BYTES in bytes(data):
+            value = zones.without_names(value)
         try:
             return plain(value)
         except TypeError:

@@ -57,7 +57,7 @@ def converted(builtins: Any, declared: Any) -> Any:
     try:
         return msgspec.convert(zoned, declared, dec_hook=loaded)
     except msgspec.ValidationError:
-        return msgspec.convert(builtins, declared, dec_hook=loaded)
+        return msgspec.convert(zones.without_names(builtins), declared, dec_hook=loaded)
 
 
 def _has_datetimes(parts: Sequence[inspect.Type]) -> bool:

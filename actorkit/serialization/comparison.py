@@ -156,6 +156,32 @@ def find_difference(original: Any, copy: Any, *, only_public: bool = False) -> s
     return None
 
 
+def has_own_equality(cls: Any) -> bool:
+    """Return whether the ``==`` of a record class may overlook a field."""
+    if plain.field_names(cls) is None:
+        return False
+    code = getattr(cls.__eq__, "__code__", None)
+    # A generated method has no file.
+    is_written = code is not None and not code.co_filename.startswith("<")
+    return (is_written and cls.__eq__.__module__ != "pydantic.main") or bool(plain.uncompared_fields(cls))
+
+
+def has_equal_fields(one: Any, other: Any) -> bool:
+    """Like ``==``, but compares all fields of records. So it is more lenient than ``find_difference``."""
+    fields = plain.field_names(one.__class__)
+    if isinstance(one, list | tuple) and isinstance(other, list | tuple):
+        return len(one) == len(other) and all(map(has_equal_fields, one, other))
+    if fields is not None:
+        absent = plain.Absent.ATTRIBUTE
+        return all(has_equal_fields(getattr(one, name, absent), getattr(other, name, absent)) for name in fields)
+    if isinstance(one, dict) and isinstance(other, dict):
+        return has_equal_fields({*one}, {*other}) and all(has_equal_fields(one[key], other.get(key)) for key in one)
+    if isinstance(one, set | frozenset) and isinstance(other, set | frozenset):
+        members = {each: each for each in other}
+        return len(one) == len(other) and all(has_equal_fields(each, members.get(each)) for each in one)
+    return bool(one == other)
+
+
 def is_same_atom(one: Any, other: Any) -> bool:
     """Return whether two values are one object, or atoms that cannot be told apart."""
     if one is other:

@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw
 
+from actorkit.serialization import zones
 from actorkit.serialization.codec import converted
 from actorkit.serialization.encoding import Encoding, check_size, encoder_of
 from actorkit.serialization.marks import ARRAY_HEADS, DOWNCAST, MAP_HEADS, OMITTED, VERSION, joined_map, split_map
@@ -361,7 +362,7 @@ def _downcast(event: Any, data: bytes) -> tuple[int, Raw] | None:
     """Return an event's older version and its fields there, or ``None`` if that version cannot express the event."""
     version, downcaster = event.event_downcaster
     try:
-        older = _encode(downcaster(_decode(data)))
+        older = _encode(zones.cast_with(downcaster, _decode(data)))
         restored = converted(_upcast(event, version, _decode(older)), event)
         if find_alteration(converted(_decode(data), event), restored) is None:
             return version, Raw(older)
@@ -376,7 +377,7 @@ def _upcast(event: Any, version: int, fields: dict[str, Any]) -> dict[str, Any]:
         if step not in event.event_upcasters:
             raise OtherRelease(f"{what}. Declare @upcasts({event.__name__}, version={step})")
         try:
-            fields = dict(event.event_upcasters[step](fields))
+            fields = dict(zones.cast_with(event.event_upcasters[step], fields))
         except Exception as error:
             raise OtherRelease(f"{what}, and its upcaster failed with {type(error).__name__}") from error
     return fields

@@ -77,6 +77,11 @@ def fingerprint(state: type[Any]) -> bytes:
     return _CodeWalk(state).digest()
 
 
+def used_by(state: type[Any]) -> tuple[list[Any], set[str]] | None:
+    """Return the objects and the attribute names that ``fingerprint`` covers, or ``None`` if there are too many."""
+    return _CodeWalk(state).used()
+
+
 def view_fingerprint(state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> bytes:
     """Return a hash of the code that computes a published value from events, and of the value's type."""
     return _ViewWalk(state, entity, method, value_type).digest()
@@ -145,6 +150,12 @@ class _CodeWalk:
             if key not in self._added and type(member) is not MemberDescriptorType:
                 self._added.add(key)
                 yield member
+
+    def used(self) -> tuple[list[Any], set[str]] | None:
+        self.digest()
+        if self._queue:
+            return None
+        return self._numbered, set(self._names)
 
     # ---------------------------------------------------------------------------------------------------------- hashing
 

@@ -102,6 +102,12 @@ def field_names(cls: Any) -> tuple[str, ...] | None:
     return None
 
 
+def uncompared_fields(cls: Any) -> set[str]:
+    """Return the fields that the generated ``==`` of a record class skips, or compares by a key."""
+    names = {each.name for each in getattr(cls, "__dataclass_fields__", {}).values() if not each.compare}
+    return names | {each.name for each in getattr(cls, "__attrs_attrs__", ()) if not each.eq or each.eq_key}
+
+
 @lru_cache(_CLASSES_MAX)
 def has_identity(cls: Any) -> bool:
     """Return whether it matters that two places hold one instance: it can change, or equals only itself."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from datetime import datetime
+from operator import attrgetter
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
@@ -27,6 +28,12 @@ class UnknownZone(msgspec.ValidationError):
     """This machine's time zone database lacks a stored zone."""
 
 
+class _Text(str):
+    """The usual text of a datetime, which remembers the stored one while it passes through a user's function."""
+
+    stored: str
+
+
 def zone_name(value: datetime) -> str | None:
     """Return the name that is stored with a datetime, or ``None`` if only its UTC offset is stored."""
     if isinstance(value.tzinfo, ZoneInfo):
@@ -42,6 +49,26 @@ def written(builtins: Any) -> Any:
 def read(builtins: Any) -> Any:
     """Replace each stored text with a zone by its datetime. Raises ``UnknownZone``."""
     return _replaced(builtins, str, _datetime_of)
+
+
+def without_names(builtins: Any) -> Any:
+    """Replace each stored text with a zone by the usual text, which has only the UTC offset."""
+    return _replaced(builtins, str, lambda text: str(_usual_text(text)))
+
+
+def cast_with(caster: Callable[[Any], Any], fields: Any) -> Any:
+    """Run an upcaster or a downcaster on the usual texts. A text that it passes on unchanged keeps its zone."""
+    return _replaced(caster(_replaced(fields, str, _usual_text)), _Text, attrgetter("stored"))
+
+
+def _usual_text(stored: str) -> str:
+    match = _ZONED.fullmatch(stored)
+    if match is None:
+        return stored
+    local, _, offset = match.groups()
+    text = _Text(local.removesuffix(".000000") + offset.replace("+00:00", "Z"))
+    text.stored = stored
+    return text
 
 
 def _replaced(value: Any, wanted: type[Any], replace: Callable[[Any], Any]) -> Any:

@@ -152,3 +152,56 @@ async def test_a_published_method_changes_nothing_at_an_activation_or_after_a_co
 def test_a_walk_does_not_grow_with_the_state():
     small, large = [Walk({key: [Item()] for key in range(size)}, 500) for size in (1_000, 10_000)]
     assert large.parts == small.parts
+
+
+class Till(Stock):
+    _cash: int = 0
+    _doubled: int | None = None
+
+
+@dataclass
+class Sign:
+    left: int = 0
+
+    def __post_init__(self):
+        self.left = 100
+
+    def __eq__(self, other):
+        return True
+
+
+class Kiosk(PersistentActor[Stock, Stocked], name="tests.direct-kiosk"):
+    @command
+    def stock(self, count: int) -> None:
+        self.emit(Stocked(count))
+
+    @published
+    def signs(self) -> list[Sign]:
+        sign = Sign()
+        sign.left -= self.state.total
+        return [sign]
+
+
+async def test_a_published_value_must_keep_its_fields_whatever_it_calls_equal(nodes):
+    kiosk = (await nodes.start()).get(Kiosk, "a")
+    await kiosk.stock(0)
+    with pytest.raises(HandlerFailed, match="left is 99"):
+        await kiosk.stock(1)
+
+
+class Cashier(PersistentActor[Till, Stocked], name="tests.direct-cashier"):
+    @command
+    def take(self) -> None:
+        self.state._cash += 1
+
+    @query
+    def doubled(self) -> int:
+        self.state._doubled = 2 * self.state._cash
+        return self.state._doubled
+
+
+async def test_a_private_field_may_be_filled_but_not_changed(nodes):
+    cashier = (await nodes.start()).get(Cashier, "a")
+    with pytest.raises(HandlerFailed, match=r"Cashier\.take changed _cash"):
+        await cashier.take()
+    assert await cashier.doubled() == 0

@@ -2,6 +2,7 @@
 
 import random
 import warnings
+from datetime import UTC, datetime
 from hashlib import blake2b
 
 import msgspec
@@ -10,11 +11,15 @@ from structlog.testing import capture_logs
 
 from actorkit import Rejected
 from actorkit.journal.protocols import StoredSnapshot
+from actorkit.persistence.hidden_values import find_hidden_value
 from actorkit.persistence.history import plain
 from actorkit.persistence.set_order import find_use_of_set_order
-from actorkit.persistence.snapshots import UNDECODABLE_SNAPSHOT, restore_in_slices, restore_state
+from actorkit.persistence.snapshots import UNDECODABLE_SNAPSHOT, encode_state, restore_in_slices, restore_state
+from actorkit.persistence.state_code import trusts_early_snapshot
 from actorkit.persistence.undo.purity import may_change
 from actorkit.testing import given
+from examples.capacity_service.domain import PoolState
+from examples.capacity_service.entity import Pool
 from tests.persistence.catalogue import ENTRIES, NOT_PLAIN, PLAIN, Entry, Indexed, drawn_module, portrait
 from tests.persistence.kit import ScriptedJournal
 from tests.support.tiers import slow_after
@@ -122,9 +127,58 @@ async def first_snapshot(nodes, module):
 async def test_an_early_snapshot_is_used_only_if_it_cannot_have_lost_anything(nodes, draw, name, is_trusted):
     module = draw(name)
     snapshot, event = await first_snapshot(nodes, module)
+    assert isinstance(restore_state(module.Holder.entity_type, as_early(snapshot), event), module.Drawn) is is_trusted
+
+
+def as_early(snapshot):
     body = msgspec.msgpack.encode(msgspec.msgpack.decode(snapshot.payload[16:])[:4])
-    early = StoredSnapshot("drawn/a", 2, snapshot.time_us, blake2b(body, digest_size=16).digest() + body)
-    assert isinstance(restore_state(module.Holder.entity_type, early, event), module.Drawn) is is_trusted
+    return StoredSnapshot("drawn/a", 2, snapshot.time_us, blake2b(body, digest_size=16).digest() + body)
+
+
+@pytest.mark.parametrize(
+    ("change", "stored", "is_trusted"),
+    [
+        ("X = event.at", None, True),
+        ("X = max(X, event.at)", "2027-03-01T09:00:00Z", True),
+        ("X = event.at", "2027-03-01T09:00:00.000001+01:00", False),
+        ("X = WINTER", "2027-03-01T09:00:00Z", False),
+        ("X = event.at.replace(tzinfo=ZoneInfo(event.zone))", "2027-03-01T09:00:00Z", False),
+        ("X = event.at + timedelta(weeks=n)", "2027-03-01T09:00:00Z", False),
+    ],
+)
+def test_an_early_snapshot_may_hold_times_in_utc(draw, monkeypatch, change, stored, is_trusted):
+    monkeypatch.setitem(ENTRIES, "at", Entry("datetime | None", "None", change))
+    assert trusts_early_snapshot(draw("at").Holder.entity_type, msgspec.msgpack.encode({"at": stored})) is is_trusted
+
+
+def test_a_capacity_pool_keeps_its_early_snapshots_and_its_undo_log():
+    state = PoolState(starts_at=datetime(2027, 3, 1, tzinfo=UTC), released=[(1, "a")] * 5_000)
+    assert trusts_early_snapshot(Pool.entity_type, encode_state(state))
+    assert find_hidden_value(state) is None
+
+
+@pytest.mark.thorough
+@pytest.mark.verifies("P7")
+@pytest.mark.parametrize(
+    "entry",
+    [
+        Entry("list[int]", "count()", "self.out += [each for _, each in zip([n], X)]"),
+        Entry("Any", "[0] * 900 + [count()] + [0] * 900", "self.out += [each for _, each in zip([n], X[900])]"),
+        Entry("Any", "{1, 8}", "self.out += list(X); X.update(range(20, 90))"),
+    ],
+)
+async def test_an_abort_restores_what_the_declared_types_hide(nodes, draw, monkeypatch, entry):
+    monkeypatch.setitem(ENTRIES, "hidden", entry)
+    await follow(nodes, draw("hidden"), ["abort", "command", "abort", "command"], random.Random(1))
+
+
+@pytest.mark.parametrize(
+    "change",
+    ["X.append(sum(a * b for a, b in enumerate(X)))", "pairs = zip(X, X); X.extend(pairs)", "X.append(n in {1, 2})"],
+)
+def test_a_large_document_whose_code_keeps_no_iterator_is_undone(draw, monkeypatch, change):
+    monkeypatch.setitem(ENTRIES, "large", Entry("Any", "[0] * 5_000", change))
+    assert find_hidden_value(draw("large").Drawn()) is None
 
 
 async def test_a_snapshot_is_ignored_whatever_its_decoding_raises(nodes, draw, monkeypatch):

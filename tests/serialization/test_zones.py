@@ -6,6 +6,10 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
+from actorkit import Event, downcasts, upcasts
+from actorkit.erasure.cipher import plaintext_of
+from actorkit.persistence.events import EventCodec
+from actorkit.queries.values import decoded
 from actorkit.serialization.codec import converted
 from actorkit.serialization.encoding import Encoding
 from actorkit.serialization.untyped import restored, tagged
@@ -53,3 +57,32 @@ def test_a_change_of_the_zones_rules_moves_no_stored_time():
 def test_an_unknown_zone_is_named():
     with pytest.raises(msgspec.ValidationError, match=r"Evrope/Berlin.*tzdata"):
         ENCODING.decode(ENCODING.encode(NINE).replace(b"069117", b"069118"))
+
+
+@pytest.mark.parametrize("time", TIMES)
+def test_the_digits_of_a_zone_are_neither_displayed_nor_sealed(time):
+    assert decoded(ENCODING.encode(time)) == msgspec.to_builtins(time)
+    assert plaintext_of(time, None) == plaintext_of(datetime.fromisoformat(time.isoformat()), None)
+
+
+class Booked(Event, name="tests.zoned-booking", version=2):
+    starts_at: datetime
+    hour: int
+
+
+@upcasts(Booked, version=1)
+def add_hour(old):
+    return {"starts_at": old["at"], "hour": datetime.strptime(old["at"], "%Y-%m-%dT%H:%M:%S%z").hour}
+
+
+@downcasts(Booked, version=1)
+def drop_hour(new):
+    assert new["starts_at"] == NINE.isoformat()
+    return {"at": new["starts_at"]}
+
+
+def test_casters_see_the_usual_text_and_pass_the_zone_on():
+    codec = EventCodec([Booked])
+    event = Booked(NINE, 9)
+    _, _, replayed = codec.lower(event, codec.encode(event)[0])
+    assert repr(replayed) == repr(event)
