@@ -9,14 +9,14 @@ from typing import Any, cast
 
 import msgspec
 
+from actorkit.serialization.encoding import read_json
 from actorkit.serialization.model_types import is_model
-from actorkit.serialization.models import validated
 from actorkit.serialization.values import fields_of
 
 
 def read_typed(text: str, declared: Any) -> Any:
     """Decode and validate ``text``. Raises ``ValueError`` for an unknown or repeated field, and msgspec's errors."""
-    value = msgspec.json.decode(text, type=declared, dec_hook=validated)
+    value = read_json(text, declared, strict=True)
     if problem := next(_dropped(json.loads(text, object_pairs_hook=_without_repeats), value, "$"), ""):
         raise ValueError(problem)
     return value

@@ -20,6 +20,7 @@ from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
 from actorkit.ids import PersistenceId
 from actorkit.persistence.calls import CallTarget
+from actorkit.serialization.checks import already_checked
 from actorkit.serialization.signatures import Signature
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.function.execution import FunctionExecution, current_execution
@@ -203,7 +204,9 @@ def _workflow_function(step: JobStep) -> Callable[..., Any]:
             await asyncio.sleep(job_delay_s)
         execution = current_execution()
         assert execution is not None
-        return await step.request(execution, args, kwargs, job_key, job_priority)
+        with already_checked():
+            result = step.request(execution, args, kwargs, job_key, job_priority)
+        return await result
 
     declared, hints, options = step.declared, step.signature.hints, _DEFAULTS._asdict()
     parameters = [

@@ -133,6 +133,8 @@ class Began(_SparseEvent):
     """``hold``, ``warn`` or "": what a fork does if a step function gets its id, and a copied one the original's."""
     shares_steps: bool = False
     """True in a fork whose copied steps another run has built on. The fork is held before it could reverse them."""
+    checks: bool = False
+    """See ``identity.checks_calls``."""
 
 
 class Progressed(_SparseEvent, name="Told"):

@@ -8,6 +8,7 @@ from typing import Any, cast
 from actorkit._util import program
 from actorkit.errors import DeclarationError
 from actorkit.persistence.calls import NOWHERE
+from actorkit.serialization.checks import already_checked
 from actorkit.workflow.background_jobs import JOB_STEPS, job_named
 from actorkit.workflow.declaration import Workflow
 from actorkit.workflow.storage.calls import run_entity
@@ -47,4 +48,5 @@ def start_call(workflow: Workflow[..., Any], id: str, arguments: bytes) -> Corou
     """
     signature = workflow.signature
     start = signature.taking_bound(workflow.reference(NOWHERE, id).start)
-    return cast("Coroutine[Any, Any, bool]", start(*signature.decode_sent(arguments, b"")))
+    with already_checked():
+        return cast("Coroutine[Any, Any, bool]", start(*signature.decode_sent(arguments, b"")))

@@ -16,6 +16,7 @@ import msgspec
 
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.declaration import entity_type_of
+from actorkit.serialization.checks import already_checked
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
 from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.model_types import storable
@@ -60,7 +61,9 @@ class PostedCommands:
         if command not in _handlers():
             raise TypeError(f"A run of {self._name} has no command {command!r}. Post one of {', '.join(_COMMANDS)}.")
         if command in ("start", "replace") and not _is_serialized(command, arguments):
-            beginning = self._begin(*self._signature.from_json(arguments))
+            bound = self._signature.from_json(arguments)
+            with already_checked():
+                beginning = self._begin(*bound)
             if command == "replace" and "job_" in arguments:
                 given = msgspec.json.decode(arguments.removeprefix("\ufeff"), type=dict[str, msgspec.Raw])
                 beginning = with_resets(beginning, given)

@@ -32,6 +32,7 @@ from actorkit.errors import HoldRun, Rejected
 from actorkit.ids import NO_TRACE, PersistenceId, Trace
 from actorkit.persistence.calls import Call, Handler
 from actorkit.persistence.records import decode_outcome
+from actorkit.serialization.checks import skips_checks
 from actorkit.serialization.encoding import UNDECODABLE, Encoding
 from actorkit.serialization.rejections import why_misread
 from actorkit.workflow.attempt.work import AnswerWait, ChildWait, FunctionCall, PartForwarding, Step, Wait, Work
@@ -258,6 +259,10 @@ class FunctionExecution(Follower):
         return self._memory
 
     # ---------------------------------------------------------------------------------------- called by the coordinator
+
+    def skip_checks(self) -> None:
+        """Let the function make its calls without the checks of their parameters. Call this before it starts."""
+        self._context.run(skips_checks.set, True)
 
     def run(self, coroutine: Coroutine[Any, Any, Any], *, cancelled: bool = False) -> None:
         """Run the workflow function until it waits. If the run is ``cancelled`` already, none of its code runs."""
