@@ -119,7 +119,7 @@ class Published(Generic[A, R_co]):
         """Read the value's type from the return annotation. Raises ``DeclarationError`` for a bad type or index."""
         where = f"{cls.__qualname__}.{self.name}"
         self.type = _declared_type(where, self.function, namespace)
-        self._encoding = Encoding(self.type, f"The value that {where} publishes cannot be serialized")
+        self._encoding = Encoding(self.type, f"The value that {where} publishes cannot be serialized", is_checked=False)
         classes = [getattr(part, "cls", object) for part in all_parts(storable(self.type))]
         self._doubts_equality = any(has_own_equality(get_origin(each) or each) for each in classes)
         self.indexed = declared_indexes(where, self.type, self._indexes)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from pydantic import AfterValidator, BaseModel, Field, PositiveInt, StringConstraints, field_validator
 from typing_extensions import Doc
 
-from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, query
+from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, published, query
 from actorkit.errors import DeclarationError, HandlerFailed, InvalidValue
 from actorkit.problems import Problem
 from actorkit.serialization.encoding import Encoding
@@ -51,6 +51,10 @@ class Payer(PersistentActor[Payments, Paid]):
     def last(self) -> PositiveInt:
         return self.state.last
 
+    @published
+    def debts(self) -> PositiveInt:
+        return -self.state.last
+
 
 async def test_arguments_and_events_are_checked():
     async with ActorSystem("memory://", shards=1) as system:
@@ -63,6 +67,9 @@ async def test_arguments_and_events_are_checked():
         assert await payer.last() == 0
         await payer.pay(5)
         assert await payer.last() == 5
+        view = system.view(Payer.debts)
+        await view.caught_up()
+        assert view.get("ann").value == -5
 
 
 def test_stored_events_and_messages_stay_readable():
