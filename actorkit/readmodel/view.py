@@ -7,8 +7,6 @@ import warnings
 import weakref
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from contextlib import suppress
-from copy import copy
-from dataclasses import replace
 from typing import Any, Final, Generic, TypeVar
 
 from actorkit.errors import ConfigurationError
@@ -69,6 +67,7 @@ class View(Generic[V]):
         or any if ``ids`` is ``None``.
         """
         self._values = values
+        self._plain_name = name
         self._name = f"The view {name}" if name else "The view"
         self._incomplete = incomplete
         self._is_starting = is_starting
@@ -78,9 +77,15 @@ class View(Generic[V]):
 
     def partial(self) -> View[V]:
         """Return a view whose reads leave out the entities that have not loaded, as of a missing partition."""
-        view = copy(self)
-        view._guards = replace(self._guards, require=_require_nothing)  # noqa: SLF001 - of the same class
-        return view
+        return type(self)(
+            self._values,
+            self._plain_name,
+            self._guards.check_loop,
+            incomplete=self._incomplete,
+            look_up=self._look_up,
+            caught_up=self._caught_up,
+            connection=self._guards.connection,
+        )
 
     @property
     def incomplete(self) -> str | None:
