@@ -8,7 +8,7 @@ import sqlalchemy as sa
 
 from actorkit.errors import ConfigurationError
 from actorkit.projection import postgres_names
-from actorkit.projection.kept import CURSOR, LETTER, SKIPPED, STATE, WAITING, Followed
+from actorkit.projection.kept import CODE, CURSOR, LETTER, LISTS_SKIPPED, SKIPPED, STATE, WAITING, Followed
 from actorkit.projection.names import folded, quoted, versioned_name
 from actorkit.projection.views import drop_views, owners, show
 
@@ -39,9 +39,21 @@ def rebuild(db: sa.Connection, name: str, version: int) -> None:
     db.execute(sa.delete(LETTER).where(*rows_of(LETTER, state), LETTER.c.state.in_(WAITING)))
     db.execute(sa.update(LETTER).where(*rows_of(LETTER, state)).values(state="dropped before"))
     journal = str(Followed("", excludes_old=Followed.parse(state.journal).excludes_old))
-    events = [each for each in state.events if not each.startswith(SKIPPED)]
+    events = sorted({*_without_history(state), LISTS_SKIPPED})
     update = sa.update(STATE).where(*rows_of(STATE, state))
     db.execute(update.values(state="filling", journal=journal, problem="", events=events))
+
+
+def accept(db: sa.Connection, name: str, version: int) -> None:
+    """Forgets the earlier handlers of a version, and what they have skipped of the events that are handled now."""
+    state = locked(db, name, version)
+    handled = tuple(f"{SKIPPED}{each}." for each in state.events)
+    unhandled = [each for each in state.events if each.startswith(SKIPPED) and not f"{each}.".startswith(handled)]
+    db.execute(sa.update(STATE).where(*rows_of(STATE, state)).values(events=[*_without_history(state), *unhandled]))
+
+
+def _without_history(state: sa.Row[Any]) -> list[str]:
+    return [each for each in state.events if not each.startswith((SKIPPED, CODE))]
 
 
 def drop(db: sa.Connection, name: str, version: int, *, force: bool) -> list[str]:

@@ -77,9 +77,9 @@ class EventSource:
         """The shards whose events this process stores."""
         return set()
 
-    def unlisted_shards(self) -> dict[int, str]:
-        """The shards of the nodes that may be a later release with more handlers, each with its node's name."""
-        return {}
+    def version_to_restore(self) -> int | None:
+        """The earlier version that a shard owner needs whose release of actorkit cannot switch the views back."""
+        return None
 
     def doubtful_shards(self) -> dict[int, str]:
         """The shards that may lack a projector, each with its node's name. Only their cursors can tell."""
@@ -166,15 +166,20 @@ class NodeShards(EventSource):
     def own_shards(self) -> set[int]:
         return {shard.number for shard in self._node.region.served_shards}
 
-    def unlisted_shards(self) -> dict[int, str]:
-        return self._shards_of(self._unlisted())
+    def version_to_restore(self) -> int | None:
+        needed = [
+            max(_versions_in(entries), default=self._version)
+            for member, entries in self._cluster.others_with(self._fact)
+            if member.owns and member.status is Status.UP and member.protocol == Since.PROJECTION_LISTS
+        ]
+        return min((version for version in needed if version < self._version), default=None)
 
     def doubtful_shards(self) -> dict[int, str]:
         if not self._covers or not (self._cluster.myself.owns or self._runners()):
             return self._shards_of(self._absent())
         # A node of release 0.4.0 never takes its share of these.
         mine = set(self.shards())
-        return {shard: name for shard, name in self.unlisted_shards().items() if shard not in mine}
+        return {shard: name for shard, name in self._shards_of(self._unlisted()).items() if shard not in mine}
 
     def _shards_of(self, members: Sequence[Member]) -> dict[int, str]:
         names = {member.address: member.node.name for member in members}

@@ -208,6 +208,9 @@ class Sources:
     ) -> None:
         """``of`` names the entities; else it is all that this program declares. Raises ``DeclarationError`` for an
         event that none of them has."""
+        self.declared = declared
+        self.handled: list[tuple[str, type[Event], EventHandler]] = []
+        """Each ``type/event`` with its class and its handler."""
         self.types: dict[str, EntityType] = {}
         self._handlers: dict[tuple[str, str], EventHandler] = {}
         self._current: dict[tuple[str, str, int], tuple[Callable[[bytes], Any], EventHandler]] = {}
@@ -233,6 +236,7 @@ class Sources:
                 )
             for each in having:
                 self.types[each.name] = each
+                self.handled.append((f"{each.name}/{event.event_name}", event, handler))
                 self._handlers[each.name, event.event_name] = handler
                 self._prefixes[event.event_name] = (*self._prefixes.get(event.event_name, ()), f"{each.name}/")
                 decode = each.codec.encodings[event].decode

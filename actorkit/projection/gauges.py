@@ -22,6 +22,11 @@ _STOPPED = Gauge(
     "1 while a projection is stopped and needs an operator, by reason.",
     ["projection", "reason"],
 )
+_CHANGED = Gauge(
+    "actorkit_projection_handlers_changed",
+    "1 if a projection's handlers have changed without a new version, until it is rebuilt or the change is accepted.",
+    ["projection"],
+)
 _REASONS: Final = (
     "diverged",
     "gap",
@@ -54,6 +59,7 @@ class Gauges:
         """The time of the oldest record that waits in a shard which no process projects."""
         self.dead_letters = 0
         self.reason = ""
+        self.has_changed_handlers = False
 
     def open(self) -> None:
         name = self._name
@@ -109,5 +115,6 @@ class Gauges:
     def _publish(self) -> None:
         versions = _running.get(self._name, (self,))
         _DEAD_LETTERS.labels(self._name).set(max(each.dead_letters for each in versions))
+        _CHANGED.labels(self._name).set(any(each.has_changed_handlers for each in versions))
         for reason in _REASONS:
             _STOPPED.labels(self._name, reason).set(any(each.reason == reason for each in versions))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
@@ -19,6 +20,7 @@ from actorkit.journal.reading.identity import is_journal, journal_id
 from actorkit.projection.cursors import BrokenLog, Cursor
 from actorkit.projection.event_sources import EventSource
 from actorkit.projection.gauges import Gauges
+from actorkit.projection.handler_code import HandlerCode, changed_handlers
 from actorkit.projection.kept import (
     LETTER,
     SHOWN_BY_NODE,
@@ -164,6 +166,10 @@ class Health:
         self._reported = ""
         self._log_again_s = self._switch_again_s = self._clear_again_s = 0.0
 
+    @cached_property
+    def _code(self) -> HandlerCode:
+        return HandlerCode(self._output.sources)
+
     @property
     def waiting(self) -> str:
         """The report of a temporary problem, or an empty string."""
@@ -264,7 +270,9 @@ class Health:
                 self.switch_error = ""
             elif has_caught_up:
                 not_shown = await self._complete()
-            if shown is None or shown.version <= version:
+            if state.shown and self._output.tables and not missing:
+                await self.rollback.restore(state)
+            elif shown is None or shown.version <= version:
                 self.rollback.reset()
             elif has_caught_up:
                 await self.rollback.consider(shown)
@@ -281,9 +289,15 @@ class Health:
         if state is None:
             return
         self.database = database_id(state.events)
-        names = ", ".join(sorted(name for name in self._output.events if SKIPPED + name in state.events))
+        if self._output.telling is not None:
+            return
+        changed = changed_handlers(state.name, state.version, state.events)
+        if changed and not self.gauges.has_changed_handlers:
+            _log.warning("projection.handlers_changed", projection=state.name, why=changed)
+        self.gauges.has_changed_handlers = bool(changed)
+        names = ", ".join(sorted(name for name in self._code.needs if SKIPPED + name in state.events))
         if names:
-            text = f"it lacks events of the kind {names}, which a release without a handler for them has passed"
+            text = f"its rows lack {names}, which another release has passed unread"
             self.skipped = Problem("skipped_events", f"{text}. Run {_rebuild(state.name, state.version, True)}")
 
     def _needs_heads(self, state: sa.Row[Any] | None) -> bool:
@@ -339,14 +353,19 @@ class Health:
         journal = state.journal
         if not (self._output.events <= set(state.events) and Followed.parse(journal).journal):
             journal = str(Followed(journal_id(self._store), excludes_old=self._output.excludes_old))
-        elif database_id(state.events):
+        elif database_id(state.events) and not self._code_marks(state.events):
             return
         async with self._progress.writing() as db:
             # This locks the row. Another node may have added events since it was read.
             stored = await db.scalar(self._update(state).values(journal=journal).returning(STATE.c.events))
             if stored is not None:
-                events = with_database_id({*stored, *self._output.events})
+                events = with_database_id({*stored, *self._output.events, *self._code_marks(stored)})
                 await db.execute(sa.update(STATE).where(self._progress.mine(STATE)).values(events=events))
+
+    def _code_marks(self, stored: Sequence[str]) -> set[str]:
+        if self._output.telling is not None:
+            return set()
+        return self._code.missing_marks(stored)
 
     def _update(self, state: sa.Row[Any]) -> sa.Update:
         """Updates the state row, unless the projection was stopped or rebuilt since the row was read."""

@@ -17,7 +17,7 @@ from actorkit.journal.protocols import Store
 from actorkit.journal.reading.identity import journal_id
 from actorkit.projection import postgres_names
 from actorkit.projection.json_columns import decoded
-from actorkit.projection.kept import STATE, Followed, exclusive, parent_key, with_database_id
+from actorkit.projection.kept import LISTS_SKIPPED, STATE, Followed, exclusive, parent_key, with_database_id
 from actorkit.projection.names import folded, quoted
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress
@@ -132,7 +132,8 @@ def _plan(db: sa.Connection, output: Output, journal: str) -> _Plan:
             "tables": [*output.tables],
             "json_columns": {},
         }
-        state |= {"events": with_database_id(output.events), "journal": followed, "state": "filling", "shown": False}
+        events = with_database_id({*output.events, LISTS_SKIPPED})
+        state |= {"events": events, "journal": followed, "state": "filling", "shown": False}
         return _Plan(True, tables, indexes, state | {"ordered": output.ordered}, not versions, False)
     added = [name for name in output.tables if name not in row.tables]
     changes: dict[str, Any] = {"tables": [*row.tables, *added]} if added else {}

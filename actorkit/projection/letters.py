@@ -25,6 +25,7 @@ from actorkit.projection.kept import LETTER, WAITING, storable
 from actorkit.projection.outputs import Output
 from actorkit.projection.progress import Progress
 from actorkit.projection.settings import ProjectionSettings
+from actorkit.projection.skipping import Skipping
 
 _log = structlog.get_logger("actorkit.projection")
 _CREATED = Counter("actorkit_projection_dead_letters", "Events that this process has dead-lettered.", ["projection"])
@@ -66,8 +67,9 @@ class DeadLetters:
         self._started = datetime.now(UTC)
         _CREATED.labels(output.name)  # Prometheus sees no increase in a series that first appears above 0.
         self._known = output.events
+        self.skipping = Skipping(output.sources)
         self.foreign = frozenset[str]()
-        """The events that only another release handles."""
+        """The events that only another release handles, and the state row's marks."""
         self._is_waiting = sa.and_(progress.mine(LETTER), LETTER.c.state.in_(WAITING))
         self._read_waiting = sa.select(LETTER.c.stream, LETTER.c.sequence).where(self._is_waiting)
 
@@ -116,6 +118,19 @@ class DeadLetters:
             else:
                 batch.foreign[record.stream] = FailedEvent(record, LookupError("only another release handles it"))
         return batch
+
+    async def note_skipped(
+        self, db: AsyncConnection, records: Sequence[Recorded], foreign: Collection[str], held: Mapping[str, int]
+    ) -> None:
+        """Marks what a batch has left unread.
+
+        ``foreign`` is the value that ``sort`` has used. ``held`` has each entity's first event that a retry will read.
+        """
+        if held:
+            records = [each for each in records if each.stream not in held or each.sequence < held[each.stream]]
+        marks = self.skipping.new_marks(records, foreign)
+        if marks:
+            await self._progress.set_marks(db, marks, present=True)
 
     async def add(self, db: AsyncConnection, failures: Collection[FailedEvent]) -> None:
         if not failures:
@@ -226,7 +241,15 @@ class DeadLetters:
             _log.error("projection.events_removed", projection=self._output.name, entity=letter.stream, why=why)
         records: Sequence[Recorded] = [record for record in page if record.position <= until]
         batch, last = self.sort(records, ()), records[-1].sequence if records else after
-        return {**batch.foreign, **await self._output.take(db, batch.wanted)}, last
+        foreign = self.foreign
+        failures = {**batch.foreign, **await self._output.take(db, batch.wanted)}
+        if db is not None:
+            await self.note_skipped(db, records, foreign, sequences_of(failures))
+        return failures, last
+
+
+def sequences_of(failures: Mapping[str, FailedEvent]) -> dict[str, int]:
+    return {stream: failure.record.sequence for stream, failure in failures.items()}
 
 
 async def _deletion_after(store: Store, letter: Letter, until: int) -> int:

@@ -78,7 +78,7 @@ class OrderedProjector(Projector):
             raise
         self._awaited = self._merged.waits_for
         # Before ``_apply`` reads the registered handlers, so that a node cannot finish its start unnoticed in between.
-        held = self._skipped.first_in_doubt(batch.events)
+        held = self._first_in_doubt(batch.events)
         if held is not None:
             nodes = ", ".join(self._source.starting_nodes())
             self._awaited = f"a starting node ({nodes}) may have a handler for the next event, {held.type}"
@@ -98,6 +98,14 @@ class OrderedProjector(Projector):
             return False
         self._is_stale |= sum(len(page.records) for page in pages) < len(batch.records) or bool(self._passed())
         return self._merged.is_full(batch)
+
+    def _first_in_doubt(self, events: Sequence[Recorded]) -> Recorded | None:
+        """Returns the first event for which a starting node may be about to register a handler."""
+        if not self._source.starting_nodes():
+            return None
+        own = self._source.own_shards()
+        unmarked = self._letters.skipping.unmarked(events, self._letters.foreign)
+        return next((record for record in unmarked if record.shard not in own), None)
 
     def _passed(self) -> dict[int, Cursor]:
         """The cursors that are ahead of the stored ones once the whole batch is consumed."""
@@ -123,7 +131,7 @@ class OrderedProjector(Projector):
         consumed = batch if failure is None else batch.before(failure.record)
         await self._settle(db, letters, consumed.events, failure)
         await forget_deleted(db, self._output, consumed.events)
-        await self._skipped.note(db, consumed.events)
+        await self._letters.note_skipped(db, consumed.events, set(state.events), {})
         by_shard: dict[int, list[Recorded]] = {}
         for record in consumed.records:
             by_shard.setdefault(record.shard, []).append(record)

@@ -30,13 +30,12 @@ from actorkit.projection.cursors import BrokenLog, Cursor, digest_of
 from actorkit.projection.deletions import forget_deleted
 from actorkit.projection.event_sources import EventSource
 from actorkit.projection.health import Health, ProjectionStopped, first_line
-from actorkit.projection.letters import DeadLetters, letters_text
+from actorkit.projection.letters import DeadLetters, letters_text, sequences_of
 from actorkit.projection.outputs import Output, is_ended
 from actorkit.projection.partition_reader import PartitionReader
 from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
-from actorkit.projection.skipping import SkippedEvents
 from actorkit.projection.spans import TracedOutput
 from actorkit.transactions.shares import until_stored
 from actorkit.write_tokens import Scope
@@ -67,7 +66,6 @@ class Projector:
         self._letters = DeadLetters(progress, output, settings)
         self._reader: ShardReader | PartitionReader = ShardReader(source.store, settings.events_max)
         self.health = Health(source, progress, self._letters, output, settings.letters_max, self._shards)
-        self._skipped = SkippedEvents(source, progress, output, self._letters)
         self._doubtful: dict[int, int] = {}
         """The position of each shard that was behind at the last look, and may lack a projector."""
         self._unattended_checks = 0
@@ -149,7 +147,6 @@ class Projector:
         if any(stored.get(shard, Cursor(0)).position < at.position for shard, at in known.items()):
             # A rebuild has reset them.
             self._is_stale = True
-            self._skipped.forget()
 
     def _warn_of_unattended_shards(self) -> None:
         nodes = self._source.unattended_nodes()
@@ -267,9 +264,12 @@ class Projector:
         async with self._progress.writing() as db:
             moved = await self._move(db, pages)
             records = await forget_deleted(db, self._output, [*_records(moved)])
-            batch = self._letters.sort(records, await self._letters.waiting(db))
-            await self._letters.add(db, {**batch.foreign, **await self._traced.take(db, batch.wanted)}.values())
-            await self._skipped.note(db, records)
+            waiting = await self._letters.waiting(db)
+            foreign = self._letters.foreign
+            batch = self._letters.sort(records, waiting)
+            failures = {**batch.foreign, **await self._traced.take(db, batch.wanted)}
+            await self._letters.add(db, failures.values())
+            await self._letters.note_skipped(db, records, foreign, waiting | sequences_of(failures))
         return moved
 
     async def _deliver(self, pages: Sequence[Page]) -> Sequence[Page]:
@@ -322,7 +322,6 @@ class Projector:
     def _moved(self, pages: Sequence[Page]) -> None:
         """Takes note of the pages that were committed."""
         if pages:
-            self._skipped.committed()
             if self._may_miss_events:
                 self._warn_of_removal(pages)
             _TAKEN.labels(self._output.name).inc(sum(len(page.records) for page in pages))

@@ -1,72 +1,66 @@
-"""Keeps track of the events that a projection passes without a handler, because a later release may have one.
+"""Records the events and the fields that a projection passes unread, because a later release may need them.
 
-A release registers its handlers when it opens its projections, and other releases then leave those events to it. If
-such an event was passed earlier, a mark in the state row lets the later release report that its rows are incomplete.
+A release registers its handlers when it opens its projections, and other releases then leave those events to it. For
+what was passed earlier, a mark in the state row lets the later release report that its rows are incomplete.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, Final
 
-from sqlalchemy.ext.asyncio import AsyncConnection
+import msgspec
 
 from actorkit.journal.protocols import Recorded
-from actorkit.persistence.stream_starts import Deleted
-from actorkit.projection.event_sources import EventSource
+from actorkit.projection.events import Sources
 from actorkit.projection.kept import SKIPPED
-from actorkit.projection.letters import DeadLetters
-from actorkit.projection.outputs import Output
-from actorkit.projection.progress import Progress
+from actorkit.serialization.encoding import UNDECODABLE
 
 _BUILT_IN: Final = "actorkit."
+_FIELDS: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw])
+_EMPTY_VALUES: Final[tuple[Any, ...]] = (None, False, 0, 0.0, "", b"", [], {})
+_EMPTY: Final = frozenset(map(msgspec.msgpack.encode, _EMPTY_VALUES))
 
 
-class SkippedEvents:
-    """The kinds of event that this process has skipped. A handler for one of them would need a new version anyway."""
+class Skipping:
+    """Finds what one release leaves unread. In its methods, ``stored`` are the ``events`` of the state row."""
 
-    def __init__(self, source: EventSource, progress: Progress, output: Output, letters: DeadLetters) -> None:
-        self._source = source
-        self._progress = progress
-        self._sources = output.sources
-        self._letters = letters
-        self._names: set[str] = set()
-        self._uncommitted: set[str] = set()
+    def __init__(self, sources: Sources) -> None:
+        self._wants = sources.wants
+        self._fields = {
+            (name, event.event_version): frozenset(event.__struct_encode_fields__) for name, event, _ in sources.handled
+        }
 
-    def first_in_doubt(self, records: Iterable[Recorded]) -> Recorded | None:
-        """Returns the first event for which a starting node may be about to register a handler."""
-        if not self._source.starting_nodes():
-            return None
-        own = self._source.own_shards()
-        return next((record for _, record in self._new(records) if record.shard not in own), None)
+    def new_marks(self, records: Collection[Recorded], stored: Collection[str]) -> set[str]:
+        """Returns the marks to store together with these consumed records."""
+        names = {_name_of(record) for record in self.unmarked(records, stored)}
+        for record in filter(self._wants, records):
+            names.update(self._unknown_fields(record))
+        return {SKIPPED + name for name in names}.difference(stored)
 
-    async def note(self, db: AsyncConnection, records: Iterable[Recorded]) -> None:
-        """Marks the skipped events that another release may have stored. Call ``committed`` after the transaction."""
-        new = list(self._new(records))
-        self._uncommitted = {name for name, _ in new}
-        if not new:
-            return
-        unlisted = self._source.unlisted_shards()
-        marks = {SKIPPED + name for name, record in new if record.shard in unlisted or self._is_unknown(record)}
-        if marks:
-            await self._progress.set_marks(db, marks, present=True)
-
-    def committed(self) -> None:
-        self._names |= self._uncommitted
-
-    def forget(self) -> None:
-        """Starts afresh after a rebuild, which has removed the marks."""
-        self._names.clear()
-
-    def _new(self, records: Iterable[Recorded]) -> Iterator[tuple[str, Recorded]]:
-        wants = self._sources.wants
+    def unmarked(self, records: Iterable[Recorded], stored: Collection[str]) -> Iterator[Recorded]:
+        """Yields the events of a kind that no release handles, and that was never skipped before."""
         for record in records:
-            if wants(record) or not record.sequence or record.stream.startswith(_BUILT_IN):
+            if self._wants(record) or not record.sequence or record.stream.startswith(_BUILT_IN):
                 continue
-            name = f"{record.stream.partition('/')[0]}/{record.type}"
-            if name not in self._names and name not in self._letters.foreign:
-                yield name, record
+            name = _name_of(record)
+            if name not in stored and SKIPPED + name not in stored:
+                yield record
 
-    def _is_unknown(self, record: Recorded) -> bool:
-        type = self._sources.type_of(record)
-        return type is not None and record.type not in type.codec.by_name and record.type != Deleted.event_name
+    def _unknown_fields(self, record: Recorded) -> list[str]:
+        name = _name_of(record)
+        known = self._fields.get((name, record.version))
+        if known is None:
+            return []  # Upcasters read it.
+        try:
+            fields = _FIELDS.decode(record.payload)
+        except UNDECODABLE:
+            return []
+        if known.issuperset(fields):
+            return []
+        # A release that has added a field stores an empty value until the field is used.
+        return [f"{name}.{field}" for field in fields.keys() - known if bytes(fields[field]) not in _EMPTY]
+
+
+def _name_of(record: Recorded) -> str:
+    return f"{record.stream.partition('/')[0]}/{record.type}"

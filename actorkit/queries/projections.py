@@ -12,18 +12,9 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 
 from actorkit.errors import ConfigurationError
 from actorkit.journal.protocols import Store
+from actorkit.projection.handler_code import changed_handlers
 from actorkit.projection.health import journal_problem
-from actorkit.projection.kept import (
-    CHILDREN_OF,
-    CURSOR,
-    DATABASE,
-    LETTER,
-    SHOWN_BY_NODE,
-    SKIPPED,
-    STATE,
-    WAITING,
-    Followed,
-)
+from actorkit.projection.kept import CURSOR, KEEPS_ROWS, LETTER, STATE, WAITING, Followed
 from actorkit.projection.reading import oldest_unread
 from actorkit.queries.values import decoded, time_of
 
@@ -90,7 +81,7 @@ async def list_projections(engine: AsyncEngine) -> list[ProjectionRow]:
             shown=bool(row.shown and row.tables),
             position=int(positions.get((row.name, row.version), 0)),
             dead_letters=letters.get((row.name, row.version), 0),
-            problem=row.problem,
+            problem=row.problem or changed_handlers(row.name, row.version, row.events),
         )
         for row in states
     ]
@@ -166,7 +157,7 @@ async def set_paused(engine: AsyncEngine, name: str, version: int, *, paused: bo
     if not paused and Followed.parse(state.journal).stopped:
         raise ConfigurationError(f"{name} {version} is stopped: {state.problem}.")
     # Resuming forgets the handled events. The running releases then register theirs again.
-    marks = [each for each in state.events if each.startswith((CHILDREN_OF, DATABASE, SHOWN_BY_NODE, SKIPPED))]
+    marks = [each for each in state.events if each.startswith("!") and each != KEEPS_ROWS]
     values: dict[str, Any] = {"state": "paused"} if paused else {"state": "filling", "events": marks}
     async with engine.begin() as db:
         await db.execute(sa.update(STATE).where(*its).values(**values))

@@ -266,6 +266,13 @@ groups:
         annotations:
           summary: "Projection {{ $labels.projection }} has {{ $value }} dead letters."
           description: Run `actorkit dead-letters list`.
+      - alert: ActorkitProjectionChanged
+        expr: max by (job, projection) (actorkit_projection_handlers_changed) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The handlers of projection {{ $labels.projection }} have changed without a new version."
+          description: Earlier rows may differ. `actorkit projection list` names the events and the remedies.
       - alert: ActorkitProjectionBehind
         expr: max by (job, projection) (actorkit_projection_lag_seconds) > 60
         for: 10m

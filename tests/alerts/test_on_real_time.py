@@ -109,6 +109,29 @@ async def test_a_projection_cannot_process_an_event(prometheus, journal, databas
         prometheus.firing()
 
 
+@pytest.mark.slow
+@scenario("ProjectionChanged")
+async def test_a_handler_changes_without_a_new_version(prometheus, journal, database):
+    class Edited(AlertTotals, name="alert_totals", entity=AlertTill):
+        @on(AlertSold)
+        def sold(self, event: AlertSold) -> None:
+            self.cents += event.cents
+
+    async with node(journal) as system:
+        async with Projections(system, database, [AlertTotals]) as tables:
+            await tables.caught_up(AlertTotals)
+            await healthy(prometheus, system)
+        async with Projections(system, database, [Edited]):
+            await until(lambda: prometheus.value("projection_handlers_changed"))
+            prometheus.holds(11)
+            prometheus.firing("ProjectionChanged")
+            result = await cli("projection", "accept", "alert_totals", "--database", database)
+            assert result.exit_code == 0, result.output
+            await until(lambda: prometheus.value("projection_handlers_changed") == 0)
+            prometheus.holds(1)
+            prometheus.firing()
+
+
 @scenario("ProjectionBehind")
 async def test_kafka_is_down(prometheus, journal, database):
     with socket.socket() as broker:

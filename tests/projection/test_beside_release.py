@@ -155,3 +155,24 @@ async def test_a_new_version_is_complete_beside_a_node_of_0_3_0_and_is_shown_whe
         await stop()
         await tables.caught_up(items, deadline_s=PATIENCE_S)
         assert await ask(tables, shown) == [(2,)]
+
+
+@pytest.mark.long_cases("postgresql")
+async def test_the_view_comes_back_for_a_node_of_0_4_0_and_switches_when_that_has_gone(tmp_path, url):
+    journal = f"sqlite:///{tmp_path}/j.db"
+    items = table(version=2)
+    system = ActorSystem(journal, name="new", shards=2, entities=[Box], settings=PATIENT)
+    async with system:
+        await run(system, url, table(indexes=["n"], status=(Literal["open", "paid"], "paid")))
+        async with Projections(system, url, [items]) as tables:
+            for number in range(8):
+                await system.get(Box, f"box-{number}").put(1)
+            await tables.caught_up(items, deadline_s=PATIENCE_S)
+            async with old_process("0.4.0", tmp_path, journal, url, "as a node") as next_step:
+                await next_step()
+                await until(lambda: ask(tables, "SELECT 1 FROM actorkit_projection WHERE shown AND version = 1"))
+                assert await ask(tables, "SELECT sum(n) FROM items WHERE status = 'paid'") == [(8,)]
+                assert await tables.problem(items) == ""
+                await next_step()
+            await tables.caught_up(items, deadline_s=PATIENCE_S)
+            assert await ask(tables, "SELECT version FROM actorkit_projection WHERE shown") == [(2,)]

@@ -205,3 +205,21 @@ async def test_a_separate_process_that_passes_an_event_of_a_later_release_leaves
     after = log_of(Renamed, ordered=False)
     async with Projections(nodes.journal, nodes.url, [after]) as tables:
         assert "rebuild" in await tables.problem(after)
+
+
+def test_a_mutation_that_forgets_a_paused_node_is_caught(monkeypatch):
+    monkeypatch.setattr(NodeShards, "_note_earlier_nodes", lambda self: None)
+    with pytest.raises(AssertionError):
+        test_the_switch_waits_for_an_old_node_that_has_vanished_without_leaving(monkeypatch, Status.UP, "1:db", True)
+
+
+@on_sqlite
+async def test_a_mutation_that_never_covers_a_node_without_projections_is_caught(nodes, monkeypatch):
+    monkeypatch.setattr(event_sources, "_STARTING_S", 0)
+    await nodes.start("web", Occupancy)
+    await nodes.start("plain")
+    await nodes.check("web", Occupancy)
+    monkeypatch.setattr(NodeShards, "_starting", NodeShards._unlisted)
+    monkeypatch.setattr("tests.projection.nodes.PATIENCE_S", 1)
+    with pytest.raises(TimeoutError, match="has not processed the writes"):
+        await nodes.check("web", Occupancy)

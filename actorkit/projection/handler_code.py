@@ -1,0 +1,89 @@
+"""Tells whether the rows of one version were all computed by the same handlers. Pure.
+
+Each process leaves a hash of its handlers among the ``events`` of the state row. Two hashes for one kind of event are
+a warning and not a problem, because the edit may be harmless.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Collection
+from typing import Any, Final
+
+from actorkit.persistence.events import Event
+from actorkit.persistence.stream_starts import Deleted
+from actorkit.projection.events import EventHandler, Sources
+from actorkit.projection.kept import CODE, LISTS_SKIPPED
+from actorkit.serialization.fingerprint import _CodeWalk  # pyright: ignore[reportPrivateUsage]
+
+_PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
+"""Hashes of bytecode are comparable within one version of Python."""
+
+
+class HandlerCode:
+    """What this release's handlers read, and their hashes."""
+
+    def __init__(self, sources: Sources) -> None:
+        self.needs = sources.names
+        """``type/event`` for each handler, and ``type/event.field`` for each field that its code names."""
+        self._hashes: dict[str, str] = {}
+        for name, event, handler in sources.handled:
+            walk = _HandlerWalk(sources.declared, event, handler)
+            self._hashes[name] = walk.digest()[:4].hex()
+            fields = zip(event.__struct_fields__, event.__struct_encode_fields__, strict=True)
+            self.needs |= {f"{name}.{stored}" for attribute, stored in fields if walk.reads(attribute)}
+
+    def missing_marks(self, stored: Collection[str]) -> set[str]:
+        """Returns the marks to add to a state row's ``events``. Two for a handler are enough to show a change."""
+        counts = _count_hashes(stored)
+        # Release 0.4.0 has not recorded what it skipped, so any added handler may have missed events.
+        may_have_skipped = LISTS_SKIPPED not in stored and any(not each.startswith("!") for each in stored)
+        marks: set[str] = set()
+        for name, digest in self._hashes.items():
+            key = f"{CODE}{_PYTHON}:{name}"
+            if counts[key] < 2:
+                marks.add(f"{key}:{digest}")
+            is_added = name not in stored and not counts[key] and not name.endswith(f"/{Deleted.event_name}")
+            if is_added and may_have_skipped:
+                marks.add(f"{key}:none")
+        return marks.difference(stored)
+
+
+def changed_handlers(name: str, version: int, stored: Collection[str]) -> str:
+    """Returns the warning for a state row's ``events``, or an empty string."""
+    events = sorted({key.split(":", 2)[2] for key, count in _count_hashes(stored).items() if count > 1})
+    if not events:
+        return ""
+    return (
+        f"its handlers for {', '.join(events)} have changed without a new version, so earlier rows may differ. Raise "
+        f"the version or rebuild it. If the rows are right, run `actorkit projection accept {name} --version {version}`"
+    )
+
+
+def _count_hashes(stored: Collection[str]) -> Counter[str]:
+    return Counter(each.rpartition(":")[0] for each in stored if each.startswith(CODE))
+
+
+class _HandlerWalk(_CodeWalk):
+    """Hashes one handler with the code that it uses. Other events, and fields that it does not read, do not count."""
+
+    def __init__(self, declared: type[Any], event: type[Event], handler: EventHandler) -> None:
+        # The walk begins at a state, whose module decides which code is the user's. A projection has none.
+        super().__init__(type("NoState", (), {"appliers": {}, "__module__": declared.__module__}))
+        self._listed_events = getattr(handler.function, "on_events", None)
+        self._visit(declared, event, event.event_upcasters, handler.function)
+
+    def reads(self, attribute: str) -> bool:
+        return attribute in self._names
+
+    def _describe(self, obj: Any) -> None:
+        if obj is not self._listed_events:
+            super()._describe(obj)
+
+    def _class(self, cls: type[Any]) -> None:
+        if issubclass(cls, Event) and self._is_own(cls.__module__):
+            self._visit(*cls.__bases__)
+            self._add_namespace(vars(cls))
+        else:
+            super()._class(cls)
