@@ -103,7 +103,8 @@ async def test_a_dead_letter_fails_only_the_tokens_that_cover_its_entity(tmp_pat
             return "projected.pool/a is a dead letter" in str(raised.value)
 
         await until(lambda: names_the_letter(unlucky.token))
-        await until(lambda: names_the_letter(many.token))
+        await until(lambda: names_the_letter("*"))
+        assert len(await held(reports, many.token)) == 71
         await reports.caught_up(Occupancy, deadline_s=PATIENCE_S)
 
 
