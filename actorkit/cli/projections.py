@@ -287,6 +287,24 @@ def rebuild(
         _with_both(database, journal, go_back)
 
 
+@projection.command()
+@_name
+@_version
+@_database
+def accept(name: str, version: int | None, database: str) -> None:
+    """Keep a projection's rows, and clear its reports of changed handlers and skipped events."""
+
+    async def work(engine: Any, kept: Any) -> None:
+        from actorkit.projection import admin
+
+        found = await _version_of(engine, kept, name, version)
+        async with kept.exclusive(engine) as db:
+            await db.run_sync(admin.accept, name, found)
+        click.echo(f"The rows of {name} {found} are accepted.")
+
+    _with_database(database, work)
+
+
 @projection.command("copy")
 @_name
 @click.option("--to", metavar="URL", required=True, help="The URL of the new database.")
