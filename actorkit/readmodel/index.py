@@ -221,13 +221,14 @@ class _ByValue:
     def __init__(self, field: IndexedField) -> None:
         self._field = field
         self._name = field.name
+        self._has_times = _has_times(field)
         self._keys: dict[Any, _Keys | str] = {}
         """A term of only one entry has the bare key, so that an index of distinct values stays small."""
 
     def put(self, key: str, before: Any, after: Any) -> None:
         old = getattr(before, self._name, _ABSENT)
         new = getattr(after, self._name, _ABSENT)
-        if old is new or (type(old) is type(new) and old == new):
+        if old is new or (type(old) is type(new) and old == new and not (self._has_times and _folds_differ(old, new))):
             return
         had: set[Any] = set() if old is _ABSENT else self.terms_of(old)
         has = self.terms_of(new)
@@ -326,6 +327,7 @@ class ByRange:
     def __init__(self, field: IndexedField) -> None:
         self.field = field
         self._name = field.name
+        self._has_times = _has_times(field)
         self.values: dict[str, Any] = {}
         self.pairs = Pairs()
         self.unset = _Keys()
@@ -336,7 +338,7 @@ class ByRange:
     def put(self, key: str, before: Any, after: Any) -> None:
         old = getattr(before, self._name, _ABSENT)
         new = getattr(after, self._name, _ABSENT)
-        if old is new or (type(old) is type(new) and old == new):
+        if old is new or (type(old) is type(new) and old == new and not (self._has_times and _folds_differ(old, new))):
             return
         value = _comparable(self.field, new)
         known = self.values.pop(key, None)
@@ -471,6 +473,25 @@ def _switching(keys: Iterable[str], count: int, others: Callable[[], Iterable[st
         yield from dropwhile(lambda key: key < following, others())
 
 
+def _has_times(field: IndexedField) -> bool:
+    return datetime in field.kinds or (field.keys is not None and datetime in field.keys.kinds)
+
+
+def _folds_differ(one: Any, other: Any) -> bool:
+    """Return whether equal values may be different instants: ``==`` confuses the two passes of a repeated hour."""
+    if one.__class__ is datetime:
+        return bool(one.fold != other.fold)
+    return _has_fold(one) or _has_fold(other)
+
+
+def _has_fold(value: Any) -> bool:
+    if value.__class__ is dict:
+        return any(map(_has_fold, value.items()))
+    if value.__class__ in _COLLECTIONS:
+        return any(map(_has_fold, value))
+    return value.__class__ is datetime and value.fold == 1
+
+
 def _equality_index(field: IndexedField) -> _ByValue:
     if field.keys is not None:
         return _ByPair(field, field.keys)
@@ -566,6 +587,7 @@ class Indexes(Generic[V]):
         self._by_field: Mapping[str, _ByValue | ByRange] = {**values, **ranges}
         self._indexes: tuple[_ByValue | ByRange, ...] = (*values.values(), *ranges.values())
         self._fields_of: Callable[[Any], Any] = attrgetter(*self._by_field) if self._by_field else id
+        self._time_fields = [field.name for field in declared.fields if _has_times(field)]
         self._windows = [_ByWindow(ranges[start], ranges[end]) for start, end in declared.windows]
         self._presorted: dict[tuple[str, ByRange], _ByValue] = {}
         """The equality indexes in which some term is presorted, by their field and that order."""
@@ -590,7 +612,9 @@ class Indexes(Generic[V]):
         """Add or remove the key for ``value``, except in the orders where ``other`` has the same terms and place."""
         for (field, order), index in self._presorted.items():
             fields_of = attrgetter(field, order.field.name)
-            if key in order.values and (other is None or fields_of(value) != fields_of(other)):
+            if key not in order.values:
+                continue
+            if other is None or fields_of(value) != fields_of(other) or self._has_other_folds(value, other):
                 for term in index.terms_of(getattr(value, field, _ABSENT)):
                     keys = index.part(term)
                     if order in keys.presorted:
@@ -628,9 +652,19 @@ class Indexes(Generic[V]):
         if before is None or after is None:
             return False
         try:
-            return bool(self._fields_of(before) == self._fields_of(after))
+            if self._fields_of(before) != self._fields_of(after):
+                return False
         except AttributeError:
             return False
+        return not (self._time_fields and self._has_other_folds(before, after))
+
+    def _has_other_folds(self, one: V, other: V) -> bool:
+        for name in self._time_fields:
+            old = getattr(one, name, None)
+            new = getattr(other, name, None)
+            if old is not new and old == new and _folds_differ(old, new):
+                return True
+        return False
 
     def find(
         self,
