@@ -160,9 +160,13 @@ def exchanged(declared: Any, plain: Encoding) -> Encoding:
     return plain
 
 
-@lru_cache(maxsize=1024)
 def exchanged_encoding(declared: Any, error_prefix: str) -> Encoding:
     """Like ``Encoding(...)``, for values that other releases read."""
+    return _cached_encoding(declared, error_prefix)
+
+
+@lru_cache(maxsize=1024)
+def _cached_encoding(declared: Any, error_prefix: str) -> Encoding:
     return exchanged(declared, Encoding(declared, error_prefix))
 
 
