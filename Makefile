@@ -263,7 +263,7 @@ $(VENV)/.ready-to-test: pyproject.toml $(LOCK) | $(BIN)/python
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --constraint $(LOCK) -e '.[test-fast]'
 	@touch $(VENV)/.ready-to-run $@
 
-$(VENV)/.ready-to-develop: pyproject.toml $(LOCK) tests/support/typescript/package-lock.json | $(BIN)/python
+$(VENV)/.ready-to-develop: pyproject.toml $(LOCK) tests/support/typescript/package-lock.json tests/support/programs.py | $(BIN)/python
 	$(if $(UV),$(UV) pip install --quiet --compile-bytecode --python $(BIN)/python --constraint $(LOCK) -e '.[dev]' ||) \
 		$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint $(LOCK) -e '.[dev]'
 	$(BIN)/python -m tests.support.programs

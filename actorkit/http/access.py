@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from hashlib import blake2b
 from typing import Any, Final, Literal, TypeAlias
 from uuid import UUID
 
@@ -17,11 +15,8 @@ Kind: TypeAlias = Literal[
     "command", "query", "view", "start", "status", "result", "signal", "request", "openapi", "events"
 ]
 
-KEY_MAX_CHARS: Final = 256
 _USER_MAX_CHARS: Final = 200
 _SECRET_MIN_CHARS: Final = 32
-_QUOTED: Final = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
-"""A string of RFC 8941, which is the form of a key in the IETF's draft."""
 _ANONYMOUS: Final[Any] = object()
 
 
@@ -90,19 +85,6 @@ def _checked_user(user: object) -> str:
         f"Allow got a {type(user).__name__} that names no user. Give an id of 1 to {_USER_MAX_CHARS} printable "
         "characters, or write Allow() to admit an anonymous request."
     )
-
-
-def scoped_key(allow: Allow, key: str | None) -> str | None:
-    """Return the idempotency key to store for a client's key. It differs between users."""
-    if key is None:
-        return None
-    quoted = _QUOTED.fullmatch(key)
-    if quoted is not None:
-        key = re.sub(r"\\(.)", r"\1", quoted[1])
-    if not (0 < len(key) <= KEY_MAX_CHARS and key.isascii()):
-        raise Problem(400, "invalid-request", f"Idempotency-Key must have 1 to {KEY_MAX_CHARS} ASCII characters.")
-    check_secret(allow, "Idempotency-Key", key)
-    return blake2b(f"{allow.user}\0{key}".encode(), digest_size=16).hexdigest()
 
 
 def check_secret(allow: Allow, what: str, chosen: str) -> None:

@@ -71,7 +71,7 @@ class Api:
             allows all origins, without cookies.
         security: OpenAPI security schemes by name, of which a client uses one. They only describe `authorize`.
         start_on_request: Whether an ASGI request starts a system that has never run, for a server without lifespan
-            events. By default it does, unless the API is mounted in FastAPI, Starlette or Litestar.
+            events. Otherwise requests get status 503 until your program starts the system.
         statuses: HTTP statuses for your rejections, by `code`. The default status is 409.
         title: The title in the OpenAPI document.
         version: The version in the OpenAPI document.
@@ -94,7 +94,7 @@ class Api:
         authorize: Callable[[ApiCall], object],
         origins: Collection[str] = (),
         security: Mapping[str, Mapping[str, Any]] | None = None,
-        start_on_request: bool | None = None,
+        start_on_request: bool = False,
         statuses: Mapping[str, int] | None = None,
         title: str = "API",
         version: str = "1",
@@ -110,7 +110,8 @@ class Api:
         self._authorize = authorize
         self._settings = settings
         self._origins = Origins(origins)
-        self._late_start = asgi.LateStart(system, start_on_request, settings.wait_max_s)
+        self._start_on_request = start_on_request
+        self._late_start = asgi.LateStart(system, settings.wait_max_s)
         self._run = system.run_async if isinstance(system, Client) else self._run_here
         self._streams = Streams(settings, self._is_still_allowed)
         routes = list(self._entity_routes(entities or {}))
@@ -171,7 +172,8 @@ class Api:
 
     async def __call__(self, scope: asgi.Message, receive: asgi.Receive, send: asgi.Send) -> None:
         """Serve one ASGI connection."""
-        await self._late_start.before(scope)
+        if self._start_on_request:
+            await self._late_start.before(scope)
         await asgi.serve(self._answer, self.system, scope, receive, send)
 
     def _run_here(self, function: Callable[[ActorSystem], Awaitable[Any]]) -> Awaitable[Any]:

@@ -58,9 +58,8 @@ async def _lifespan(system: ActorSystem | Client, receive: Receive, send: Send) 
 class LateStart:
     """Starts a system at the first request, for a server that sends no lifespan events."""
 
-    def __init__(self, system: ActorSystem | Client, is_wanted: bool | None, wait_max_s: float) -> None:
+    def __init__(self, system: ActorSystem | Client, wait_max_s: float) -> None:
         self._system = system
-        self._is_wanted = is_wanted
         self._wait_max_s = wait_max_s
         self._tasks = Tasks("actorkit.http", log_crash)
         self._attempt: asyncio.Event | None = None
@@ -71,11 +70,7 @@ class LateStart:
         system = self._system
         if isinstance(system, Client) or system.is_running or scope["type"] != "http":
             return
-        is_wanted = self._is_wanted
-        if is_wanted is None:
-            # Starlette and Litestar put themselves into the scope. Their own lifespan starts the system.
-            is_wanted = "app" not in scope
-        if is_wanted and self._attempt is None and system.ready == f"it {Phase.NEW.value}":
+        if self._attempt is None and system.ready == f"it {Phase.NEW.value}":
             self._attempt = asyncio.Event()
             self._tasks.begin(self._run(system, self._attempt))
         if self._attempt is not None:

@@ -8,18 +8,21 @@ from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 from datetime import datetime
 from functools import partial
-from typing import Annotated, Any, Final, Union, cast
+from typing import Annotated, Any, Final, NamedTuple, Union, cast
 
 import msgspec
 
+from actorkit._util.unix_time import to_unix_us
 from actorkit.errors import DeclarationError, JournalUnavailable
+from actorkit.http.exchange import POLL_S
 from actorkit.http.failures import problem_of
 from actorkit.http.inputs import Parameter, invalid
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
-from actorkit.http.streams import EVENT_STREAM, Streams, accepts_stream
+from actorkit.http.streams import EVENT_STREAM, Streams, accepts_stream, data_field
 from actorkit.ids import PersistenceId
+from actorkit.journal.removal import newest_origin
 from actorkit.node import ActorSystem
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.persistence.events import Event
@@ -28,8 +31,26 @@ from actorkit.problems import Problem
 from actorkit.sharding.event_envelope import EventEnvelope
 
 LAST_ID_HEADER: Final = "Last-Event-ID"
+CURSOR: Final = "[0-9]{1,18}(@[0-9]{1,18})?"
+"""The pattern of an event's id: its version, and perhaps its time in microseconds."""
 
+_START_AGAIN: Final = "Discard what you have, and start again."
 _VERSION: Final[Any] = Annotated[int, msgspec.Meta(ge=0, le=2**53)]
+
+
+class _Cursor(NamedTuple):
+    """The last event that a client has seen. After a restore, another event may have its version, but not its time."""
+
+    version: int
+    time_us: int = 0
+
+    @classmethod
+    def parse(cls, name: str, text: str | None) -> _Cursor:
+        if not text:
+            return cls(0)
+        if not re.fullmatch(CURSOR, text):
+            raise invalid(f"{name} is no event's id. Send the id of the last event that you have received.")
+        return cls(*map(int, text.split("@")))
 
 
 class EventsRoute(Route):
@@ -46,55 +67,84 @@ class EventsRoute(Route):
         if not isinstance(listed, Collection) or not listed or any(event not in known for event in listed):
             names = ", ".join(sorted(event.__name__ for event in known))
             raise DeclarationError(f"events has {listed!r} for {cls.__name__}. List some of its events: {names}.")
-        self._type_name = entity_type.name
         self._streams = streams
         self._wait_max_s = settings.wait_max_s
         self._messages = {event: _message_class(event) for event in listed}
         self.returns = cast("Any", Union)[tuple(self._messages.values())]
-        self.parameters = {"after": Parameter(_VERSION, "The last version that the client has seen.", 0)}
+        self.parameters = {
+            "after": Parameter(_VERSION, "The last version that the client has seen.", 0),
+            "cursor": Parameter(str, "A version or an event's id. Like `after`, but the ids then detect a restore."),
+        }
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
         headers = request.call.headers
         if not accepts_stream(headers.get("Accept", "")):
             raise Problem(406, "not-acceptable", f"This route only streams. Send Accept: {EVENT_STREAM}.")
-        last_id = headers.get(LAST_ID_HEADER) or "0"
-        if not re.fullmatch("[0-9]{1,18}", last_id):
-            raise invalid(f"{LAST_ID_HEADER} is no version. Send the id of the last event that you have received.")
         # A browser reconnects to its first URL. The header cannot go back before an ``after`` that was authorized.
-        after = max(request.arguments["after"], int(last_id))
-        await self._streams.serve(request, self._chunks(request, after))
+        cursor = max(
+            _Cursor(request.arguments["after"]),
+            _Cursor.parse("cursor", request.arguments.get("cursor")),
+            _Cursor.parse(LAST_ID_HEADER, headers.get(LAST_ID_HEADER)),
+        )
+        await self._streams.serve(request, self._chunks(request, cursor))
         return 200, None
 
-    async def _chunks(self, request: Admitted, after: int) -> AsyncGenerator[bytes]:
-        events: AsyncGenerator[EventEnvelope[Any]] = await request.run(partial(self._follow, request.call.id, after))
-        async with aclosing(events):
-            yield b""  # The response begins now, because the first event may be far off.
-            try:
+    async def _chunks(self, request: Admitted, cursor: _Cursor) -> AsyncGenerator[bytes]:
+        follow = partial(self._follow, request.call.id, cursor)
+        events: AsyncGenerator[EventEnvelope[Any]] | None = await request.run(follow)
+        yield b""  # The response begins now, because the first event may be far off.
+        try:
+            # The stream outlasts an outage, whereas an error status would end an EventSource for good.
+            while events is None:
+                await asyncio.sleep(POLL_S)
+                events = await request.run(follow)
+            async with aclosing(events):
+                may_have_new_owner = False
                 async for stored in events:
                     # A subclass of a listed class is not listed, and may have more fields.
-                    message_class = self._messages.get(stored.event.__class__)
-                    if message_class is not None:
-                        data = encode(message_class(stored.version, stored.time, stored.event))
-                        yield b"id: %d\ndata: %b\n\n" % (stored.version, data)
-            except Exception as error:  # noqa: BLE001 - the client gets a problem, and unexpected errors are logged
-                # Skipping the event would leave a gap. A node of another release may be able to send it.
-                problem = problem_of(error, self.where, {}, wrote=False, keyed=False)
-                yield b"event: problem\ndata: %b\n\n" % problem.json()
+                    if stored.event.__class__ in self._messages:
+                        if may_have_new_owner and not await self._streams.is_still_allowed(request):
+                            return
+                        may_have_new_owner = False
+                        yield self._chunk(stored, with_time="cursor" in request.arguments)
+                    if isinstance(stored.event, Deleted):
+                        may_have_new_owner = True
+        except Exception as error:  # noqa: BLE001 - the client gets a problem, and unexpected errors are logged
+            # Skipping the event would leave a gap. A node of another release may be able to send it.
+            problem = problem_of(error, self.where, {}, wrote=False, keyed=False)
+            yield b"event: problem\n" + data_field(problem.json())
 
-    async def _follow(self, id: str, after: int, system: ActorSystem) -> AsyncGenerator[EventEnvelope[Any]]:
-        # ``events`` checks the version too, but only once it is too late for a status.
-        if after and not await self._has_reached(system, id, after):
-            detail = f"The entity has not reached version {after}. Discard what you have, and start again."
-            raise Problem(409, "version-not-reached", detail)
-        return system.events(self.target, id, after=after)
+    def _chunk(self, stored: EventEnvelope[Any], *, with_time: bool) -> bytes:
+        id = b"%d" % stored.version
+        if with_time:
+            id += b"@%d" % to_unix_us(stored.time)
+        message = self._messages[stored.event.__class__](stored.version, stored.time, stored.event)
+        return b"id: %b\n%b" % (id, data_field(encode(message)))
 
-    async def _has_reached(self, system: ActorSystem, id: str, version: int) -> bool:
-        stream = str(PersistenceId.checked(self._type_name, id))
+    async def _follow(self, id: str, cursor: _Cursor, system: ActorSystem) -> AsyncGenerator[EventEnvelope[Any]] | None:
+        """Return the events after the cursor and since the last deletion, or ``None`` if the journal is unavailable."""
+        stream = str(PersistenceId.checked(self.owner, id))
         try:
             async with asyncio.timeout(self._wait_max_s):
-                return bool(await system.store.read_stream(stream, after=version - 1, limit=1))
+                # Only built-in entities have checkpoints, so this is a deletion.
+                deletion = await newest_origin(system.store, stream, None, None)
+                if cursor.version and cursor.version >= deletion - 1:
+                    await _check_reached(system, stream, cursor)
         except (TimeoutError, JournalUnavailable):
-            return True  # The stream outlasts the outage, whereas an error status would end an EventSource for good.
+            return None
+        if 0 < cursor.version < deletion - 1 and Deleted not in self._messages:
+            raise Problem(409, "entity-deleted", f"The entity was deleted after that version. {_START_AGAIN}")
+        # The events before a deletion may be another user's.
+        return system.events(self.target, id, after=max(cursor.version, deletion - 1))
+
+
+async def _check_reached(system: ActorSystem, stream: str, cursor: _Cursor) -> None:
+    for record in await system.store.read_stream(stream, after=cursor.version - 1, limit=1):
+        is_removed = record.sequence > cursor.version
+        if is_removed or cursor.time_us in (0, record.time_us):
+            return
+    detail = f"The entity does not have the event that you have seen as version {cursor.version}. {_START_AGAIN}"
+    raise Problem(409, "version-not-reached", detail)
 
 
 def _message_class(event: type[Event]) -> type[Any]:

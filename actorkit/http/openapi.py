@@ -10,9 +10,9 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from actorkit.errors import ConfigurationError
-from actorkit.http.access import KEY_MAX_CHARS
-from actorkit.http.events import LAST_ID_HEADER
+from actorkit.http.events import CURSOR, LAST_ID_HEADER
 from actorkit.http.exchange import TOKEN_HEADER
+from actorkit.http.keys import KEY_MAX_CHARS
 from actorkit.http.routes import Route
 from actorkit.http.runs import RunStatus
 from actorkit.http.schemas import REF, Schema, Schemas
@@ -43,7 +43,7 @@ _LAST_ID: Final = {
     "in": "header",
     "name": LAST_ID_HEADER,
     "description": "The id of the last event received. It replaces a lower `after`.",
-    "schema": _TEXT | {"pattern": "^[0-9]{0,18}$"},
+    "schema": _TEXT | {"pattern": f"^({CURSOR})?$"},
 }
 _SCHEME_FIELDS: Final[dict[str, list[str]]] = {
     "http": ["scheme"],

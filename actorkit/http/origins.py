@@ -12,6 +12,8 @@ from actorkit.http.exchange import PRIVATE, TOKEN_HEADER, Exchange, Response
 _ALLOW_ORIGIN: Final = "Access-Control-Allow-Origin"
 _ORIGIN: Final = re.compile(r"[a-z][a-z0-9+.-]*://([a-z0-9_.-]+|\[[0-9a-f:]+\])(:[1-9][0-9]{0,4})?")
 _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
+_BROWSER_SCHEMES: Final = ("basic", "digest", "negotiate", "ntlm")
+"""The credentials that a browser adds to the request of any page, as it does with cookies."""
 _PREFLIGHT: Final = {"Access-Control-Allow-Methods": "GET, HEAD, POST", "Access-Control-Max-Age": "600"}
 
 
@@ -44,7 +46,13 @@ class Origins:
         site = request.get("Sec-Fetch-Site")
         if site == "same-origin" or request.get("Origin") in self._allowed:
             return False
-        return site is not None or "Origin" in request
+        if site is not None or "Origin" in request:
+            return True
+        # A proxy may have dropped both headers. Any other Authorization would have needed a preflight.
+        authorization = request.get("Authorization", "").lower()
+        if authorization.startswith(_BROWSER_SCHEMES):
+            return True
+        return not authorization and "Cookie" in request
 
     def preflight(self, exchange: Exchange) -> Response | None:
         """Return the answer to a preflight from an allowed origin, or ``None`` for any other request.

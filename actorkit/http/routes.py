@@ -5,14 +5,16 @@ from __future__ import annotations
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, ClassVar
 
 import msgspec
 
-from actorkit.http.access import Allow, ApiCall, Kind, scoped_key
+from actorkit.http.access import Allow, ApiCall, Kind
 from actorkit.http.exchange import Exchange
 from actorkit.http.inputs import Arguments, Body, Parameter
+from actorkit.http.keys import check_key, choose_key, scoped_key, unquoted
+from actorkit.ids import PersistenceId
 from actorkit.node import ActorSystem
 from actorkit.persistence.declaration import entity_type_of
 from actorkit.serialization.checks import already_checked
@@ -29,9 +31,18 @@ class Admitted(msgspec.Struct, frozen=True):
     """Runs a function of the system on the system's event loop."""
     response_headers: dict[str, str]
 
-    @property
-    def key(self) -> str | None:
-        return scoped_key(self.allow, self.call.headers.get("Idempotency-Key"))
+    async def key(self, type_name: str) -> str | None:
+        """Return the idempotency key to store with the entity or run, if the client has sent one."""
+        sent = self.call.headers.get("Idempotency-Key")
+        if sent is None:
+            return None
+        plain = unquoted(sent)
+        check_key(self.allow, sent, plain)
+        key = scoped_key(self.allow, plain)
+        if sent != plain:
+            stream = str(PersistenceId.checked(type_name, self.call.id))
+            key = await self.run(partial(choose_key, stream, scoped_key(self.allow, sent), key))
+        return key
 
 
 class Route(ABC):
@@ -47,6 +58,7 @@ class Route(ABC):
 
     def __init__(self, target: Any, owner: str, name: str, doc: str | None) -> None:
         self.target = target
+        self.owner = owner
         self.name = name
         self.doc = doc or ""
         self.where = f"{owner}.{name}"
@@ -85,7 +97,9 @@ class HandlerRoute(Route):
         self.body = Arguments(handler.signature, self.where)
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
-        key = request.key if self.kind == "command" else None
+        key = None
+        if self.kind == "command":
+            key = await request.key(self.owner)
 
         def send(system: ActorSystem) -> Any:
             method = getattr(system.get(self.target, request.call.id), self.name)

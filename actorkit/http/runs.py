@@ -157,7 +157,8 @@ class _Signal(_Message):
         self.parameters = {"about": Parameter(digest, "The signal's value in `waits` of the run's status.")}
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
-        key, arguments = request.key, request.arguments
+        key = await request.key(self.target.name)
+        arguments = request.arguments
         value = self._encoding.encode(arguments["value"])
         check_size(self.name, value, GIVEN_MAX_BYTES)
         await self.status(request)
@@ -180,7 +181,7 @@ class _Request(_Message):
         self._wait_max_s = wait_max_s
 
     async def perform(self, request: Admitted) -> tuple[int, Any]:
-        key = request.key
+        key = await request.key(self.target.name)
         await self.status(request)
 
         def ask(system: ActorSystem) -> Any:

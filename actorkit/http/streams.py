@@ -23,6 +23,13 @@ _HEADERS: Final = {"Content-Type": EVENT_STREAM, "X-Accel-Buffering": "no"}
 _WEIGHT: Final = re.compile(r";\s*q\s*=\s*([01]?\.[0-9]+|[01])")
 
 
+def data_field(json: bytes) -> bytes:
+    """Return the end of an event. It escapes the characters at which some clients, such as httpx, end a line."""
+    for character in "\x85\u2028\u2029":
+        json = json.replace(character.encode(), b"\\u%04x" % ord(character))
+    return b"data: %b\n\n" % json
+
+
 def prefers_stream(accept: str) -> bool:
     """Return whether an ``Accept`` header names the event stream, and ranks JSON no higher."""
     weight = _weight(accept, EVENT_STREAM)
@@ -50,7 +57,7 @@ class Streams:
 
     def __init__(self, settings: ApiSettings, is_still_allowed: Callable[[Admitted], Awaitable[bool]]) -> None:
         self._settings = settings
-        self._is_still_allowed = is_still_allowed
+        self.is_still_allowed = is_still_allowed
         self._by_user = Counter[str]()
 
     async def serve(
@@ -91,5 +98,5 @@ class Streams:
 
     async def _until_denied(self, request: Admitted) -> None:
         await asyncio.sleep(self._settings.reauthorize_s)
-        while await self._is_still_allowed(request):
+        while await self.is_still_allowed(request):
             await asyncio.sleep(self._settings.reauthorize_s)

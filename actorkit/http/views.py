@@ -21,7 +21,7 @@ from actorkit.http.inputs import Parameter, invalid
 from actorkit.http.routes import Admitted, Route
 from actorkit.http.schemas import encode
 from actorkit.http.settings import ApiSettings
-from actorkit.http.streams import HEARTBEAT, Streams, prefers_stream
+from actorkit.http.streams import HEARTBEAT, Streams, data_field, prefers_stream
 from actorkit.node import ActorSystem
 from actorkit.persistence.indexes import IndexedField
 from actorkit.persistence.published import Published
@@ -156,7 +156,7 @@ class ViewRoute(Route):
     def _event(self, page: Page[Any], is_incomplete: bool) -> bytes:
         key = id(page), is_incomplete
         if key not in self._events:
-            self._events[key] = page, b"data: %b\n\n" % encode(_shown(page, is_incomplete))
+            self._events[key] = page, data_field(encode(_shown(page, is_incomplete)))
             asyncio.get_running_loop().call_later(_SHARED_S, self._events.pop, key)
         return self._events[key][1]
 

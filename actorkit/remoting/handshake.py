@@ -67,6 +67,8 @@ class Since:
     """Pauses allow for nodes that start steps without a lease."""
     KEYS_BY_WORK: Final = 5
     """The step keys of a new run follow from its journal and its arguments too."""
+    UNQUOTED_KEYS: Final = 5
+    """An ``Api`` takes a quoted idempotency key for the same key without quotes."""
     WARM_UP: Final = 5
     """Nodes know the messages of a warm-up."""
     ORDER_BY_NODE: Final = 5

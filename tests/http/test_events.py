@@ -74,12 +74,12 @@ LISTED = {"events": {Room: [Said, Moved, Deleted]}, "entities": {}, "workflows":
 async def test_a_stream_has_the_stored_and_the_new_events_of_the_listed_classes(serve, system):
     http = await serve(**LISTED)
     room = system.get(Room, "a/b")
-    await room.say("hi\n\nid: 9")
+    await room.say("hi\n\nid: 9\x85\u2028\u2029")
     await room.whisper()
     async with stream(http, "/room/a%2Fb/events") as (_, lines):
         first = await next_page(lines)
         assert first.pop("time").endswith("Z")
-        assert first == {"type": "said", "version": 1, "event": {"text": "hi\n\nid: 9"}}
+        assert first == {"type": "said", "version": 1, "event": {"text": "hi\n\nid: 9\x85\u2028\u2029"}}
         await room.move(1.5)
         assert await anext(lines) == "id: 3"
         assert (await next_page(lines))["event"]["address"]["zipCode"] == "10115"
@@ -127,6 +127,53 @@ async def test_a_stream_is_authorized_limited_and_ended_when_the_permission_ends
         allowed.clear()
         assert await next_page(lines) is None
     await until(lambda: not system._event_feeds._feeds)
+
+
+@pytest.mark.parametrize("listed", [[Said], [Said, Deleted]])
+async def test_two_owners_of_an_id_do_not_see_each_others_events(serve, system, listed):
+    owner = "ann"
+    http = await serve(events={Room: listed}, authorize=lambda call: call.headers["X-User"] == owner and Allow(owner))
+    room = system.get(Room, "1")
+    await room.say("by ann")
+    async with stream(http, "/room/1/events") as (_, lines):
+        await room.close()
+        owner = "bob"
+        await room.say("by bob")
+        text = "".join([line async for line in lines])
+    assert "by ann" in text
+    assert "by bob" not in text
+    async with stream(http, "/room/1/events", **{"X-User": "bob"}) as (_, lines):
+        if Deleted in listed:
+            assert (await next_page(lines))["type"] == "actorkit.Deleted"
+        assert (await next_page(lines))["event"] == {"text": "by bob"}
+
+
+async def test_a_client_that_misses_events_before_a_deletion_learns_of_the_deletion(serve, system):
+    room = system.get(Room, "1")
+    await room.say("seen")
+    await room.say("missed")
+    await room.close()
+    async with stream(await serve(**LISTED), "/room/1/events?after=1") as (_, lines):
+        assert (await next_page(lines))["type"] == "actorkit.Deleted"
+    unlisted = await serve(events={Room: [Said]})
+    assert problem(await unlisted.get("/room/1/events?after=1")) == (409, "entity-deleted")
+
+
+async def test_a_cursor_notices_that_another_event_has_taken_its_version(serve, system):
+    http = await serve(**LISTED)
+    await system.get(Room, "1").say("lost")
+    async with stream(http, "/room/1/events?cursor=0") as (_, lines):
+        assert await anext(lines) == "retry: 1000"
+        last_id = (await anext(lines)).removeprefix("id: ")
+    await system.get(Room, "1").say("next")
+    async with ActorSystem("memory://", shards=1) as restored:
+        await restored.get(Room, "1").say("other")
+        after_restore = await serve(restored, **LISTED)
+        for cursor, headers in [(last_id, {}), ("1", {"Last-Event-ID": last_id})]:
+            path = f"/room/1/events?cursor={cursor}"
+            assert problem(await after_restore.get(path, headers=headers)) == (409, "version-not-reached")
+            async with stream(http, path, **headers) as (_, lines):
+                assert (await next_page(lines))["event"] == {"text": "next"}
 
 
 async def test_a_request_that_cannot_be_continued_gets_a_status(serve):

@@ -55,6 +55,14 @@ async def test_only_a_foreign_page_needs_a_content_type_for_an_empty_body(serve)
         assert (await http.post("/cart/1/put_one", headers=headers)).status_code == 415
 
 
+async def test_an_empty_post_cannot_use_a_browsers_credentials_behind_a_proxy_that_drops_the_origin(http):
+    cookie = {"Cookie": "session=1"}
+    for headers in (cookie, {"Authorization": "Basic YTpi"}, {"Authorization": "Negotiate YQ=="}):
+        assert (await http.post("/cart/1/put_one", headers=headers)).status_code == 415
+    for headers in ({"Authorization": "Bearer t"}, {"Sec-Fetch-Site": "same-origin"}):
+        assert (await http.post("/cart/1/put_one", headers=cookie | headers)).status_code == 200
+
+
 async def test_a_star_allows_no_cookies(serve):
     http = await serve(origins=["*"])
     preflight = await http.options("/cart/1/put", headers=PREFLIGHT | {"Origin": SHOP})

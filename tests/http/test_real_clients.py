@@ -12,6 +12,7 @@ from actorkit import Deleted
 from actorkit.cli.api_server import ApiServer
 from tests.http.servers import client_of, on_both, problem
 from tests.http.shop import Cart, Put, by_header, shop_api
+from tests.support.programs import directory_of
 
 JSON = "application/json"
 STREAM = "text/event-stream"
@@ -75,8 +76,7 @@ async def test_the_server_of_a_node_does_not_unpack_a_body(system):
         await server.stop()
 
 
-# The generator declares httpx<0.29, which excludes the locked version, so it cannot be in the extra ``dev``.
-GENERATOR = ["openapi-python-client==0.29.1", "ruamel.yaml==0.19.1", "shellingham==1.5.4", "typer==0.27.3"]
+GENERATOR = directory_of("openapi-python-client")
 VISIT = """
 import compileall, sys
 from shop import AuthenticatedClient
@@ -96,7 +96,8 @@ print({entry.id: entry.value.item_count for entry in page.entries})
 
 
 @pytest.mark.slow
-async def test_a_generated_python_client_fills_a_cart_and_reads_a_page(serve, tmp_path):
+@pytest.mark.skipif(not GENERATOR.exists(), reason="the generator is missing; run `python -m tests.support.programs`")
+async def test_a_generated_python_client_fills_a_cart_and_reads_a_page(serve, tmp_path, monkeypatch):
     async def python(*arguments):
         command = [sys.executable, *arguments]
         done = await asyncio.to_thread(subprocess.run, command, cwd=tmp_path, capture_output=True, text=True)
@@ -108,7 +109,7 @@ async def test_a_generated_python_client_fills_a_cart_and_reads_a_page(serve, tm
     )
     (tmp_path / "openapi.json").write_text((await http.get("/openapi.json")).text)
     (tmp_path / "config.json").write_text(json.dumps({"post_hooks": []}))
-    await python("-m", "pip", "install", "--quiet", "--no-deps", "--no-compile", "--target=.", *GENERATOR)
+    monkeypatch.setenv("PYTHONPATH", str(GENERATOR))
     options = ["--path=openapi.json", "--config=config.json", "--meta=none", "--output-path=shop", "--fail-on-warning"]
     await python("-m", "openapi_python_client", "generate", *options)
     assert await python("-c", VISIT, str(http.base_url)) == "{'a/b': 2}\n"

@@ -184,7 +184,7 @@ def test_without_a_lifespan_the_system_runs_from_the_first_request_to_the_end_of
     (tmp_path / "shop.db").write_text("This is no database." * 100)
 
     async def visit():
-        async with client_in_process(shop_api(system)) as http:
+        async with client_in_process(shop_api(system, start_on_request=True)) as http:
             put = partial(http.post, "/cart/1/put", json={"item": "fig"})
             assert (await put()).status_code == 503
             (tmp_path / "shop.db").unlink()
@@ -192,6 +192,14 @@ def test_without_a_lifespan_the_system_runs_from_the_first_request_to_the_end_of
 
     asyncio.run(visit())
     assert not system.is_running
+
+
+async def test_a_program_can_start_its_system_after_the_first_request():
+    system = ActorSystem("memory://", shards=1)
+    async with client_in_process(shop_api(system)) as http:
+        assert (await http.post("/cart/1/read", json={})).status_code == 503
+        async with system:
+            assert (await http.post("/cart/1/read", json={})).json() == {}
 
 
 def test_a_mounted_api_starts_its_system_only_if_told_to_and_never_restarts_it():

@@ -1,4 +1,4 @@
-"""Installs what tests and checks run beside Python's packages: builds of conda-forge, and npm packages."""
+"""Installs what tests and checks run beside Python's packages: builds of conda-forge, and generators of clients."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ _VERSIONS = {"postgresql": "18.*", "nodejs": "24.*", "redis-server": "8.*", "etc
 _VERSIONS["python"] = f"{sys.version_info.major}.{sys.version_info.minor}.*"
 _ON_DEMAND = {"etcd", "python", "seaweedfs"}
 """Only `long` tests need these, and install them when they do."""
+_PYTHON_GENERATOR = ["openapi-python-client==0.29.1", "ruamel.yaml==0.19.1", "shellingham==1.5.4", "typer==0.27.3"]
+"""The generator declares httpx<0.29, which excludes the locked version. The extra ``dev`` has its other needs."""
 
 
 def directory_of(program: str) -> Path:
@@ -37,6 +39,16 @@ def _install_typescript() -> None:
         subprocess.run(command, cwd=directory, env=node_environment(), check=True, timeout=600)
     except (OSError, subprocess.SubprocessError) as error:
         print(f"npm: {error} The test of the TypeScript client will be skipped.", flush=True)
+
+
+def _install_python_generator() -> None:
+    options = ["--quiet", "--disable-pip-version-check", "--no-deps", "--upgrade"]
+    target = f"--target={directory_of('openapi-python-client')}"
+    try:
+        command = [sys.executable, "-m", "pip", "install", *options, target, *_PYTHON_GENERATOR]
+        subprocess.run(command, check=True, timeout=600)
+    except (OSError, subprocess.SubprocessError) as error:
+        print(f"pip: {error} The test of the generated Python client will be skipped.", flush=True)
 
 
 async def _install(program: str, directory: Path, version: str = "") -> None:
@@ -69,5 +81,6 @@ if __name__ == "__main__":
         print(f"conda-forge: {error}. Programs are taken from the PATH instead.", flush=True)
     if not sys.argv[1:]:
         _install_typescript()
+        _install_python_generator()
     # Without Python's own end, which the library's threads can run into and abort.
     os._exit(0)

@@ -1,0 +1,73 @@
+"""Release 0.4.0 stores a quoted ``Idempotency-Key`` with its quotes. A retry at the other release acts once."""
+
+import asyncio
+
+import pytest
+
+from tests.compatibility.history import unpack_release
+from tests.compatibility.old_programs import old
+from tests.docs.pages import PROJECT
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import asyncio, sys, httpx
+from actorkit import ActorSystem, Event, PersistentActor, State, applies, command
+from actorkit.http import Allow, Api
+
+class Put(Event):
+    pass
+
+class Count(State):
+    count: int = 0
+
+    @applies(Put)
+    def put(self, event: Put) -> None:
+        self.count += 1
+
+class Cart(PersistentActor[Count, Put]):
+    @command
+    def put(self) -> int:
+        self.emit(Put())
+        return self.state.count
+
+async def main():
+    async with ActorSystem(sys.argv[1], shards=2) as system:
+        api = Api(system, entities={Cart: [Cart.put]}, authorize=lambda call: Allow("ann"))
+        http = httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://shop")
+        await system.served()
+        print("ready", flush=True)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            members, key = line.split()
+            while len(system.members) != int(members):
+                await asyncio.sleep(0.01)
+            put = await http.post("/cart/1/put", headers={"Idempotency-Key": key}, json={})
+            print("count", put.text, flush=True)
+
+asyncio.run(main())
+"""
+
+
+async def put(node, key, *, members):
+    node.stdin.write(f"{members} {key}\n".encode())
+    async with asyncio.timeout(120):
+        async for line in node.stdout:
+            if line.startswith(b"count "):
+                return int(line.removeprefix(b"count "))
+    raise AssertionError(node.said)
+
+
+async def test_a_quoted_key_acts_once_during_and_after_an_upgrade(tmp_path):
+    released = unpack_release("0.4.0", tmp_path / "release")
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with old(released, PROGRAM, url) as before, old(PROJECT, PROGRAM, url) as after:
+        assert await put(before, '"a"', members=2) == 1
+        assert await put(after, '"a"', members=2) == 1
+        assert await put(after, '"b"', members=2) == 2
+        assert await put(before, '"b"', members=2) == 2
+        assert await put(before, "c", members=2) == 3
+        assert await put(after, '"c"', members=2) == 3
+        before.stdin.close()
+        await before.communicate()
+        for key, count in [('"a"', 1), ('"b"', 2), ('"c"', 3), ('"d"', 4), ("d", 4)]:
+            assert await put(after, key, members=1) == count
