@@ -16,7 +16,6 @@ from typing import Final
 import msgspec
 
 from actorkit.cluster.member import Member
-from actorkit.persistence.events import added
 from actorkit.schedules.cron import SchedulePlan
 from actorkit.serialization.marks import unmarked
 
@@ -24,6 +23,7 @@ _DIGEST_LABEL: Final = "actorkit.schedules"
 """A digest of all declarations. Nodes of 0.2.0 publish and read only this label."""
 _SUMMARY_LABEL: Final = "actorkit.schedule-plans"
 _JOBS_LABEL: Final = "actorkit.schedule-jobs"
+"""A hash of each schedule's workflow and arguments, in the order of the summary. Nodes of 0.4.0 publish none."""
 _HASH_BYTES, _HASH_CHARS = 6, 8
 
 
@@ -34,8 +34,6 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, order=True):
     """A hash of the name and one of the plan for each schedule. They are short because every heartbeat has them."""
     owns: bool = True
     """Whether the node owns shards."""
-    jobs: str = added(default="")
-    """A hash of each pair of a workflow and its arguments. Nodes of 0.4.0 publish none."""
 
     def has(self, name: str) -> bool:
         return _name_hash(name) in _plans(self.hashes)
@@ -47,10 +45,8 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, order=True):
         """True if these may be the schedules of another release of the other node's service.
 
         Another service has a schedule of its own, and agrees on those that both declare. The same plan under another
-        name is a renamed schedule, and so is the same workflow with the same arguments.
+        name is a renamed schedule.
         """
-        if self.jobs and _jobs(self.jobs) <= _jobs(other.jobs) and not _names(other.hashes) < _names(self.hashes):
-            return True
         mine, theirs = _plans(self.hashes), _plans(other.hashes)
         known = set(theirs.values())
         return any(theirs.get(name, plan) != plan for name, plan in mine.items()) or known.issuperset(mine.values())
@@ -68,20 +64,33 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, order=True):
         return None
 
 
-def summary_of(digests: Mapping[str, bytes], *, owns: bool = True, jobs: str = "") -> Summary:
+def summary_of(digests: Mapping[str, bytes], *, owns: bool = True) -> Summary:
     """Summarize the digests of plans by name."""
-    return Summary("".join(_name_hash(name) + _plan_hash(digests[name]) for name in sorted(digests)), owns, jobs)
+    return Summary("".join(_name_hash(name) + _plan_hash(digests[name]) for name in sorted(digests)), owns)
 
 
-def jobs_of(plans: Iterable[SchedulePlan]) -> str:
-    """Summarize what the plans run, whatever their times."""
-    return "".join(sorted({_plan_hash(plan.workflow.encode() + unmarked(plan.arguments)) for plan in plans}))
-
-
-def labels_of(digests: Mapping[str, bytes], jobs: str) -> dict[str, str]:
+def labels_of(digests: Mapping[str, bytes]) -> dict[str, str]:
     """The member labels of a node that declares the plans with these digests."""
     whole = blake2b(msgspec.msgpack.encode(sorted(digests.items())), digest_size=8).hexdigest()
-    return {_DIGEST_LABEL: whole, _SUMMARY_LABEL: summary_of(digests).hashes, _JOBS_LABEL: jobs}
+    return {_DIGEST_LABEL: whole, _SUMMARY_LABEL: summary_of(digests).hashes}
+
+
+def job_labels(plans: Mapping[str, SchedulePlan]) -> dict[str, str]:
+    """The member labels that say what the plans run, whatever their times."""
+    return {_JOBS_LABEL: "".join(_job_hash(plans[name]) for name in sorted(plans))}
+
+
+def maybe_renamed(plans: Mapping[str, SchedulePlan], members: Sequence[Member]) -> list[str]:
+    """Return the schedules that another node lacks, while it runs their job under a name that ``plans`` lacks."""
+    own = {_name_hash(name): name for name in plans}
+    found: set[str] = set()
+    for hashes, jobs in {(each.labels.get(_SUMMARY_LABEL, ""), each.labels.get(_JOBS_LABEL, "")) for each in members}:
+        theirs = dict(zip(_plans(hashes), _pieces(jobs), strict=False))
+        other_jobs = {job for hashed, job in theirs.items() if hashed not in own}
+        for hashed in own.keys() - theirs.keys():
+            if _job_hash(plans[own[hashed]]) in other_jobs:
+                found.add(own[hashed])
+    return sorted(found)
 
 
 def nodes_by_summary(members: Sequence[Member]) -> dict[Summary | None, list[str]]:
@@ -89,13 +98,11 @@ def nodes_by_summary(members: Sequence[Member]) -> dict[Summary | None, list[str
     declaring = [member for member in members if _DIGEST_LABEL in member.labels]
     labels = (member.labels for member in declaring)
     known = {each[_DIGEST_LABEL]: each[_SUMMARY_LABEL] for each in labels if _SUMMARY_LABEL in each}
-    jobs = {each.labels[_DIGEST_LABEL]: each.labels[_JOBS_LABEL] for each in declaring if _JOBS_LABEL in each.labels}
     has_owner = any(member.owns for member in declaring)
     nodes: dict[Summary | None, list[str]] = {}
     for member in declaring:
         if (hashes := known.get(member.labels[_DIGEST_LABEL])) is not None:
-            summary = Summary(hashes, member.owns, jobs.get(member.labels[_DIGEST_LABEL], ""))
-            nodes.setdefault(summary, []).append(member.node.name)
+            nodes.setdefault(Summary(hashes, member.owns), []).append(member.node.name)
         elif member.owns or not has_owner:
             nodes.setdefault(None, []).append(member.node.name)
     return nodes
@@ -112,18 +119,16 @@ def is_in_force(name: str, digest: bytes, members: Sequence[Member]) -> bool:
 
 @lru_cache(maxsize=32)
 def _plans(hashes: str) -> dict[str, str]:
-    pieces = [hashes[at : at + _HASH_CHARS] for at in range(0, len(hashes), _HASH_CHARS)]
+    pieces = _pieces(hashes)
     return dict(zip(pieces[::2], pieces[1::2], strict=False))
 
 
-@lru_cache(maxsize=32)
-def _names(hashes: str) -> frozenset[str]:
-    return frozenset(_plans(hashes))
+def _pieces(hashes: str) -> list[str]:
+    return [hashes[at : at + _HASH_CHARS] for at in range(0, len(hashes), _HASH_CHARS)]
 
 
-@lru_cache(maxsize=32)
-def _jobs(hashes: str) -> frozenset[str]:
-    return frozenset(hashes[at : at + _HASH_CHARS] for at in range(0, len(hashes), _HASH_CHARS))
+def _job_hash(plan: SchedulePlan) -> str:
+    return _plan_hash(plan.workflow.encode() + unmarked(plan.arguments))
 
 
 def _name_hash(name: str) -> str:

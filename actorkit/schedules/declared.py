@@ -24,7 +24,7 @@ from actorkit.persistence.commands import command
 from actorkit.persistence.events import Event, added, field
 from actorkit.persistence.housekeeping import checkpoint_if_due
 from actorkit.persistence.state import State, applies
-from actorkit.schedules.agreement import Summary, jobs_of, labels_of, nodes_by_summary, summary_of
+from actorkit.schedules.agreement import Summary, job_labels, labels_of, maybe_renamed, nodes_by_summary, summary_of
 from actorkit.schedules.cron import SchedulePlan
 from actorkit.schedules.dialects import interval_s
 from actorkit.schedules.schedule import ID_MAX_CHARS, Schedule
@@ -74,7 +74,7 @@ class Catalog(PersistentActor[CatalogState, Declared], name="actorkit.schedules"
     ) -> dict[str, Summary] | None:
         """Apply one node's plans. Returns the names that other nodes oppose, each with such a node's summary."""
         old = self.state.digests
-        mine = summary_of({name: plan.digest for name, plan in plans.items()}, owns=owns, jobs=jobs_of(plans.values()))
+        mine = summary_of({name: plan.digest for name, plan in plans.items()}, owns=owns)
         before, now = self.state.summaries or (summary_of(old),), tuple(sorted({mine, *others}))
         new, opposed = dict(old), dict[str, Summary]()
         for name in sorted({*old, *plans}):
@@ -112,7 +112,8 @@ class Declarations:
             _check(name, plan)
         check_size("the declared schedules", msgspec.msgpack.encode(self._plans))
         self._digests = {name: plan.digest for name, plan in self._plans.items()}
-        self.labels = labels_of(self._digests, jobs_of(self._plans.values()))
+        self.labels = labels_of(self._digests) | job_labels(self._plans)
+        self._reported: set[str] = set()
 
     async def apply(self, cluster: Cluster, get: Callable[[type[Catalog], str], Catalog]) -> None:
         """Declare the schedules whenever the members have changed, until this node leaves."""
@@ -129,6 +130,8 @@ class Declarations:
                 try:
                     obstacle = await self._declare(get(Catalog, "all"), nodes, owns=cluster.myself.owns)
                     again_s = time() + _REPEAT_S if len(nodes) > 1 else inf
+                    if not obstacle:
+                        self._report_renames(members)
                 except CallError as error:
                     obstacle, again_s = {"why": str(error), "hint": "It is tried again."}, time() + _RETRY_S
             alarm.note(obstacle, time())
@@ -136,6 +139,17 @@ class Declarations:
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if wait_s == inf else max(wait_s, _RETRY_S)):
                     await heartbeat.wait()
+
+    def _report_renames(self, members: Sequence[Member]) -> None:
+        """A rename with new times looks the same as two services that run one job, so both schedules must run."""
+        names = maybe_renamed(self._plans, members)
+        if not self._reported.issuperset(names):
+            self._reported.update(names)
+            hint = (
+                "Another node schedules the same workflow and arguments under another name, and both schedules run. "
+                "If this release renames a schedule, pause the old one."
+            )
+            _log.warning("schedules.job_scheduled_twice", schedules=names[:_NAMES_SHOWN], hint=hint)
 
     async def _declare(
         self, catalog: Catalog, nodes: Mapping[Summary | None, list[str]], *, owns: bool
@@ -149,12 +163,10 @@ class Declarations:
         opposed = await catalog.declare(self._plans, others, owns or not others)
         if not opposed:
             return {}
-        # A catalog on a node of 0.4.0 returns the summaries without their jobs.
-        opponents = {(each.hashes, each.owns) for each in opposed.values()}
         return {
             "why": "these nodes declare the schedules differently, or look like another release that lacks them",
             "schedules": list(opposed),
-            "nodes": sorted({node for each in others if (each.hashes, each.owns) in opponents for node in nodes[each]}),
+            "nodes": sorted({node for each in opposed.values() for node in nodes[each]}),
             "hint": _REMEDY,
         }
 

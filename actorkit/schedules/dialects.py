@@ -79,10 +79,7 @@ def read_line(text: str) -> Line:
 
 
 def seconds_last(expression: str) -> str:
-    """Describe the two readings of six fields whose last one may be the seconds, or return an empty string.
-
-    Raises ``ConfigurationError`` for the usual form of such a line, which has ``*`` where we read the hour.
-    """
+    """Describe the two readings of six fields whose last one may be the seconds, or return an empty string."""
     fields = expression.split()
     if len(fields) != 6 or fields[5] == "*":
         return ""
@@ -95,13 +92,10 @@ def seconds_last(expression: str) -> str:
         rotated = " ".join(rest)
     elif rest[4] != "*":
         rotated = " ".join([last, *rest[:4], _weekdays(rest[4].upper(), sunday=0, may_fail=True)])
-    remedy = (
+    return (
         f"Write {ours!r} if the seconds come first, as in Spring, or {rotated!r} if they come last, as in croniter "
         "and procrastinate."
     )
-    if rest[2] == "*" and (last == "0" or last.startswith("*/")):
-        raise ConfigurationError(f"The cron expression {expression!r} is ambiguous. {remedy}")
-    return remedy
 
 
 def interval_s(expression: str) -> int:

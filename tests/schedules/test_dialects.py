@@ -150,11 +150,12 @@ def test_any_line_is_refused_or_has_a_translation_that_reads_as_itself(fields):
         ("* * * * * */10", ["* * * * * SUN", "*/10 * * * * *"]),
     ],
 )
-def test_seconds_in_the_last_field_are_refused_with_both_readings(line, readings):
-    with pytest.raises(ConfigurationError) as raised:
-        Cron(line)
-    for reading in readings:
-        assert repr(Cron(reading).expression) in str(raised.value)
+def test_seconds_in_the_last_field_are_reported_with_both_readings(line, readings):
+    with capture_logs() as logs:
+        assert Cron(line).expression in line
+        for reading in readings:
+            assert repr(Cron(reading).expression) in logs[0]["hint"]
+    assert [each["event"] for each in logs] == ["schedule.ambiguous_expression"]
 
 
 def test_a_numbered_day_in_the_sixth_field_is_reported():

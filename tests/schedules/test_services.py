@@ -7,6 +7,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 
 from actorkit import Cron, Run, Schedule, workflow
 from actorkit.schedules import declared
@@ -56,16 +57,19 @@ async def test_two_services_run_their_own_schedules_and_release_independently(si
     assert await firing(cluster) == {"bill", "purge", "digest"}
 
 
-async def test_a_renamed_schedule_with_new_times_waits_for_the_end_of_the_rollout(simulated_cluster):
+async def test_one_job_under_two_names_runs_in_both_services_and_is_reported(simulated_cluster):
     async def exists(name):
         return await cluster.get(Schedule, f"declared:{name}").status() is not None
 
     old = {"old": Cron("0 0 1 7 *").runs(sched_idle, "eu")}
     new = {"new": Cron("5 0 1 7 *").runs(sched_idle, "eu")}
     cluster = await simulated_cluster(sched_idle.runs, nodes=2, schedules=old)
-    await deploy(cluster, "node-1", new)
+    with capture_logs() as logs:
+        await deploy(cluster, "node-1", new)
+    reported = [each["schedules"] for each in logs if each["event"] == "schedules.job_scheduled_twice"]
+    assert sorted(reported) == [["new"], ["old"]]
     assert await exists("old")
-    assert not await exists("new")
+    assert await exists("new")
     await deploy(cluster, "node-2", new)
     assert await exists("new")
     assert not await exists("old")
