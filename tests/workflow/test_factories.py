@@ -4,8 +4,12 @@ import asyncio
 import gc
 import io
 import weakref
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from functools import partial
+from uuid import UUID
 
+import httpx
 import pytest
 from structlog.testing import capture_logs
 
@@ -88,6 +92,10 @@ class Client:
         self.calls += 1
 
 
+def http_client(key):
+    return httpx.AsyncClient(headers={"Authorization": key}, transport=httpx.MockTransport(print), trust_env=False)
+
+
 def sender(client):
     @step
     async def send() -> None:
@@ -102,17 +110,47 @@ def sender(client):
 
 
 @pytest.mark.parametrize(
-    "make", [Client, lambda key: Client(key).send, lambda key: {key: 1}, lambda key: partial(print, key), io.StringIO]
+    "make", [Client, lambda key: Client(key).send, lambda key: {key: 1}, lambda key: partial(print, key), http_client]
 )
 async def test_a_workflow_with_another_tenants_client_is_refused(actor_system, make):
     gc.collect()
     system = await actor_system()
     await system.get(sender(make("north")), "1")()
-    if make is not io.StringIO:
-        await system.get(sender(make("north")), "2")()
+    await system.get(sender(make("north")), "2")()
     with pytest.raises(DeclarationError, match=r"factory-tenants.*send\.client") as raised:
         system.get(sender(make("south")), "3")
     assert "south" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        int,
+        float,
+        lambda number: datetime.fromtimestamp(number, UTC),
+        lambda number: f"session-{UUID(int=number)}",
+        lambda number: [None, io.StringIO()][number],
+        lambda number: [object()] * number,
+        lambda number: dict.fromkeys(["ab", "ba"][number]),
+        lambda _: io.StringIO(),
+        lambda _: ThreadPoolExecutor(),
+        lambda _: [list(range(1000)) for _ in range(20)],
+    ],
+)
+async def test_an_equivalent_client_is_reported_and_hides_no_other_tenant(actor_system, make):
+    def notify(tenant, number):
+        client = Client(tenant)
+        client.state = make(number)
+        return sender(client)
+
+    gc.collect()
+    system = await actor_system()
+    with capture_logs() as logs:
+        for number in range(2):
+            await system.get(notify("north", number), str(number))()
+    assert [each["event"] for each in logs].count("workflow.declared_again") == 1
+    with pytest.raises(DeclarationError, match="headers"):
+        system.get(notify("south", 1), "2")
 
 
 def with_a_client(name):

@@ -1,18 +1,40 @@
-"""Compares two workflow functions of one name, such as the results of two calls of a factory. Runs no user code."""
+"""Compares two workflow functions of one name, such as the results of two calls of a factory. Runs no user code.
+
+Other code or other settings make another workflow. Equivalent clients also differ, in their connections, counters and
+creation times, so a difference of that kind is only reported.
+"""
 
 from __future__ import annotations
 
 from collections import deque
+from datetime import datetime
+from enum import IntEnum
 from functools import partial
 from itertools import islice
 from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-from actorkit.workflow.function.variables import ATOMS, attributes, class_of
+from actorkit.workflow.function.recorded_ids import GENERATED
+from actorkit.workflow.function.variables import ATOMS, attributes, class_of, is_record
 
 _VALUES_MAX: Final = 10_000
 _ITEMS_MAX: Final = 1_000
 _SCALARS: Final = (*ATOMS, CodeType, ModuleType, range)
+_COLLECTIONS: Final[tuple[Any, ...]] = (dict, list, tuple, set, frozenset, deque, bytearray)
+_RESOURCE_PACKAGES: Final = frozenset(
+    {"_asyncio", "asyncio", "concurrent", "logging", "socket", "ssl", "tempfile", "threading", "uvloop"}
+)
+"""Their objects have generated names, or lead to the state of the whole process."""
+_EPOCH_MIN_S: Final = 10**9
+
+
+class _Within(IntEnum):
+    """The least understood kind of container on the path to a value."""
+
+    VARIABLE = 0
+    DATA = 1
+    OBJECT = 2
 
 
 class Comparison(NamedTuple):
@@ -20,6 +42,8 @@ class Comparison(NamedTuple):
     """The path to the first value that differs, or an empty string. It never shows the value, which may be a secret."""
     has_twins: bool = False
     """True if the functions have captured separate objects that look alike."""
+    doubt: str = ""
+    """The path to the first value that may differ between equivalent objects too."""
 
 
 class Declared:
@@ -48,36 +72,64 @@ class Declared:
 
 
 def _compare(first: object, second: object, earlier: dict[int, dict[str, Any]]) -> Comparison:
-    queue = deque[tuple[str, Any, Any]]([("workflow", first, second)])
-    seen: set[tuple[int, int]] = set()
+    queue = deque[tuple[str, Any, Any, _Within]]([("workflow", first, second, _Within.VARIABLE)])
+    seen: set[tuple[int, int, _Within]] = set()
     has_twins = False
+    doubt = ""
     while queue:
-        path, one, other = queue.popleft()
-        if one is other or (id(one), id(other)) in seen:
+        path, one, other, within = queue.popleft()
+        if one is other or (id(one), id(other), within) in seen:
             continue
         cls = class_of(one)
-        if _name_of(cls) != _name_of(class_of(other)) or len(seen) + len(queue) > _VALUES_MAX:
-            return Comparison(path)
-        if issubclass(cls, _SCALARS):
+        are_scalars = issubclass(cls, _SCALARS) and issubclass(class_of(other), _SCALARS)
+        if are_scalars:
             if one != other:
-                return Comparison(path)
+                if _are_settings(one, other, within):
+                    return Comparison(path)
+                doubt = doubt or path
             continue
-        seen.add((id(one), id(other)))
+        if _name_of(cls) != _name_of(class_of(other)):
+            if within is not _Within.OBJECT and one is not None and other is not None:
+                return Comparison(path)
+            doubt = doubt or path
+            continue
+        seen.add((id(one), id(other), within))
         old = earlier.get(id(one))
         if old is None:
             old = _parts_of(one)
         new = _parts_of(other)
-        # A connection or a file that is written in C does not show where it leads.
-        is_opaque = not old and any(_is_native(vars(base).get("close")) for base in cls.__mro__)
-        if old.keys() != new.keys() or is_opaque:
-            return Comparison(path)
         has_twins |= "" not in old and not issubclass(cls, (FunctionType, tuple, frozenset, CellType))
-        queue.extend((path + name, part, new[name]) for name, part in old.items())
-    return Comparison(has_twins=has_twins)
+        if old.keys() != new.keys() or len(seen) + len(queue) > _VALUES_MAX:
+            doubt = doubt or path
+            if issubclass(cls, _COLLECTIONS) or len(seen) > _VALUES_MAX:
+                continue
+        for name, part in old.items():
+            if name in new:
+                queue.append((path + name, part, new[name], max(within, _kind_of(cls, name, old))))
+    return Comparison(has_twins=has_twins, doubt=doubt)
 
 
-def _is_native(method: object) -> bool:
-    return type(method) is type(str.join)
+def _are_settings(one: Any, other: Any, within: _Within) -> bool:
+    """Return False if two unequal scalars may be times, generated ids or the state of a connection."""
+    if within is _Within.VARIABLE:
+        return True
+    if type(one) is not type(other) or isinstance(one, float | datetime | UUID):
+        return False
+    if isinstance(one, int):
+        return within is _Within.DATA and one < _EPOCH_MIN_S
+    if isinstance(one, bytes) and not (one + other).isascii():
+        return False
+    if isinstance(one, str | bytes):
+        return GENERATED.sub("", str(one)) != GENERATED.sub("", str(other))
+    return True
+
+
+def _kind_of(cls: type[Any], name: str, parts: dict[str, Any]) -> _Within:
+    if not name or name == ".__wrapped__" or (cls is FunctionType and ".__wrapped__" not in parts):
+        return _Within.VARIABLE
+    if issubclass(cls, _COLLECTIONS) or is_record(cls):
+        return _Within.DATA
+    return _Within.OBJECT
 
 
 def _name_of(cls: type[Any]) -> str:
@@ -90,6 +142,8 @@ def _parts_of(value: Any) -> dict[str, Any]:
     cls = class_of(value)
     if issubclass(cls, type):
         return {"": _name_of(value)}
+    if str(cls.__module__).partition(".")[0] in _RESOURCE_PACKAGES:
+        return {}
     own = attributes(value)
     if cls is CellType and own:
         return {"": own["cell_contents"]}
@@ -98,8 +152,10 @@ def _parts_of(value: Any) -> dict[str, Any]:
     if "__wrapped__" in own and cls is not FunctionType:
         return {"": own["__wrapped__"]}
     if cls is FunctionType:
-        own = dict(zip(value.__code__.co_freevars, value.__closure__ or (), strict=True))
-        own.update(value.__kwdefaults__ or {}, __code__=value.__code__, __defaults__=value.__defaults__)
+        own = {name: each for name, each in own.items() if name == "__wrapped__"}
+        own.update(zip(value.__code__.co_freevars, value.__closure__ or (), strict=True))
+        own.update(value.__kwdefaults__ or {}, __code__=value.__code__)
+        own.update((f"__defaults__[{number}]", each) for number, each in enumerate(value.__defaults__ or ()))
     elif cls is MethodType:
         own = {"__self__": value.__self__, "__func__": value.__func__}
     elif cls is BuiltinMethodType:
@@ -113,11 +169,14 @@ def _parts_of(value: Any) -> dict[str, Any]:
 
 def _items_of(value: Any) -> list[Any]:
     """Return the first items of a collection. Those of a dict are its keys, and then its values."""
-    bases: tuple[Any, ...] = (dict, list, tuple, set, frozenset, deque, bytearray)
-    for base in bases:
+    for base in _COLLECTIONS:
         if issubclass(class_of(value), base):
             items = list(islice(base.__iter__(value), _ITEMS_MAX))
+            order = list(range(len(items)))
+            if base in (dict, set, frozenset) and all(type(each) is str for each in items):
+                order.sort(key=items.__getitem__)
             if issubclass(class_of(value), dict):
+                order += [number + len(items) for number in order]
                 items += islice(base.values(value), _ITEMS_MAX)
-            return items
+            return [items[number] for number in order]
     return []

@@ -70,7 +70,7 @@ class Memory:
 
     def is_object(self, cls: Any) -> bool:
         """Return True for a dataclass or similar class, and for any class of the user's own code."""
-        return _is_record(cls) or _is_own(cls.__module__, self._package)
+        return is_record(cls) or _is_own(cls.__module__, self._package)
 
     def contents(self, value: Any, *, objects: bool = False) -> Contents | None:
         """Return a shallow copy of a collection, or of the public attributes of a dataclass or similar object.
@@ -83,7 +83,7 @@ class Memory:
             return None
         if issubclass(cls, _COLLECTIONS) or (objects and _is_own(cls.__module__, self._package)):
             contents = all_contents(value)
-        elif _is_record(cls):
+        elif is_record(cls):
             contents = {name: each for name, each in attributes(value).items() if not name.startswith("_")}
         else:
             return None
@@ -245,7 +245,7 @@ def _cached_properties(cls: type[Any]) -> tuple[str, ...]:
 
 
 @lru_cache(maxsize=4096)
-def _is_record(cls: type[Any]) -> bool:
+def is_record(cls: type[Any]) -> bool:
     return cls is SimpleNamespace or any(hasattr(cls, mark) for mark in _RECORD_MARKS)
 
 

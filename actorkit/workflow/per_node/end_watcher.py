@@ -105,7 +105,7 @@ class EndWatcher(Follower):
         self._loop = asyncio.get_running_loop()
         self.chosen: Collection[type[Any]] = ()
         """The classes in ``ActorSystem(entities=...)``. Another workflow of the same name only describes the calls."""
-        self._warned: set[str] = set()
+        self._warned: set[tuple[str, bool]] = set()
         self._waiting: dict[str, dict[_Waiter, None]] = {}
         """The callers on this node that wait for a run's end, by the run's stream."""
         self._timers: dict[float, tuple[asyncio.TimerHandle, dict[_Waiter, None]]] = {}
@@ -137,9 +137,10 @@ class EndWatcher(Follower):
                 f"Two workflows are named {other.name!r}, and a node can run only one of them. They differ in "
                 f"{comparison.difference}. {remedy}"
             ) from None
-        if comparison.has_twins and other.name not in self._warned:
-            self._warned.add(other.name)
-            _log.warning("workflow.declared_again", workflow=other.name, action=remedy)
+        kind = other.name, bool(comparison.doubt)
+        if (comparison.has_twins or comparison.doubt) and kind not in self._warned:
+            self._warned.add(kind)
+            _log.warning("workflow.declared_again", workflow=other.name, differs_in=comparison.doubt, action=remedy)
 
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         return self._region.begin(call)
