@@ -498,7 +498,7 @@ async def the_console_shows_only_real_compensations(model: Model, real: Deployme
         timeline = await read_run(real.node.system.store, run.name)
         assert timeline is not None, run.name
         compensations = [entry for entry in timeline.entries if entry.kind == "compensation" and entry.key]
-        assert len(compensations) == 2 * (run.stage == "refused" and run.is_charged), run.name
+        assert len(compensations) == 2 * (run.stage == "refused" and run.is_charged and not run.is_closed), run.name
 
 
 @check

@@ -122,6 +122,7 @@ class Run:
     needs_force: bool = False
     """True for such a fork once it is held before its `except` block."""
     is_terminated: bool = False
+    is_closed: bool = False
     has_forks: bool = False
     dropped_price: int | None = None
     """The argument of the first SQL step that a rewind has dropped."""
@@ -415,6 +416,11 @@ class Model:
         run = self.journal.runs[f"buy/{id}"]
         self._end(run, "stuck" if run.is_charged else "refused")
         return 2 * run.is_charged
+
+    def close_run(self, name: str) -> None:
+        run = self.journal.runs[name]
+        run.is_closed = True
+        self._end(run, "refused", run.result)
 
     def rewind(self, id: str) -> None:
         run = self.journal.runs[f"buy/{id}"]

@@ -427,6 +427,13 @@ async def terminate(model: Model, real: Deployment, order: str) -> None:
     assert len(await real.node.run("buy", order).terminate("by the operator")) == model.terminate(order)
 
 
+@operation(name=lambda model: [name for name, run in model.journal.runs.items() if run.stage == "stuck"], weight=2)
+async def close_run(model: Model, real: Deployment, name: str) -> None:
+    run = model.journal.runs[name]
+    await real.node.run(run.workflow, run.id).close("settled by hand")
+    model.close_run(name)
+
+
 @operation(id=steerable(lambda _: True), weight=2)
 async def terminate_tree(model: Model, real: Deployment, id: str) -> None:
     await real.node.run(workflow_of(id), id).terminate("by the operator", descendants=True)
@@ -808,7 +815,7 @@ async def _fork(model: Model, real: Deployment, original: Run, id: str, step: st
     """actorkit may refuse a fork, except for the plain uses. The checks judge the forks that it accepts."""
     steps = STEPS[original.workflow]
     is_possible = not original.is_open and steps.index(step) <= steps.index(original.step)
-    is_first = not original.fork_of and not original.has_forks
+    is_first = not original.fork_of and not original.has_forks and not original.is_closed
     goes_on = step == original.step and (original.is_terminated or original.stage == "done")
     try:
         await real.node.run(original.workflow, original.id).fork(id, step=step)
@@ -817,6 +824,7 @@ async def _fork(model: Model, real: Deployment, original: Run, id: str, step: st
             raise
     else:
         assert is_possible
+        assert step == steps[0] or not original.is_closed, "The fork relies on steps that an operator has compensated."
         assert (step, original.step) != ("transfer_out", "notify"), "The fork repeats a committed SQL step."
         model.fork_from(original, id, step)
 

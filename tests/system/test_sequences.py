@@ -133,6 +133,11 @@ CRASHES_AND_EFFECTS: dict[str, list[Step]] = {
         op.book("undo", "notify fails"), op.give_up("booking-3", "terminate"),
         op.fork_booking("booking-3", "collect", "collect declines"),
     ],
+    "a closed run is kept from its closing on, and a restore makes it stuck again": [
+        op.book("undo", "collect fails"), op.give_up("booking-1", "terminate"), op.pass_time(28), op.back_up(),
+        op.close_run("shop_booking/booking-1"), op.retention(), op.fork_booking("booking-1", "collect", ""),
+        op.restore(), op.close_run("shop_booking/booking-1"), op.pass_time(28), op.retention(),
+    ],
     "one crash does not use up the attempts of a fork's first step": [
         op.book("except", ""), op.crash_during(op.fork_booking("booking-1", "collect", ""), 3, "before"),
         op.pay_out("payout-1", 10, ""),
