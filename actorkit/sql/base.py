@@ -59,7 +59,7 @@ class SqlTransaction(StepTransaction[T]):
         entry = Entry(
             claim.journal, step_key(), attempt.run, claim.history, self._keep_s, claim.now_s, digest, timeout_s, schemas
         )
-        return Once(entry, attempt, reply, claim.failure)
+        return Once(entry, attempt, reply, claim.failure, claim.earlier_key)
 
     async def sweep(self, store: Store, now_s: int) -> None:
         """Remove the rows whose history had ended at two checks that are ``keep`` apart. Internal.

@@ -32,12 +32,14 @@ class Once:
     reply: Encoding
     failure: bytes
     """The encoded ``StepFailed`` if the step has no attempts left."""
+    earlier_key: str = ""
+    """As ``Claim.earlier_key``."""
     is_committing: bool = False
     """True once the outcome is in the table, so that only the commit can still fail."""
 
     def begin(self, table: Table) -> Outcome | None:
         """Return the step's outcome, or ``None`` if the function must run in this transaction."""
-        return self._reject(table, self.failure) if self.failure else table.claim(self.entry)
+        return self._reject(table, self.failure) if self.failure else table.claim(self.entry, self.earlier_key)
 
     def returned(self, table: Table, result: object) -> Outcome:
         """Store the result in the transaction of ``begin``."""
@@ -63,15 +65,15 @@ class Once:
                 f"Step {self.attempt.step!r} already has an outcome for other arguments, or for captured values that "
                 "are too large to compare. It is probably from before a restore or a deploy. "
                 f"In {outcome.table}, delete one row of journal {self.entry.journal!r}: "
-                f"step_key {self.entry.key!r} to run the step with its new arguments too, or "
-                f"{self.entry.key + ARGUMENTS!r} to accept the stored outcome. Then resume the run."
+                f"step_key {outcome.key!r} to run the step with its new arguments too, or "
+                f"{outcome.key + ARGUMENTS!r} to accept the stored outcome. Then resume the run."
             )
         if outcome.rejection is not None:
             raise decode_rejection(outcome.rejection)
         if outcome.result is None:
             raise HoldRun(
                 f"Step {self.attempt.step!r} has committed a part of its work by itself. Undo that part, delete "
-                f"step_key {self.entry.key!r} from {outcome.table}, and then resume the run."
+                f"step_key {outcome.key!r} from {outcome.table}, and then resume the run."
             )
         try:
             return self.reply.decode(outcome.result)
@@ -93,7 +95,7 @@ class Once:
         )
 
     def _reject(self, table: Table, rejection: bytes) -> Outcome:
-        return table.claim(self.entry) or self._store(table, Outcome(rejection=rejection))
+        return table.claim(self.entry, self.earlier_key) or self._store(table, Outcome(rejection=rejection))
 
     def _store(self, table: Table, outcome: Outcome) -> Outcome:
         if self.attempt.is_cancelled:

@@ -76,6 +76,7 @@ class Outcome(NamedTuple):
     arguments: bytes | None = None
     """The hash of the arguments of a stored outcome. Release 0.3.0 has stored none."""
     table: str = ""
+    key: str = ""
 
 
 class NoTable(Exception):
@@ -127,7 +128,7 @@ class Table:
                 f"actorkit.sql.CREATE_STATEMENTS in a migration, and then resume the run. ({error.__cause__})"
             ) from error
 
-    def claim(self, entry: Entry) -> Outcome | None:
+    def claim(self, entry: Entry, earlier_key: str = "") -> Outcome | None:
         """Insert the step's row, which excludes all other attempts. If the step has an outcome, return that instead."""
         values = _values(entry)
         is_serializable = False
@@ -142,19 +143,21 @@ class Table:
             raise NoTable("The table actorkit_step_outcomes does not exist.")
         entry.schemas.update(place.schema for place in homes)
         others = [place for place in places if not place.is_empty and place != homes[0]]
-        for (role, _), alike in groupby(enumerate(others), lambda each: (each[1].role, each[0] // _TABLES_AT_ONCE)):
-            with self._acting_as(role):
-                # The rollback releases the locks, of which the server has only a few thousand.
-                self._execute("SAVEPOINT actorkit", {})
-                found = self._execute(_search(dict(alike), by_inserting=is_serializable), values)
-                self._execute("ROLLBACK TO SAVEPOINT actorkit", {})
-                self._execute("RELEASE SAVEPOINT actorkit", {})
-                if found:
-                    return self._stored(others[int(found[0][0])], values)
+        found = self._find(others, values, is_serializable=is_serializable)
+        if found is not None:
+            return self._stored(found, values)
         for place in homes:
             with self._acting_as(place.role):
                 if not self._execute(_claim(place), values):
                     return self._stored(place, values)
+        if earlier_key:
+            earlier = _values(entry._replace(key=earlier_key))
+            found = self._find([homes[0], *others], earlier, is_serializable=is_serializable)
+            if found is not None:
+                for place in homes:
+                    with self._acting_as(place.role):
+                        self._execute(f"DELETE FROM {place.name} WHERE {_ROW}", values)
+                return self._stored(found, earlier)
         self._claimed = homes
         return None
 
@@ -196,6 +199,22 @@ class Table:
                 f"UPDATE {place.name} SET has_ended = TRUE, check_at_s = :now_s + keep_s WHERE {rows}", values
             )
 
+    def _find(self, places: list[Place], values: Mapping[str, object], *, is_serializable: bool) -> Place | None:
+        """Return a table that has the step's row."""
+        # A rollback takes back the inserts, and releases the locks, of which the server has only a few thousand.
+        rolls_back = is_serializable or len(places) > 1
+        for (role, _), alike in groupby(enumerate(places), lambda each: (each[1].role, each[0] // _TABLES_AT_ONCE)):
+            with self._acting_as(role):
+                if rolls_back:
+                    self._execute("SAVEPOINT actorkit", {})
+                found = self._execute(_search(dict(alike), by_inserting=is_serializable), values)
+                if rolls_back:
+                    self._execute("ROLLBACK TO SAVEPOINT actorkit", {})
+                    self._execute("RELEASE SAVEPOINT actorkit", {})
+            if found:
+                return places[int(found[0][0])]
+        return None
+
     def _complete(self, place: Place, values: Mapping[str, object]) -> bool:
         rows = self._execute(
             f"INSERT INTO {place.name} AS claimed ({_COLUMNS}) VALUES ({_VALUES}) ON CONFLICT (step_key, journal) "
@@ -231,7 +250,9 @@ class Table:
             raise TimeoutError("The step's outcome was deleted while this attempt was reading it.")
         result, rejection = found[values["key"]]
         arguments, _ = found.get(values["second_key"], (None, None))
-        return Outcome(result, rejection, arguments, f"{place.schema}.actorkit_step_outcomes".lstrip("."))
+        return Outcome(
+            result, rejection, arguments, f"{place.schema}.actorkit_step_outcomes".lstrip("."), values["key"]
+        )
 
     @contextmanager
     def _acting_as(self, role: str | None) -> Generator[None]:

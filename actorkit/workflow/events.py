@@ -104,7 +104,7 @@ class Began(_SparseEvent):
     salted: bool = False
     """True if the steps' idempotency keys include ``seed``.
 
-    The keys then differ from those of an earlier run with the same id, which retention may have removed.
+    The keys then differ from those of another run with the same id, which retention or a restore may have removed.
     """
     parent: str = ""
     """The stream of the run that started this one. It is only stored if the workflow has ``keep``."""

@@ -93,9 +93,9 @@ async def test_open_steps_keep_their_keys_through_an_upgrade_and_a_rollback(rele
     begun = await keys(released, url, "keep begin once loop")
     assert await keys(PROJECT, url, "keep finish once loop") == begun
 
-    begun = await keys(PROJECT, url, "keep begin reused")
+    begun = await keys(PROJECT, url, "keep begin reused new")
     assert begun["reused"] != removed["reused"]
-    assert await keys(released, url, "keep finish reused") == begun
+    assert await keys(released, url, "keep finish reused new") == begun
 
 
 @pytest.mark.parametrize("version", ["0.4.0", pytest.param("0.3.0", marks=pytest.mark.long)])
@@ -106,6 +106,12 @@ async def test_a_release_that_reads_key_scopes_keeps_the_keys_of_new_runs(tmp_pa
     continued = await keys(PROJECT, url, "forever begin old new loop")
     assert continued["old"] == begun["old"]
     assert await keys(release, url, "forever finish old new loop") == continued
+
+
+async def test_a_run_without_keep_has_its_keys_after_a_rollback(released, tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    begun = await keys(PROJECT, url, "forever begin new")
+    assert await keys(released, url, "forever finish new") == begun
 
 
 async def test_a_later_history_that_begins_beside_an_old_node_has_the_keys_of_that_node(released, tmp_path):

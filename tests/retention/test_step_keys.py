@@ -2,7 +2,7 @@
 
 import asyncio
 from copy import deepcopy
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 import msgspec
 import pytest
@@ -241,6 +241,18 @@ async def test_a_lost_id_repeats_its_keys_only_with_the_same_arguments(actor_sys
 
     first, second = await lose_and_repeat(actor_system, MemoryJournal(), lambda s: s.get(checkout, "1")("tea"), later)
     assert len(set(first) & set(second)) == shared
+
+
+@workflow(name="keys.booking")
+async def booking(run: Run, hour: int) -> str:
+    return await run.get(dated, run.id)("room", [datetime(2030, 1, 1, hour, tzinfo=UTC), run.now])
+
+
+async def test_children_for_different_appointments_have_different_keys(actor_system):
+    first, second = await lose_and_repeat(
+        actor_system, MemoryJournal(), lambda s: s.get(booking, "1")(9), lambda s: s.get(booking, "1")(10)
+    )
+    assert first != second
 
 
 async def test_a_rewind_changes_neither_ids_nor_keys(actor_system):

@@ -1,6 +1,7 @@
 """Steps in a SQLAlchemy transaction. All journals in memory have one id, so a second one is like a restored backup."""
 
 import asyncio
+import re
 import threading
 from contextlib import suppress
 from datetime import timedelta
@@ -14,6 +15,7 @@ from actorkit import (
     ActorSystem,
     HoldRun,
     Rejected,
+    Run,
     Sealed,
     StepFailed,
     Vault,
@@ -21,6 +23,7 @@ from actorkit import (
     dependency,
     inject,
     step,
+    workflow,
 )
 from actorkit.errors import DeclarationError
 from actorkit.sql import CREATE_STATEMENTS, Transaction
@@ -60,6 +63,41 @@ async def test_every_kind_of_outcome_is_final_also_after_a_restore(shop):
                 assert failed.value.rolled_back
             assert await system.get(shop.step(), "done")(3) == 3
     assert (shop.payments, shop.calls) == ([3], 4)
+
+
+@pytest.mark.verifies("P26")
+async def test_a_lost_run_of_0_4_0_finds_its_outcome_after_the_upgrade(shop, keys_of_0_4_0, monkeypatch):
+    async with shop.system() as system, Worker(system, {"sql-pool": 1}):
+        await system.get(shop.step("pooled"), "same")(1)
+        await system.get(shop.step(), "other")(2)
+    monkeypatch.undo()
+    async with shop.system() as system, Worker(system, {"sql-pool": 1}):
+        assert await system.get(shop.step("pooled"), "same")(1) == 1
+        run = system.get(shop.step(), "other")
+        await run.start(3)
+        key = re.findall(r"step_key '(\w+)'", await held(run))[0]
+        assert shop.payments == [1, 2]
+        await asyncio.to_thread(shop.sql, f"DELETE FROM actorkit_step_outcomes WHERE step_key = '{key}'")
+        await run.resume()
+        assert await run.result() == 3
+    assert shop.payments == [1, 2, 3]
+
+
+async def test_a_restore_tells_another_order_from_another_price(blocking):
+    prices = [10, 10, 20]
+
+    @workflow
+    async def sql_quoted(run: Run, customer: str) -> int:
+        return await blocking.step()(prices[0])
+
+    for customer in ("ann", "bob"):
+        async with blocking.system() as system:
+            assert await system.get(sql_quoted, "r")(customer) == prices.pop(0)
+    async with blocking.system() as system:
+        run = system.get(sql_quoted, "r")
+        await run.start("ann")
+        assert "other arguments" in await held(run)
+    assert blocking.payments == [10, 10]
 
 
 async def test_two_journals_share_a_database(blocking, tmp_path):

@@ -20,6 +20,8 @@ class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
     now_s: int
     failure: bytes
     """As ``OpenStep.verdict``."""
+    earlier_key: str = ""
+    """The step's key in release 0.4.0, if that differs. A restore may have lost a run which that release began."""
 
 
 class Attempt:

@@ -5,14 +5,13 @@ in an earlier history. They follow from the journal's id, from the run's id and 
 retention has removed that id, and from the chain of ``again`` and ``replace`` that led to the history.
 
 ``Began`` stores the seed and the ``key_scope``, so every release from 0.3.0 on computes the same keys for a history.
-Release 0.2.0 builds keys from ``Began.at``, and from the seed if the history is ``salted``. So a history gets a
-``key_scope`` only once no 0.2.0 node owns shards.
+Release 0.2.0 builds keys from ``Began.at``, and from the seed if the history is ``salted``. For the first history of a
+run, that gives the same keys as here. Other histories get a ``key_scope``, but only once no 0.2.0 node owns shards.
 """
 
 from __future__ import annotations
 
 import re
-from base64 import b64encode
 from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
@@ -22,7 +21,7 @@ from actorkit.workflow.events import Began
 from actorkit.workflow.model.beginnings import Beginning
 
 # Both begin with the length of a text in MessagePack.
-_UTC_DATETIME: Final = re.compile(rb"[\xb4\xbb]\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{6})?Z")
+_CLOCK_READING: Final = re.compile(rb"\xbb\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z")
 _ANY_DATETIME: Final = b"\xb42000-01-01T00:00:00Z"
 
 
@@ -35,8 +34,11 @@ def first_seed(journal: str, stream: str, removals: int, work: bytes) -> int:
 
 
 def work_of_child(signature: Signature, beginning: Beginning) -> bytes:
-    """Return the hash of a child run's arguments without datetimes, because ``run.now`` differs after a restore."""
-    timeless, count = _UTC_DATETIME.subn(_ANY_DATETIME, beginning.arguments)
+    """Return the hash of a child run's arguments without clock readings, because ``run.now`` differs after a restore.
+
+    A reading is a UTC datetime with a fraction of a second. An appointment or a billing period has none, and counts.
+    """
+    timeless, count = _CLOCK_READING.subn(_ANY_DATETIME, beginning.arguments)
     if count:
         # The user's classes check their values, and may raise anything.
         with suppress(Exception):
@@ -58,15 +60,12 @@ def seed_after_pause(seed: int) -> int:
     return next_seed(seed, b"pause")
 
 
-def key_scope(at: int, seed: int, *, is_first_of_id: bool, has_work: bool) -> str:
+def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
     """Return the text that makes a history's step keys differ from those of other histories.
 
     ``at`` is the sequence number at which the history begins. ``is_first_of_id`` means that the run's id has had no
-    earlier history, and ``has_work`` that the seed includes the run's arguments.
+    earlier history, and that its keys leave out the seed.
     """
-    if is_first_of_id and has_work:
-        # Nearly every run stores this text. It must differ only among runs of one id, so 48 bits are enough.
-        return b64encode(seed.to_bytes(8)[2:]).decode()
     if at == 1:
         return ""
     return "1" if is_first_of_id else f"1+{seed}"
@@ -89,6 +88,17 @@ def scopes_of(began: Began, rules: int) -> tuple[str, str]:
     """
     common = f"{began.at}+{began.seed}" if began.salted else f"{began.at}"
     return common, began.key_scope if began.key_scope and rules >= began.rules else common
+
+
+def scope_without_work(journal: str, stream: str, began: Began) -> str:
+    """Return the scope that release 0.4.0 would have given a run's first history, or "" for another history."""
+    if began.removals is None or not began.salted:
+        return ""
+    if began.at > 1 and began.seed != first_seed(journal, stream, began.removals, began.sent_digest or began.digest):
+        return ""
+    if not began.removals:
+        return "1"
+    return f"1+{first_seed(journal, stream, began.removals, b'')}"
 
 
 def step_key(run: str, scope: str, name: str, number: int, inputs: bytes | None = None) -> str:

@@ -11,6 +11,7 @@ from actorkit.workflow.attempt.dependencies import step_dependencies
 from actorkit.workflow.attempt.scope import Claim
 from actorkit.workflow.attempt.threads import step_threads
 from actorkit.workflow.attempt.transactional import StepTransaction
+from actorkit.workflow.model.identity import scope_without_work
 from actorkit.workflow.per_node.services import RunServices
 from actorkit.workflow.runner.open_step import OpenStep
 
@@ -29,7 +30,17 @@ def prepare_claim(pending: OpenStep) -> Claim | None:
     if is_due and not services.dependencies.is_overridden(transaction):
         services.sweeps_due_s[transaction] = inf
         services.begin_task(_sweep(services, transaction, now_s))
-    return Claim(journal_id(services.store), pending.dispatcher.saver.began_seed, now_s, pending.verdict)
+    journal = journal_id(services.store)
+    return Claim(journal, pending.dispatcher.saver.began_seed, now_s, pending.verdict, _earlier_key(journal, pending))
+
+
+def _earlier_key(journal: str, pending: OpenStep) -> str:
+    dispatcher = pending.dispatcher
+    assert dispatcher.saver.began is not None
+    scope = scope_without_work(journal, dispatcher.stream, dispatcher.saver.began)
+    if not scope or scope == dispatcher.saver.key_scopes[1]:
+        return ""
+    return dispatcher.key_of(pending.step, scope)
 
 
 async def _sweep(services: RunServices, transaction: StepTransaction[Any], now_s: int) -> None:

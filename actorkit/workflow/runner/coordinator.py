@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple, Unpack, cast
 
 import msgspec
 import structlog
+from msgspec.structs import replace
 
 from actorkit.errors import CallError, EventError, JournalError
 from actorkit.ids import PersistenceId, Trace
@@ -327,6 +328,7 @@ class RunCoordinator:
             self._workflow, self._pid, rules, began, lambda: is_trial or replayed.is_replaying
         )
         self._saver.key_scopes = scopes_of(began, rules)
+        self._saver.began = replace(began, arguments=b"")
         self._saver.began_seed = began.seed
         trace = execution.trace
         self._saver.trace = Trace(trace_parent=trace.trace_parent, origin=trace.origin)

@@ -12,7 +12,7 @@ import structlog
 from actorkit.ids import NO_TRACE, PersistenceId
 from actorkit.persistence.calls import Call
 from actorkit.sharding.region import Region
-from actorkit.workflow.events import Answered, Attempts, PendingSignal
+from actorkit.workflow.events import Answered, Attempts, Began, PendingSignal
 from actorkit.workflow.function.execution import FunctionExecution
 from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.messages import Activity, HistorySummary, RunProgress
@@ -85,6 +85,7 @@ class ProgressSaver:
         "_unless_held",
         "_waits",
         "_waits_changes",
+        "began",
         "began_at",
         "began_seed",
         "commit_is_stored",
@@ -106,6 +107,8 @@ class ProgressSaver:
         self._pid = pid
         self._fence = fence
         self._channels = channels
+        self.began: Began | None = None
+        """The beginning of the history, without its arguments."""
         self.began_at = 0
         self.began_seed = 0
         self.key_scopes: tuple[str, str] = "", ""
@@ -156,6 +159,7 @@ class ProgressSaver:
         self._channels.stored = {"": (summary.published, summary.from_function), **summary.channels}
         if parked is not None:
             self.key_scopes, self.trace, self.compensated = parked.key_scopes, parked.trace, parked.compensated
+            self.began = parked.began
             self.began_seed = parked.began_seed
             self._channels.stored = {name: (first, 0) for name, (first, _) in self._channels.stored.items()}
 

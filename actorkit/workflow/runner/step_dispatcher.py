@@ -603,9 +603,9 @@ class StepDispatcher:
         self.channels.ended(pending.step.key, again=True)
         self.why_held = self.why_held or why
 
-    def key_of(self, step: Step[Any]) -> str:
+    def key_of(self, step: Step[Any], scope: str = "") -> str:
         """Return the step's idempotency key, which is the same in all its attempts and unique among all runs."""
-        scope = self.saver.key_scopes[isinstance(step.work, FunctionCall)]
+        scope = scope or self.saver.key_scopes[isinstance(step.work, FunctionCall)]
         if step.key in self.dropped:
             first, asked = self.dropped[step.key], step.digest + (step.inputs.request.exact if step.inputs else b"")
             if first != asked and not step.has_digest(first):

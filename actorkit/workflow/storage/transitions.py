@@ -184,11 +184,16 @@ class RunTransitions(PersistentActor[S, Any]):
             salted = any(each.feature for each in decision.attachments) or services.features.was_used("retention")
         else:
             salted = removals > 0
+        if work:
+            if removals is None and not salted:
+                # No run of this id can have been removed, so the keys need not be random.
+                seed = first_seed(environment.journal_id, entity.stream, 0, work)
+            salted = True
         at = self.version + 1
         now_us = decision.time_us - (entity.ahead_us(decision.time_us) if self.version else 0)
         scope = ""
         if protocol >= Since.KEY_SCOPES:
-            scope = key_scope(at, seed, is_first_of_id=is_first and not salted, has_work=bool(work))
+            scope = key_scope(at, seed, is_first_of_id=is_first and not salted)
         start = version, arguments, first_digest or exact, seed, at, now_us
         began = Began(
             *start, RULES, cause, salted, parent, sent_digest, removals, scope, attributes, started_by=started_by
