@@ -124,10 +124,10 @@ def _are_settings(one: Any, other: Any, within: _Within) -> bool:
     return True
 
 
-def _kind_of(cls: type[Any], name: str, parts: dict[str, Any]) -> _Within:
+def _kind_of(cls: Any, name: str, parts: dict[str, Any]) -> _Within:
     if not name or name == ".__wrapped__" or (cls is FunctionType and ".__wrapped__" not in parts):
         return _Within.VARIABLE
-    if issubclass(cls, _COLLECTIONS) or is_record(cls):
+    if is_record(cls) or issubclass(cls, _COLLECTIONS):
         return _Within.DATA
     return _Within.OBJECT
 
