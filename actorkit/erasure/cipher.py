@@ -7,6 +7,7 @@ The plaintext is a type code and MessagePack, padded to a multiple of 32 bytes.
 
 from __future__ import annotations
 
+import warnings
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -103,6 +104,12 @@ def plaintext_of(value: Any, declared: Any) -> bytes:
         # A value must be sealed alike by every release, or a retry with its idempotency key would be refused.
         with suppress(TypeError):
             data = msgspec.msgpack.encode(zones.without_names(msgspec.msgpack.decode(data)))
+        if zones.MARK_BYTES not in data:
+            warnings.warn(
+                "A datetime is sealed with its UTC offset, and without its time zone. Convert it with astimezone(UTC), "
+                "and keep the zone's name beside it.",
+                stacklevel=1,
+            )
     return bytes([_TYPES.index(declared) if declared in _TYPES else 0]) + _sorted(value, _encoding(declared), data)
 
 

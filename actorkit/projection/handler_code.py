@@ -15,7 +15,7 @@ from actorkit.persistence.events import Event
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.projection.events import EventHandler, Sources
 from actorkit.projection.kept import CODE, LISTS_SKIPPED
-from actorkit.serialization.fingerprint import _CodeWalk  # pyright: ignore[reportPrivateUsage]
+from actorkit.serialization.fingerprint import CodeWalk
 
 _PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 """Hashes of bytecode are comparable within one version of Python."""
@@ -65,7 +65,7 @@ def _count_hashes(stored: Collection[str]) -> Counter[str]:
     return Counter(each.rpartition(":")[0] for each in stored if each.startswith(CODE))
 
 
-class _HandlerWalk(_CodeWalk):
+class _HandlerWalk(CodeWalk):
     """Hashes one handler with the code that it uses. Other events, and fields that it does not read, do not count."""
 
     def __init__(self, declared: type[Any], event: type[Event], handler: EventHandler) -> None:

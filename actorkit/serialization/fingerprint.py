@@ -74,12 +74,12 @@ def fingerprint(state: type[Any]) -> bytes:
     The first call for a class takes some milliseconds. Do not call this when the class is declared, because its module
     may define helper functions further down.
     """
-    return _CodeWalk(state).digest()
+    return CodeWalk(state).digest()
 
 
 def used_by(state: type[Any]) -> tuple[list[Any], set[str]] | None:
     """Return the objects and the attribute names that ``fingerprint`` covers, or ``None`` if there are too many."""
-    return _CodeWalk(state).used()
+    return CodeWalk(state).used()
 
 
 def view_fingerprint(state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> bytes:
@@ -87,7 +87,7 @@ def view_fingerprint(state: type[Any], entity: type[Any], method: Callable[..., 
     return _ViewWalk(state, entity, method, value_type).digest()
 
 
-class _CodeWalk:
+class CodeWalk:
     """Hashes a state class and, breadth-first, the functions, classes and constants that its code refers to."""
 
     def __init__(self, state: type[Any]) -> None:
@@ -153,7 +153,7 @@ class _CodeWalk:
 
     def used(self) -> tuple[list[Any], set[str]] | None:
         self.digest()
-        if self._queue:
+        if len(self._numbered) >= _OBJECTS_MAX:
             return None
         return self._numbered, set(self._names)
 
@@ -341,7 +341,7 @@ class _CodeWalk:
         return is_own_module(module, self._state)
 
 
-class _ViewWalk(_CodeWalk):
+class _ViewWalk(CodeWalk):
     """Also hashes a published method, its value's type, and the versions of the packages that the code uses."""
 
     def __init__(self, state: type[Any], entity: type[Any], method: Callable[..., Any], value_type: Any) -> None:

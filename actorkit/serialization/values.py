@@ -25,6 +25,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
+from actorkit.serialization import zones
 from actorkit.serialization.model_types import is_model, is_same_model
 from actorkit.serialization.models import info_of, layout_of
 
@@ -146,6 +147,8 @@ def _altered_of(cls: Any, original: Sequence[Any], decoded: Sequence[Any], name:
         # NaN does not equal itself, and is not altered.
         if seen(one) != seen(other) and one == one:
             return describe_difference(name, one, other)
+        if cls is datetime and one.tzinfo is not other.tzinfo:
+            zones.warn_if_dropped(one, other, name)
     return None
 
 

@@ -8,6 +8,7 @@ and gets the same instant and UTC offset. A suffix such as ``[Europe/Berlin]`` w
 from __future__ import annotations
 
 import re
+import warnings
 from collections.abc import Callable
 from datetime import datetime
 from operator import attrgetter
@@ -39,6 +40,17 @@ def zone_name(value: datetime) -> str | None:
     if isinstance(value.tzinfo, ZoneInfo):
         return value.tzinfo.key
     return None
+
+
+def warn_if_dropped(original: datetime, decoded: datetime, name: str) -> None:
+    """Warn if a zone with rules has become a fixed offset. Earlier releases have accepted that, so it is no error."""
+    has_rules = original.tzinfo is not None and original.tzinfo.utcoffset(None) is None
+    if has_rules and zone_name(decoded) is None:
+        warnings.warn(
+            f"{name or 'A datetime'} is stored with its UTC offset, and without its time zone. Declare it as a plain "
+            "datetime with a zoneinfo.ZoneInfo, or convert it with astimezone(UTC).",
+            stacklevel=1,
+        )
 
 
 def written(builtins: Any) -> Any:

@@ -1,6 +1,7 @@
 """A datetime keeps its time zone, and a reader that knows no zones gets the same instant and offset."""
 
 from datetime import UTC, datetime, timedelta
+from typing import Any
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -42,6 +43,18 @@ def test_every_reader_gets_what_it_understands(time):
     [early] = msgspec.msgpack.decode(data, type=declared)
     assert early.isoformat() == time.isoformat()
     assert repr(msgspec.msgpack.decode(msgspec.msgpack.encode(tagged(time, "")), ext_hook=restored)) == repr(time)
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_zone_that_cannot_be_kept_gives_a_warning():
+    london = NINE.replace(tzinfo=ZoneInfo("Europe/London"))
+    untyped = Encoding(dict[str, Any], "")
+    ENCODING.store(london)
+    untyped.store({"at": NINE.astimezone(ZoneInfo("UTC"))})
+    with pytest.warns(UserWarning, match=r"extras\[...\] is stored .* without its time zone"):
+        untyped.store({"at": london}, "extras")
+    with pytest.warns(UserWarning, match="sealed .* without its time zone"):
+        plaintext_of(NINE, datetime)
 
 
 def test_text_that_looks_like_a_datetime_stays_text():

@@ -23,8 +23,8 @@ from actorkit.errors import (
     StepFailed,
     Unanswered,
     Unavailable,
-    UnreadableReply,
     UndecodableMessage,
+    UnreadableReply,
 )
 from actorkit.ids import Trace
 from actorkit.persistence.failures import TEXT_MAX_CHARS, Failure, failure_of
