@@ -100,7 +100,7 @@ def read_query(query: str, parameters: Mapping[str, Parameter]) -> dict[str, Any
         texts = [text for text in sent if text]
         if not texts:
             continue
-        if len(texts) > 1 and not parameter.is_list:
+        if len(sent) > 1 and not parameter.is_list:
             raise invalid(f"The query parameter {name!r} is repeated. Give it once.")
         try:
             if parameter.is_json:

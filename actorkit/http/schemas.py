@@ -15,7 +15,7 @@ import msgspec
 from msgspec import inspect
 
 from actorkit.errors import DeclarationError
-from actorkit.serialization.checks import ignored_mask
+from actorkit.serialization.checks import ignored_mask, unknown_metadata
 from actorkit.serialization.metadata import Node, Role, TypeGraph, role_of
 from actorkit.serialization.model_types import Choice, is_model, storable
 from actorkit.serialization.models import parts_of_type, type_info
@@ -91,6 +91,12 @@ class Schemas:
                     f"{where} cannot be in an Api, because it has a sealed value, which a client can neither make nor "
                     "open. List a method without one, or write a route that uses the Vault."
                 )
+        unknown = unknown_metadata(declared)
+        if unknown:
+            raise DeclarationError(
+                f"{where} cannot be in an Api, because the metadata {unknown} would be ignored, and may be a check or "
+                "a mask. Declare those with Pydantic, and a mere label as a string or an enum member."
+            )
         if not is_input:
             masked = ignored_mask(declared)
             if masked:

@@ -7,6 +7,7 @@ current decision is therefore a thread-local value, and a task or a thread that 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from traceback import format_tb
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -21,6 +22,7 @@ from actorkit.persistence.direct_changes import ChangeChecks, Watch
 from actorkit.persistence.events import Event, unstorable
 from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
 from actorkit.persistence.stream_starts import Deleted
+from actorkit.serialization.checks import broken_check, predates_checks
 from actorkit.serialization.encoding import check_size
 
 if TYPE_CHECKING:
@@ -235,6 +237,9 @@ class Decision:
         call = self.call
         entity = self.entity
         checks = entity.checks
+        excuse = None
+        if self.settles is not None and call.handler.signature.has_checks:
+            excuse = predates_checks.set(partial(call.handler.signature.breaks_checks, call.args))
         try:
             if checks is not None and call.handler.in_transactions:
                 key = id(call.handler)
@@ -265,12 +270,21 @@ class Decision:
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:  # noqa: BLE001 - any exception of a handler fails its call
-            self.error = self.error or self.failure(error)
+            self.error = self.error or self._error_for(error)
         finally:
+            if excuse is not None:
+                predates_checks.reset(excuse)
             self.has_returned = True
             self.context = None
         if self.watch is not None:
             self._end_watch(self.watch)
+
+    def _error_for(self, error: BaseException) -> CallError | None:
+        broken = broken_check(error)
+        if self.settles is None or broken is None:
+            return self.failure(error)
+        # Every retry would break the check again, and the rest of the channel would wait.
+        return self._as_sent(Rejected(f"{self.call.handler.name} has made a value that breaks a check: {broken}"))
 
     def _end_watch(self, watch: Watch) -> None:
         self.watch = None

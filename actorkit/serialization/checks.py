@@ -26,6 +26,8 @@ from actorkit.serialization.model_types import is_field_info, is_model
 from actorkit.serialization.values import find_alteration
 
 skips_checks: Final = ContextVar("actorkit_skips_checks", default=False)
+predates_checks: Final = ContextVar[Callable[[], bool] | None]("actorkit_predates_checks", default=None)
+"""While a message is handled: finds out whether it is older than its checks. Its handler may then break checks too."""
 
 _MODULES_OF_SCALARS: Final = ("builtins", "datetime", "decimal", "uuid")
 
@@ -74,7 +76,21 @@ class Checks:
         """Return the value as its validators convert it. Raises ``InvalidValue``, which calls it ``name``."""
         if skips_checks.get():
             return value
-        return self._checked(self._root, value, name)
+        try:
+            return self._checked(self._root, value, name)
+        except InvalidValue:
+            is_excused = predates_checks.get()
+            if is_excused is None or not is_excused():
+                raise
+            return value
+
+    def accepts(self, value: Any) -> bool:
+        """Return whether the value passes, and leave it unchanged."""
+        try:
+            self._checked(self._root, deepcopy(value), "")
+        except InvalidValue:
+            return False
+        return True
 
     def _checked(self, node: Node, value: Any, path: str) -> Any:
         if node not in self._needed or value is msgspec.UNSET or is_field_info(value):
@@ -149,6 +165,37 @@ def _checks(declared: Any, constructors: bool) -> Checks | None:
 
 
 _remembered_checks = lru_cache(maxsize=1024)(_checks)
+
+
+def broken_check(error: BaseException) -> InvalidValue | None:
+    """Return the error of ``Checks.apply`` that ``error`` is or wraps. That of a ``msgspec.Meta`` has a cause."""
+    for each in (error, error.__cause__):
+        if isinstance(each, InvalidValue) and each.__cause__ is None:
+            return each
+    return None
+
+
+def has_strict_part(declared: Any) -> bool:
+    """Return whether the type asks for Pydantic's strict mode outside a model."""
+    for node in TypeGraph(declared, "").nodes:
+        if is_model(node.owner):
+            continue
+        if getattr(node.origin, "__pydantic_config__", {}).get("strict"):
+            return True
+        if any(getattr(item, "strict", None) is True for item in node.items):
+            return True
+    return False
+
+
+def unknown_metadata(declared: Any) -> str:
+    """Name metadata outside a model that has no effect, although it may be meant as a check or mask, or return ""."""
+    for node in TypeGraph(declared, "its type").nodes:
+        if node.origin is Annotated and not is_model(node.owner):
+            for item in node.items:
+                # A discriminator only selects among the declared classes.
+                if role_of(item) in (Role.UNKNOWN, Role.UNSUPPORTED_CHECK) and not hasattr(item, "discriminator"):
+                    return f"{item!r:.100} of {node.where}"
+    return ""
 
 
 def ignored_mask(declared: Any) -> str:

@@ -8,6 +8,7 @@ they are immutable, and their class alone shows that they survive the round trip
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
@@ -68,6 +69,9 @@ _SMALL_MAX: Final = 10_000
 _INT_MIN: Final[Any] = -(1 << 63)
 _INT_MAX: Final[Any] = (1 << 63) - 1
 """Declared as ``int``, these would be converted for each comparison in the compiled form."""
+
+_COMPACT_DATE: Final = re.compile(r'"((?:19|2\d)\d\d(?:\d{2,4}|\d{8}|\d{10})?)"')
+"""JSON text such as ``"20300101"``. Seconds and milliseconds of our era have other lengths."""
 
 _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 
@@ -182,14 +186,31 @@ def read_json(text: str | msgspec.Raw, declared: Any, *, strict: bool = False) -
     # msgspec does not set an omitted dataclass field on the instance, and so would not store it. Set it explicitly,
     # because the default may change later.
     pending = [value]
+    times_s: set[float] = set()
     while pending:
         part = pending.pop()
+        if isinstance(part, datetime) and part.tzinfo is not None:
+            times_s.add(part.timestamp())
         if dataclasses.is_dataclass(part) and not isinstance(part, type):
             for field in dataclasses.fields(part):
                 if field.default is not dataclasses.MISSING:
                     object.__setattr__(part, field.name, getattr(part, field.name))
         pending += values_in(part) or ()
+    if times_s:
+        _reject_compact_dates(text, times_s)
     return value
+
+
+def _reject_compact_dates(text: str | msgspec.Raw, times_s: set[float]) -> None:
+    """Raise if a date without separators has been read as one of these Unix times."""
+    if not isinstance(text, str):
+        text = bytes(text).decode()
+    for digits in _COMPACT_DATE.findall(text):
+        # Pydantic takes a large number for milliseconds.
+        if float(digits) in times_s or float(digits) / 1000 in times_s:
+            raise msgspec.ValidationError(
+                f'"{digits}" would be read as a time since 1970. Write a datetime as in "2030-01-01T00:00:00Z"'
+            )
 
 
 def _caused(error: Exception, cause: Exception | None) -> Exception:

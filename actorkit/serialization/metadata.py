@@ -53,6 +53,8 @@ def role_of(item: Any) -> Role:
         return Role.CHECK
     if "BaseMetadata" in names or (callable(item) and not isinstance(item, type)):
         return Role.UNSUPPORTED_CHECK
+    if hasattr(item, "__get_pydantic_json_schema__"):
+        return Role.DESCRIPTION
     return Role.UNKNOWN
 
 

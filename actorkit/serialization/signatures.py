@@ -24,7 +24,7 @@ import msgspec
 
 from actorkit.errors import DeclarationError, InvalidValue, ValueTooLarge
 from actorkit.serialization.call_schemas import ValueSchema, value_schema
-from actorkit.serialization.checks import Checks
+from actorkit.serialization.checks import Checks, has_strict_part
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, are_plain, plain_fields, read_json
 from actorkit.serialization.exchange import Exchange, exchanged, has_records
 from actorkit.serialization.marks import marked_arguments
@@ -52,6 +52,7 @@ _encode: Final = msgspec.msgpack.Encoder(enc_hook=dumped).encode
 class Signature:
     """The parameters and the reply of one handler. Raises ``DeclarationError`` for a missing or unserializable type."""
 
+    has_checks = False
     unmarked: Callable[[Any], Any] | None = None
     """For a handler whose arguments contain encoded values: removes their marks, which must not change a digest."""
 
@@ -103,6 +104,7 @@ class Signature:
             if not checks.is_empty:
                 self._checks[name] = checks
                 self._plain = (frozenset[type[Any]](),) * len(self._names)
+        self.has_checks = bool(self._checks)
         self._by_position = msgspec.defstruct(self.name, self._names, gc=False)
         """A struct class with one field per parameter. It turns a tuple of arguments into a map by name for encoding.
         """
@@ -209,6 +211,21 @@ class Signature:
                 values[name] = checks.apply(values[name], name)
         return self._arguments.store(self._struct(**values))[1]
 
+    def breaks_checks(self, bound: tuple[Any, ...]) -> bool:
+        """Return whether a stored call would be refused if it were made now."""
+        for name, value, default in zip(self._names, bound, self._defaults, strict=True):
+            if name in self._checks and value != default and not self._checks[name].accepts(value):
+                return True
+        return False
+
+    @cached_property
+    def _strict_parameters(self) -> type[msgspec.Struct] | None:
+        """A struct class with only the parameters that are always read strictly, if there are any."""
+        fields = [(each.name, each.type, None) for each in self.parameters if has_strict_part(each.type)]
+        if not fields:
+            return None
+        return msgspec.defstruct(self.name, fields)
+
     def encode(self, bound: tuple[Any, ...]) -> bytes:
         """Encode bound arguments. Defaults are included, because another release may have different ones."""
         return self._arguments.encode(self._by_position(*bound))
@@ -234,6 +251,8 @@ class Signature:
         """
         arguments = arguments.removeprefix("\ufeff")
         try:
+            if not strict and self._strict_parameters is not None:
+                read_json(arguments, self._strict_parameters, strict=True)
             bound = self._arguments.store(read_json(arguments, self._struct, strict=strict))[1]
             if self._checks:
                 bound = self._checked(bound, msgspec.json.decode(arguments, type=dict[str, msgspec.Raw]))

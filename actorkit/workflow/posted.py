@@ -16,7 +16,7 @@ import msgspec
 
 from actorkit.persistence.calls import Handler
 from actorkit.persistence.declaration import entity_type_of
-from actorkit.serialization.checks import already_checked
+from actorkit.serialization.checks import already_checked, has_strict_part
 from actorkit.serialization.encoding import UNDECODABLE, Encoding, check_size, read_json
 from actorkit.serialization.exchange import exchanged_encoding
 from actorkit.serialization.model_types import storable
@@ -50,7 +50,7 @@ class PostedCommands:
         self._function = function
         self._signature = signature
         self._begin = signature.taking_bound(beginning)
-        self._signals: dict[str, tuple[Any, Encoding]] = {}
+        self._signals: dict[str, tuple[Any, Encoding, bool]] = {}
         """The signal classes that were looked up so far, each with its encoding, by name."""
 
     def __call__(self, command: str, arguments: str) -> tuple[Any, ...] | None:
@@ -82,10 +82,11 @@ class PostedCommands:
             ) from error
         if signal.name not in self._signals:
             cls = self._class_named(signal.name)
-            self._signals[signal.name] = storable(cls), exchanged_encoding(cls, f"{signal.name} cannot be a signal")
-        declared, encoding = self._signals[signal.name]
+            encoding = exchanged_encoding(cls, f"{signal.name} cannot be a signal")
+            self._signals[signal.name] = storable(cls), encoding, has_strict_part(cls)
+        declared, encoding, is_strict = self._signals[signal.name]
         try:
-            given = read_json(signal.value, declared)
+            given = read_json(signal.value, declared, strict=is_strict)
         except UNDECODABLE as error:
             raise TypeError(f"The value is not a valid {signal.name}: {error}") from error
         value, _ = encoding.store(given, signal.name)

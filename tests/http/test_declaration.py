@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, make_dataclass
 from typing import Generic, TypeVar
 
@@ -13,7 +14,7 @@ from pydantic import BaseModel, Field, computed_field, create_model
 from actorkit import ActorSystem, Client, PersistentActor, Request, Run, Sealed, by, published, query, workflow
 from actorkit.errors import ConfigurationError, DeclarationError
 from actorkit.http import Allow, Api, ApiSettings
-from tests.http.servers import client_of, ids, with_aiohttp
+from tests.http.servers import client_of, ids, uvicorn_of, with_aiohttp
 from tests.http.shop import Approval, Cart, Faulty, Items, Put, call_bank, checkout, shop_api
 
 T = TypeVar("T")
@@ -194,7 +195,15 @@ async def test_a_view_of_models_is_filtered_by_its_json_names(system):
         assert ids((await http.get('/price_list/prices?code.in=["5",5]')).json()) == ["p"]
 
 
+@asynccontextmanager
+async def unmounted(api):
+    """Starlette's ``Mount`` matches no path with a line feed, and answers it with a 404 of its own."""
+    async with uvicorn_of(api, lifespan="off") as base:
+        yield base + "/"
+
+
 @pytest.mark.slow
+@pytest.mark.parametrize("server", [with_aiohttp, pytest.param(unmounted, marks=pytest.mark.long)])
 async def test_schemathesis_finds_no_server_error_and_no_answer_outside_the_schema(serve, tmp_path):
     cart = [Cart.put, Cart.put_one, Cart.read, Cart.quote, Cart.echo, Cart.rows]
     http = await serve(entities={Cart: cart}, workflows={checkout: [Approval]}, settings=ApiSettings(wait_max_s=0.01))

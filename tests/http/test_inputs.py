@@ -77,6 +77,16 @@ def test_a_call_without_arguments_needs_no_body(body):
 def test_blank_fields_of_a_form_are_absent():
     parameters = {"limit": Parameter(int, "", 20), "by": Parameter(str, ""), "in": Parameter(list[int], "", None, True)}
     assert read_query("limit=&by=&in=&in=3", parameters) == {"limit": 20, "in": [3]}
+    with pytest.raises(Problem, match="repeated"):
+        read_query("by=&by=bob", parameters)
+
+
+@pytest.mark.parametrize("is_input", [True, False])
+@pytest.mark.parametrize("item", [object(), range(5), str.lower], ids=["marker", "range", "function"])
+def test_metadata_that_may_be_a_check_or_mask_is_refused(item, is_input):
+    card = make_dataclass("Card", [("number", Annotated[str, item])])
+    with pytest.raises(DeclarationError, match=r"of Card\.number would be ignored"):
+        Schemas().of(list[card], "Test.take", is_input=is_input)
 
 
 def test_a_users_label_is_not_taken_for_a_sealed_value():
