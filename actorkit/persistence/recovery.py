@@ -16,6 +16,7 @@ import msgspec
 from actorkit.errors import ConfigurationError, EventError, JournalCorrupt, UndecodableEvent
 from actorkit.journal.engine.checksums import (
     DAMAGED,
+    MISMATCH,
 )
 from actorkit.journal.parts import EventReader, parts_of
 from actorkit.journal.protocols import EventPage, Store
@@ -25,10 +26,6 @@ from actorkit.persistence.snapshots import restore_in_slices
 from actorkit.persistence.stream_starts import DELETED, STREAM_START_NAMES
 
 _SNAPSHOTS_TRIED: Final = 3
-_MISMATCH: Final = (
-    "it does not match its checksum, so it was damaged in the database. Run `actorkit journal verify`, and restore the "
-    "record from a backup"
-)
 
 
 class Recovery(msgspec.Struct):
@@ -57,7 +54,7 @@ class Recovery(msgspec.Struct):
             except EventError as error:
                 payloads = dict(zip(page.sequences, page.payloads, strict=True))
                 if payloads.get(error.sequence, b"").startswith(DAMAGED):
-                    raise UndecodableEvent(stream, error.sequence, error.name, error.version, _MISMATCH) from None
+                    raise UndecodableEvent(stream, error.sequence, error.name, error.version, MISMATCH) from None
                 raise
             self.is_deleted = page.kinds[-1][0] == DELETED.type
             self.sequence = page.sequences[-1]

@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Iter
 from typing import Final, NamedTuple, TypeAlias
 
 from actorkit.errors import JournalCorrupt
+from actorkit.journal.engine.checksums import check_sound
 from actorkit.journal.engine.positions import POSITION_MASK
 from actorkit.journal.parts import Removals
 from actorkit.journal.protocols import Recorded, Store
@@ -90,6 +91,9 @@ class Trimmer:
             return None
         if found[0].type not in STREAM_START_NAMES:
             raise JournalCorrupt(f"Event {start} of {stream} is listed as a deletion or checkpoint, but is neither.")
+        if found[0].type != DELETED.type:
+            # Only the earlier events can still tell the state of a damaged checkpoint.
+            check_sound(found[0])
         is_end = found[0].type == DELETED.type and events[-1:] == found and len(events) <= _RECORDS_AT_ONCE
         is_end = is_end and not keeps_deletion
         events = [event for event in events if event.sequence <= start]

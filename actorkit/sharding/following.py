@@ -16,6 +16,7 @@ from typing import Any, Final
 from actorkit import call_context
 from actorkit._util.unix_time import from_unix_us
 from actorkit.errors import JournalUnavailable, Overloaded, VersionNotReached
+from actorkit.journal.engine.checksums import check_sound
 from actorkit.journal.partitioned.groups import PerPartition
 from actorkit.journal.protocols import Append, Recorded, Store
 from actorkit.journal.reading.browsing import last_sequence
@@ -120,6 +121,7 @@ class EventFeeds:
                 changes = feed.changes
                 page = await self._page(feed, after)
                 for record in page:
+                    check_sound(record)
                     after = record.sequence
                     if record.type:  # A command that only sends a message takes a version too.
                         yield _envelope(entity_type, record)

@@ -33,6 +33,7 @@ from actorkit._util.backoff import backoff_s
 from actorkit.cluster.cluster import Cluster
 from actorkit.cluster.member import Status
 from actorkit.errors import JournalCorrupt, JournalError, JournalFailed
+from actorkit.journal.engine.checksums import is_damaged
 from actorkit.journal.partitioned.groups import by_partition, generations, router_of
 from actorkit.journal.protocols import Acquired, Held, Store
 from actorkit.journal.removal import last_records
@@ -316,7 +317,8 @@ class LeaseKeeper:
         # A damaged record must not keep the shards from being served.
         with suppress(JournalCorrupt):
             for record in await last_records(self._store, heads):
-                self._stamps.observe(stamp_of(record.metadata) or record.time_us)
+                if not is_damaged(record):
+                    self._stamps.observe(stamp_of(record.metadata) or record.time_us)
         epochs = {each.shard: each.epoch for each in answers if isinstance(each, Acquired)}
         moved: dict[int, int] = {}
         if self._keep_promises is not None:

@@ -8,12 +8,15 @@ import pytest
 from msgspec.structs import replace
 
 from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, published, query
-from actorkit.errors import ActorkitError
+from actorkit.errors import ActorkitError, JournalCorrupt
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.engine.checksums import DAMAGED, command_checksum, event_checksum
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import NewEvent
 from actorkit.journal.urls import journal_from_url
+from actorkit.persistence.records import stamp_of
+from actorkit.persistence.settings import PersistenceSettings
+from actorkit.retention.trimming import Trimmer
 from actorkit.testing.contract.kit import some_append, take_shards
 from tests.replication.kit import cli
 from tests.support.tiers import slow
@@ -148,10 +151,53 @@ async def test_a_copy_has_checksums_and_keeps_damage(url, tmp_path):
     second = f"sqlite:///{tmp_path}/second.db"
     assert (await cli("journal", "copy", url, second)).exit_code == 0
     await check_reported(second)
+    await run_sql(second, "UPDATE record SET crc = NULL WHERE log = 2")
+    assert (await cli("journal", "verify", second)).exit_code == 0
 
 
 @pytest.mark.thorough
-async def test_every_read_marks_exactly_the_damaged_events_even_in_the_archive(url, tmp_path):
+@pytest.mark.parametrize("change", ["type = {}", "key = {}", "type = {}, crc = NULL"])
+async def test_text_that_is_not_utf8_is_reported_and_spares_its_shard(url, change):
+    await fill(url)
+    garbled = r"'\xd061'"
+    if url.startswith("sqlite"):
+        garbled = "CAST(x'd061' AS TEXT)"
+    await run_sql(url, f"UPDATE record SET {change.format(garbled)} WHERE log = 2")
+    await check_reported(url)
+    async with ActorSystem(url) as system:
+        assert len(await system.store.read_starts(["checked-till/a", "checked-till/b"], limit=9)) == 2
+        assert len(await system.store.read_logs({0: (0, 2)})) == 2
+        assert await system.get(Till, "b").pay(1) == 9001
+        with pytest.raises(ActorkitError, match="checksum"):
+            await anext(system.events(Till, "a"))
+
+
+@pytest.mark.thorough
+async def test_a_damaged_time_does_not_spread_to_other_records(tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await fill(url)
+    await run_sql(url, f"UPDATE record SET metadata = x'', time_us = {1 << 56} WHERE log = 2")
+    async with ActorSystem(url) as system:
+        await system.get(Till, "b").pay(1)
+        (record,) = await system.store.read_log(0, after=2, limit=1)
+    assert stamp_of(record.metadata) < 1 << 56
+
+
+@pytest.mark.thorough
+async def test_retention_keeps_the_events_before_a_damaged_checkpoint(url):
+    events = NewEvent("A", 1, b"\x80"), NewEvent("actorkit.Checkpoint", 1, b"\x90")
+    async with opened(url) as store:
+        await take_shards(store, [0])
+        await store.append([replace(some_append(0), events=events)])
+        trimmer = Trimmer(store, parts_of(store).removals, PersistenceSettings(), 1 << 56, None)
+        assert (await trimmer.next_removal(0, 1, "pool/a", 2)).gaps
+        await damage(url)
+        with pytest.raises(ActorkitError, match="checksum"):
+            await trimmer.next_removal(0, 1, "pool/a", 2)
+
+
+@pytest.mark.thorough
+async def test_every_read_marks_exactly_the_damaged_events_and_the_archive_refuses_them(url, tmp_path):
     chance = random.Random(1)
     events = [NewEvent(chance.choice("AB"), chance.randint(1, 2), chance.randbytes(3 + n**2 * 4)) for n in range(40)]
     changed = tuple(chance.sample(range(1, 41), 12))
@@ -174,8 +220,11 @@ async def test_every_read_marks_exactly_the_damaged_events_even_in_the_archive(u
         records = await store.read_stream("pool/a", after=0, limit=40)
         assert marks(each.payload for each in records) == expected
         assert await store.read_logs({0: (0, 40)}) == records
-        assert (await archive_journal(store, to=str(tmp_path / "archive"), older_than=timedelta(days=2))).records
+        with pytest.raises(JournalCorrupt, match=f"position {expected.index(True) + 1} does not match its checksum"):
+            await archive_journal(store, to=str(tmp_path / "archive"), older_than=timedelta(days=2))
         assert await store.read_log(0, after=0, limit=40) == records
+        await run_sql(url, "UPDATE record SET crc = NULL")
+        assert (await archive_journal(store, to=str(tmp_path / "archive"), older_than=timedelta(days=2))).records == 40
 
 
 @pytest.mark.slow

@@ -24,6 +24,7 @@ from actorkit.journal.archive.files import ArchiveFiles
 from actorkit.journal.archive.index import ArchiveIndex, Segment
 from actorkit.journal.archive.reader import ArchiveReader, find_archive
 from actorkit.journal.archive.segments import encode_segment, record_bytes
+from actorkit.journal.engine.checksums import is_damaged
 from actorkit.journal.engine.packed_gaps import pack_gaps
 from actorkit.journal.protocols import Recorded, ShardStatus, Store
 from actorkit.journal.reading.events import last_position_where
@@ -138,7 +139,7 @@ async def archive_journal(
         ConfigurationError: The age is too short, the location is invalid or differs from the stored one, a node of
             release 0.1.1 is running, or the ``archive`` extra is not installed.
         JournalUnavailable: The database or the archive cannot be reached. Nothing is lost; call it again.
-        JournalCorrupt: Records are missing from the journal, or the archive returned other data than was written.
+        JournalCorrupt: Records are missing or damaged, or the archive returned other data than was written.
     """
     if older_than <= AGE_MIN:
         raise ConfigurationError(
@@ -247,6 +248,13 @@ class _Archiver:
             records = await self._read(shard, boundary, head)
             if not records:
                 return
+            damaged = next(filter(is_damaged, records), None)
+            if damaged is not None:
+                raise JournalCorrupt(
+                    f"Shard {shard} cannot be archived, because its record at position {damaged.position} does not "
+                    "match its checksum. Run `actorkit journal verify`, and repair the record first: an archived one "
+                    "cannot be changed."
+                )
             hole = await self._first_hole(shard, boundary, records)
             if hole is None:
                 await self._store_segment(boundary + 1, records)

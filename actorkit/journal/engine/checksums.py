@@ -4,12 +4,13 @@ The low 16 bits cover the *event*: stream, sequence, type, version and payload. 
 more. The high 16 bits cover the *command*: time, epoch, metadata, key and outcome. Each half is a truncated CRC-32.
 
 A read does not raise for a mismatch, because one record would then stop its whole shard. It puts ``DAMAGED`` in front
-of the payload or the outcome instead, so every reader treats the record like any other that cannot be decoded. A copy
-or an archive stores that mark, and so never turns a damaged record into a sound one.
+of the payload or the outcome instead, so every reader treats the record like any other that cannot be decoded. A
+reader that trusts another column calls ``check_sound``. A copy keeps the mismatch, and the archive refuses the record.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from functools import reduce
 from itertools import repeat
@@ -19,13 +20,40 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
+from actorkit.errors import UndecodableEvent
 from actorkit.journal.records import EventPage, Recorded, Row
 
 DAMAGED: Final = b"\xc1damaged:"
 """No MessagePack value begins with 0xc1."""
 
+MISMATCH: Final = (
+    "it does not match its checksum, so it was damaged in the database. Run `actorkit journal verify`, and restore the "
+    "record from a backup"
+)
+
 _HALF: Final = 0xFFFF
 _SIGN: Final = 0x8000
+_ESCAPED_BYTE: Final = re.compile(r"[\udc80-\udcff]")
+_GARBLED: Final = "\ufffd(damaged byte)"
+
+
+def is_damaged(record: Recorded) -> bool:
+    """Return True if the read has marked either half of a record."""
+    return record.payload.startswith(DAMAGED) or (record.outcome or b"").startswith(DAMAGED)
+
+
+def check_sound(record: Recorded) -> None:
+    """Raise ``UndecodableEvent`` if the record is damaged."""
+    if is_damaged(record):
+        raise UndecodableEvent(record.stream, record.sequence, record.type, record.version, MISMATCH)
+
+
+def stored_text(data: bytes) -> str:
+    """Decode a record's stream, type or key. Bytes that are not UTF-8 must fail the checksum, and not the read."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return _ESCAPED_BYTE.sub(_GARBLED, data.decode(errors="surrogateescape"))
 
 
 def event_checksum(stream: str, sequence: int, type: str, version: int, payload: bytes) -> int:
@@ -45,10 +73,21 @@ def command_checksum(time_us: int, epoch: int, metadata: bytes, key: str | None,
 
 
 def with_checksum(row: Row) -> Row:
-    """Add the checksum to a row of ``record`` as ``Maintenance.add_rows`` takes it."""
+    """Add the checksum to a row of ``record`` as ``Maintenance.add_rows`` takes it.
+
+    A marked half loses its mark and gets a wrong checksum, so that it can be repaired or accepted like the original.
+    """
     _, _, stream, sequence, type, version, payload, time_us, epoch, metadata, key, outcome = row
+    wrong_bits = 0
+    if payload.startswith(DAMAGED):
+        payload = payload.removeprefix(DAMAGED)
+        wrong_bits |= 1
+    if outcome and outcome.startswith(DAMAGED):
+        outcome = outcome.removeprefix(DAMAGED) or None
+        wrong_bits |= 1 << 16
     event = event_checksum(stream.decode(), sequence, type.decode(), version, payload)
-    return *row, event + command_checksum(time_us, epoch, metadata, (key or b"").decode(), outcome)
+    command = command_checksum(time_us, epoch, metadata, (key or b"").decode(), outcome)
+    return *row[:6], payload, time_us, epoch, metadata, key, outcome, (event + command) ^ wrong_bits
 
 
 def checked_payload(stream: str, sequence: int, type: str, version: int, payload: bytes, stored: int | None) -> bytes:
@@ -70,6 +109,8 @@ def checked_outcome(
 def checked_record(record: Recorded, stored: int | None) -> Recorded:
     """Return a record, marked where it does not match the ``stored`` checksum."""
     if stored is None:
+        if _GARBLED in f"{record.stream}{record.type}{record.key}":
+            return replace(record, payload=DAMAGED + record.payload)
         return record
     try:
         event = event_checksum(record.stream, record.sequence, record.type, record.version, record.payload)

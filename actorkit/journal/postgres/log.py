@@ -21,6 +21,7 @@ from actorkit.journal.engine.checksums import (
     checked_page,
     checked_payload,
     checked_record,
+    stored_text,
 )
 from actorkit.journal.engine.positions import POSITION_BITS, POSITION_MASK
 from actorkit.journal.postgres.append import PostgresAppender
@@ -248,15 +249,15 @@ def recorded(row: Sequence[Any]) -> Recorded:
     record = Recorded(
         shard=log >> POSITION_BITS,
         position=log & POSITION_MASK,
-        stream=stream.decode(),
+        stream=stored_text(stream),
         sequence=sequence,
-        type=type.decode(),
+        type=stored_text(type),
         version=version,
         payload=payload,
         time_us=time_us,
         epoch=epoch,
         metadata=metadata,
-        key=None if key is None else key.decode(),
+        key=None if key is None else stored_text(key),
         outcome=outcome,
     )
     return checked_record(record, crc)
@@ -267,7 +268,7 @@ def _page_of(stream: str, rows: Sequence[Sequence[Any]]) -> EventPage:
     if not rows:
         return EventPage.of(())
     sequences, types, versions, payloads, times, checksums, heads = zip(*rows, strict=True)
-    names = {type: type.decode() for type in set(types)}
+    names = {type: stored_text(type) for type in set(types)}
     kinds = [(names[type], version) for type, version in zip(types, versions, strict=True)]
     page = EventPage(list(sequences), kinds, list(payloads), times[-1], more=sequences[-1] < heads[-1])
     return checked_page(stream, page, checksums)
@@ -284,7 +285,7 @@ def _starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> list[St
             if keys is not None and len(keys) <= START_KEYS_MAX:
                 fingerprints = fingerprints_of(keys)
             if payload is not None:
-                name = type.decode()
+                name = stored_text(type)
                 checked = checked_payload(streams[n - 1], sequence, name, version, payload, crc)
                 events.append((sequence, name, version, checked, time_us))
         needs_own_read = snapshot or (head and not events)

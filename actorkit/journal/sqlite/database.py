@@ -5,11 +5,12 @@ Writes go to the writer thread. Reads use a second, read-only connection, so the
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sqlite3
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -17,10 +18,11 @@ from urllib.parse import quote
 import aiosqlite
 
 from actorkit.errors import AppendUncertain, JournalUnavailable
+from actorkit.journal.engine.checksums import stored_text
 from actorkit.journal.settings import SqliteSettings
 from actorkit.journal.sqlite.connection import inode_of
 from actorkit.journal.sqlite.errors import read_error
-from actorkit.journal.sqlite.setup import touch
+from actorkit.journal.sqlite.setup import connect_read_only, touch
 from actorkit.journal.sqlite.writer import SqliteWriter
 
 T = TypeVar("T")
@@ -84,11 +86,13 @@ class SqliteDatabase:
         """Run ``work`` in one transaction on the writer thread, as ``SqliteWriter.run`` describes."""
         return self.require_writer().run(work, pages)
 
-    async def read(self, statement: str, parameters: tuple[Any, ...]) -> list[Any]:
+    async def read(self, statement: str, parameters: tuple[Any, ...], *, has_crc: bool = False) -> list[Any]:
         """Run a query, and return its rows. The query sees every commit that was made before this call.
 
         A failed commit can be invisible now and still appear after a crash. So after one, this method first commits a
         small write, which makes the failed commit's outcome final.
+
+        Text that is not UTF-8 fails the read, unless ``has_crc`` says that the caller checks the rows' checksums.
         """
         writer = self.require_writer()
         if writer.connection.failed is not None:
@@ -116,9 +120,20 @@ class SqliteDatabase:
             # The name or key is not valid UTF-8. Appends reject such text, so nothing can match.
             return []
         except sqlite3.Error as error:
+            if has_crc and "decode to UTF-8" in str(error):
+                return await asyncio.to_thread(self._read_garbled, statement, parameters)
             raise read_error(error, str(self.file)) from error
         finally:
             self._reads -= 1
+
+    def _read_garbled(self, statement: str, parameters: tuple[Any, ...]) -> list[Any]:
+        """Repeat a query on a connection of its own, because a text factory would slow all other reads down."""
+        try:
+            with closing(connect_read_only(self.file)) as db:
+                db.text_factory = stored_text
+                return db.execute(statement, parameters).fetchall()
+        except sqlite3.Error as error:
+            raise read_error(error, str(self.file)) from error
 
     async def _connect_reader(self) -> aiosqlite.Connection:
         made: list[aiosqlite.Connection] = []

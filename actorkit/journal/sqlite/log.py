@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -189,20 +190,21 @@ class SqliteLog:
 
     def __init__(self, database: SqliteDatabase) -> None:
         self._database = database
+        self._read_records = partial(database.read, has_crc=True)
 
     async def read_stream(self, stream: str, *, after: int, limit: int) -> list[Recorded]:
-        rows = await self._database.read(_READ_STREAM, (stream, after, max(limit, 0)))
+        rows = await self._read_records(_READ_STREAM, (stream, after, max(limit, 0)))
         return list(map(recorded, rows))
 
     async def read_events(self, stream: str, *, after: int, limit: int) -> EventPage:
-        rows = await self._database.read(
+        rows = await self._read_records(
             READ_EVENTS, (stream, after, max(limit, 0), self._database.settings.replay_max_bytes)
         )
         return page_of(stream, rows)
 
     async def read_log(self, shard: int, *, after: int, limit: int) -> list[Recorded]:
         start = shard << POSITION_BITS
-        rows = await self._database.read(_READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
+        rows = await self._read_records(_READ_LOG, (start + max(after, 0), start + POSITION_MASK, max(limit, 0)))
         return list(map(recorded, rows))
 
     async def read_logs(self, ranges: Mapping[int, tuple[int, int]]) -> list[Recorded]:
@@ -210,18 +212,18 @@ class SqliteLog:
         keys = [(start + max(after, 0), start + max(until, 0)) for start, after, until in wanted]
         records: list[Recorded] = []
         for _, statement, parameters in look_up(_READ_LOGS, keys):
-            records += _records_of((await self._database.read(statement, tuple(parameters)))[0])
+            records += _records_of((await self._read_records(statement, tuple(parameters)))[0])
         if len(records) < sum(max(last - first, 0) for first, last in keys):
             # The missing records are large, archived, removed, or not stored yet.
             for _, statement, parameters in look_up(_READ_LARGE, keys):
-                records += map(recorded, await self._database.read(statement, tuple(parameters)))
+                records += map(recorded, await self._read_records(statement, tuple(parameters)))
         return sorted(records, key=attrgetter("shard", "position"))
 
     async def read_starts(self, streams: Sequence[str], *, limit: int) -> list[StreamStart]:
         starts: list[StreamStart] = []
         left_bytes = STARTS_MAX_BYTES
         for first, statement, parameters in look_up(_READ_STARTS, [(stream,) for stream in streams]):
-            rows = await self._database.read(statement, (*parameters, max(limit, 0), left_bytes))
+            rows = await self._read_records(statement, (*parameters, max(limit, 0), left_bytes))
             some, size = starts_of(streams[first:], rows)
             starts += some
             left_bytes -= size
@@ -237,7 +239,7 @@ class SqliteLog:
         return Skimmed(_integers(rows[0][0]), rows[0][1] or b"") if rows else Skimmed([], b"")
 
     async def find_key(self, stream: str, key: str, *, since_us: int) -> tuple[Recorded | None, bool]:
-        rows, has_archive = without_mark(await self._database.read(_FIND_KEY, (stream, since_us, key)))
+        rows, has_archive = without_mark(await self._read_records(_FIND_KEY, (stream, since_us, key)))
         found = recorded(rows[0]) if rows else None
         return found, has_archive
 
@@ -271,7 +273,7 @@ class SqliteLog:
         return found, has_archive
 
     async def recent_keys(self, stream: str, *, since_us: int, limit: int) -> tuple[list[Recorded], bool]:
-        rows, has_archive = without_mark(await self._database.read(_RECENT_KEYS, (stream, since_us, limit)))
+        rows, has_archive = without_mark(await self._read_records(_RECENT_KEYS, (stream, since_us, limit)))
         found = list(map(recorded, rows))
         return found, has_archive
 

@@ -65,7 +65,7 @@ class SqliteRemovals:
         return list(starmap(PendingOrigin, await self._database.read(_READ_ORIGINS, (type, until_us, *after, limit))))
 
     async def read_outcomes(self, stream: str, *, after: int, before: int, limit: int) -> list[Recorded]:
-        rows = await self._database.read(_READ_OUTCOMES, (stream, after, before, limit))
+        rows = await self._database.read(_READ_OUTCOMES, (stream, after, before, limit), has_crc=True)
         return await self._archive.outcomes(list(map(recorded, rows)), stream, after, before, limit)
 
     async def remove_records(self, removals: Sequence[Removal]) -> list[bool]:
