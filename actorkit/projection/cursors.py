@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from actorkit.journal.engine.checksums import DAMAGED
 from actorkit.journal.protocols import Recorded, Store
 from actorkit.journal.reading.identity import has_lost_nothing
 from actorkit.journal.removal import Gap, last_records
@@ -86,7 +87,8 @@ class BrokenLog(Exception):
 
 def digest_of(record: Recorded) -> str:
     head = f"{record.stream}\0{record.sequence}\0{record.time_us}\0{record.type}\0".encode()
-    return f"{record.position}:{blake2b(head + record.metadata + record.payload, digest_size=8).hexdigest()}"
+    payload = record.payload.removeprefix(DAMAGED)
+    return f"{record.position}:{blake2b(head + record.metadata + payload, digest_size=8).hexdigest()}"
 
 
 def check_record(shard: int, cursor: Cursor, record: Recorded | None) -> None:

@@ -11,6 +11,7 @@ import msgspec
 
 from actorkit._util.introspection import signature_of
 from actorkit.errors import DeclarationError
+from actorkit.journal.engine.checksums import DAMAGED, check_sound
 from actorkit.journal.protocols import Recorded
 from actorkit.persistence.declaration import EntityType, entity_type_of
 from actorkit.persistence.events import Event
@@ -252,13 +253,17 @@ class Sources:
         return self.types.get(record.stream.partition("/")[0])
 
     def wants(self, record: Recorded) -> bool:
-        return record.stream.startswith(self._prefixes.get(record.type, ()))
+        if record.stream.startswith(self._prefixes.get(record.type, ())):
+            return True
+        # A damaged event may have had any type.
+        return record.payload.startswith(DAMAGED) and record.sequence > 0 and self.type_of(record) is not None
 
     def read(self, record: Recorded) -> tuple[Callable[..., Any], tuple[Any, ...]] | None:
         """The method for an event that is wanted, and what it gets; ``None``: ``when`` leaves it out.
 
         Raises whatever reading it raises.
         """
+        check_sound(record)
         type = record.stream.partition("/")[0]
         current = self._current.get((type, record.type, record.version))
         if current is not None:
