@@ -25,6 +25,7 @@ from actorkit.errors import (
     Unavailable,
 )
 from actorkit.journal.archive.log import NeedsArchive, without_archive
+from actorkit.journal.engine.checksums import check_sound
 from actorkit.journal.partitioned.groups import router_of
 from actorkit.journal.parts import EventReader
 from actorkit.journal.protocols import StreamStart
@@ -77,6 +78,7 @@ class Activator:
             # Each entity retries on its own, and reports its own error.
             starts = [StreamStart(None, keyed=True)] * len(entities)
         warm = self._warm_states.streams
+        plausible_us = self._latest_plausible_us()
         preloads: dict[object, dict[Entity, Recovery]] = {}
         for number, (entity, start) in enumerate(zip(entities, starts, strict=True), 1):
             if number % FOLDED_AT_ONCE == 0:
@@ -84,6 +86,9 @@ class Activator:
             if entity.ended:
                 continue
             if start.events is None or start.events.more or entity.stream in blocked or entity.stream in warm:
+                self.activate_alone(entity)
+                continue
+            if start.events.time_us > plausible_us:
                 self.activate_alone(entity)
                 continue
             recovery = Recovery(entity.entity_type.new_state())
@@ -249,6 +254,12 @@ class Activator:
                     events=events,
                     start=warm,
                 )
+                if recovery.time_us > self._latest_plausible_us():
+                    # A replay does not check times, and the entity would keep a damaged one.
+                    reader = events or services.store
+                    for record in await reader.read_stream(entity.stream, after=recovery.sequence - 1, limit=1):
+                        check_sound(record)
+                        recovery.time_us = record.time_us  # SQLite reports the highest time of a page.
                 if not entity.ended and entity.actor.__needs_preload__(recovery.state):
                     await entity.actor.__preload__([entity.actor])
                 break
@@ -273,6 +284,10 @@ class Activator:
         if is_slow or (from_archive and services.settings.snapshot_every_events):
             await self._save_snapshot(entity, recovery, took_s)
         return recovery
+
+    def _latest_plausible_us(self) -> float:
+        """Return the latest time that a node with a correct clock can have stored."""
+        return self._services.clock.wall_us() + self._services.settings.clocks_differ_max_s * 1e6
 
     async def _rewind(self, old: Entity, reader: EventReader) -> Recovery | None:
         """Return the state that the failed activation ``old`` has left, if it can be made to match the journal."""

@@ -118,7 +118,7 @@ class EntityType:
         """The decoder and the ``@applies`` method of each current event, by stored name and version, for fast replay.
         """
         # A replay skips ``NO_EVENT``.
-        self._known["", 0] = _nothing, _nothing
+        self._known["", 0] = _decode_no_event, _nothing
 
     def _check_state(self, cls: type[Any], state: type[State], events: tuple[type[Event], ...]) -> None:
         for event in events:
@@ -237,6 +237,11 @@ class EntityType:
         self.codec.decode(name, version, payload, stream=stream, sequence=sequence)
         why = f"applying it to {self.state.__qualname__} failed: {failure!r}"
         raise UndecodableEvent(stream, sequence, name, version, why) from failure
+
+
+def _decode_no_event(payload: bytes) -> None:
+    if payload:
+        raise ValueError("it has a payload but no type")
 
 
 def _nothing(*_: object) -> None:

@@ -1,5 +1,6 @@
 """A record that has changed in the database is reported, and is never served."""
 
+import asyncio
 import random
 from contextlib import asynccontextmanager
 from datetime import timedelta
@@ -14,6 +15,7 @@ from actorkit.journal.engine.checksums import DAMAGED, command_checksum, event_c
 from actorkit.journal.parts import parts_of
 from actorkit.journal.records import NewEvent
 from actorkit.journal.urls import journal_from_url
+from actorkit.persistence.activation import SHORT_EVENTS
 from actorkit.persistence.records import stamp_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.retention.trimming import Trimmer
@@ -173,6 +175,16 @@ async def test_text_that_is_not_utf8_is_reported_and_spares_its_shard(url, chang
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("change", ["type = '', version = 0", "type = 'actorkit.Deleted'", f"time_us = {1 << 56}"])
+async def test_damage_outside_the_payload_fails_the_recovery(url, change):
+    await fill(url)
+    await run_sql(url, f"UPDATE record SET {change} WHERE log = 2")
+    async with ActorSystem(url) as system:
+        with pytest.raises(ActorkitError, match="checksum"):
+            await system.get(Till, "a").total()
+
+
+@pytest.mark.thorough
 async def test_a_damaged_time_does_not_spread_to_other_records(tmp_path):
     url = f"sqlite:///{tmp_path}/journal.db"
     await fill(url)
@@ -181,6 +193,18 @@ async def test_a_damaged_time_does_not_spread_to_other_records(tmp_path):
         await system.get(Till, "b").pay(1)
         (record,) = await system.store.read_log(0, after=2, limit=1)
     assert stamp_of(record.metadata) < 1 << 56
+
+
+@pytest.mark.thorough
+async def test_an_entity_does_not_adopt_the_damaged_time_of_an_earlier_event(tmp_path):
+    url = f"sqlite:///{tmp_path}/journal.db"
+    async with ActorSystem(url, shards=1) as system:
+        await asyncio.gather(*(system.get(Till, "a").pay(1) for _ in range(SHORT_EVENTS + 1)))
+    await run_sql(url, f"UPDATE record SET time_us = {1 << 56} WHERE log = 2")
+    async with ActorSystem(url) as system:
+        await system.get(Till, "a").pay(1)
+        (record,) = await system.store.read_log(0, after=SHORT_EVENTS + 1, limit=1)
+    assert record.time_us < 1 << 56
 
 
 @pytest.mark.thorough
