@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 from msgspec.structs import replace
 
-from actorkit import ActorSystem, Event, PersistentActor, State, applies, command, published, query
+from actorkit import ActorSystem
 from actorkit.errors import ActorkitError, JournalCorrupt
 from actorkit.journal.archive import archive_journal
 from actorkit.journal.engine.checksums import DAMAGED, command_checksum, event_checksum
@@ -20,38 +20,12 @@ from actorkit.persistence.records import stamp_of
 from actorkit.persistence.settings import PersistenceSettings
 from actorkit.retention.trimming import Trimmer
 from actorkit.testing.contract.kit import some_append, take_shards
+from tests.journal.tills import Till, fill
 from tests.replication.kit import cli
 from tests.support.tiers import slow
 from tests.transactions.ledger import run_sql
 
 pytestmark = pytest.mark.asyncio
-
-
-class Paid(Event):
-    cents: int
-
-
-class Takings(State):
-    cents: int = 0
-
-    @applies(Paid)
-    def paid(self, event: Paid) -> None:
-        self.cents += event.cents
-
-
-class Till(PersistentActor[Takings, Paid], name="checked-till"):
-    @command
-    def pay(self, cents: int) -> int:
-        self.emit(Paid(cents))
-        return self.state.cents
-
-    @query
-    def total(self) -> int:
-        return self.state.cents
-
-    @published
-    def shown(self) -> int:
-        return self.state.cents
 
 
 @pytest.fixture(params=["sqlite", slow("postgresql")])
@@ -70,12 +44,6 @@ async def opened(url):
         yield store
     finally:
         await store.close()
-
-
-async def fill(url):
-    async with ActorSystem(url, shards=1) as system:
-        await system.get(Till, "b").pay(9000)
-        await system.get(Till, "a").pay.options(idempotency_key="sale")(1000)
 
 
 async def damage(url, column="payload"):

@@ -7,7 +7,7 @@ import pytest
 
 from actorkit import ActorSystem
 from actorkit.projection import Projections, Table, key, on
-from tests.journal.test_checksums import Paid, fill
+from tests.journal.tills import Paid, fill
 from tests.transactions.ledger import run_sql
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.thorough]
