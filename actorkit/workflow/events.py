@@ -134,7 +134,7 @@ class Began(_SparseEvent):
     shares_steps: bool = False
     """True in a fork whose copied steps another run has built on. The fork is held before it could reverse them."""
     checks: bool = False
-    """See ``identity.checks_calls``."""
+    """Whether the function's calls pass ``serialization.checks``. A history of release 0.4.0 replays without them."""
 
 
 class Progressed(_SparseEvent, name="Told"):

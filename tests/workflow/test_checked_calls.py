@@ -68,3 +68,26 @@ async def test_only_a_history_of_an_earlier_release_makes_unchecked_calls(is_ear
             run = system.get(refund, f"r{rounds}")
             await run.start(rounds)
             assert await run.result() == expected
+
+
+@step
+async def send_receipt() -> None: ...
+
+
+@workflow(name="checked.late-refund")
+async def late_refund(run: Run) -> int:
+    charged = await charge_double(1)
+    await send_receipt()
+    try:
+        return await charge_double(-100)
+    except InvalidValue:
+        return charged
+
+
+@pytest.mark.parametrize("first_step", [None, "send_receipt"])
+async def test_a_fork_checks_its_calls_too(first_step):
+    async with ActorSystem("memory://", shards=1) as system:
+        run = system.get(late_refund, "r")
+        assert await run() == 2
+        fork = await run.fork(step=first_step, force=True)
+        assert await fork.result() == 2

@@ -171,12 +171,13 @@ def _items_of(value: Any) -> list[Any]:
     """Return the first items of a collection. Those of a dict are its keys, and then its values."""
     for base in _COLLECTIONS:
         if issubclass(class_of(value), base):
-            items = list(islice(base.__iter__(value), _ITEMS_MAX))
+            methods: Any = base.__dict__
+            items: list[Any] = list(islice(methods["__iter__"](value), _ITEMS_MAX))
             order = list(range(len(items)))
             if base in (dict, set, frozenset) and all(type(each) is str for each in items):
                 order.sort(key=items.__getitem__)
             if issubclass(class_of(value), dict):
                 order += [number + len(items) for number in order]
-                items += islice(base.values(value), _ITEMS_MAX)
+                items += islice(methods["values"](value), _ITEMS_MAX)
             return [items[number] for number in order]
     return []

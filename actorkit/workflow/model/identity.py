@@ -71,14 +71,6 @@ def key_scope(at: int, seed: int, *, is_first_of_id: bool) -> str:
     return "1" if is_first_of_id else f"1+{seed}"
 
 
-def checks_calls(began: Began) -> bool:
-    """Return whether the workflow function's calls pass ``serialization.checks``, which release 0.4.0 lacks.
-
-    A history of that release must replay without them. It never has a scope of 48 bits, so most runs need no flag.
-    """
-    return began.checks or len(began.key_scope) == 8
-
-
 def scopes_of(began: Began, rules: int) -> tuple[str, str]:
     """Return two texts that make a history's idempotency keys unique: one for entity commands, one for step functions.
 

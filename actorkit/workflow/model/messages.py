@@ -109,6 +109,7 @@ class ForkPlan(msgspec.Struct, frozen=True):
     restarts: Restarts = {}
     id_check: str = ""
     shares_steps: bool = False
+    checks: bool = False
 
 
 class HistorySummary(msgspec.Struct, frozen=True):

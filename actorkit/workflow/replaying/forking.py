@@ -222,6 +222,7 @@ async def _plan(
         committed_after=commit if commit is not None and 0 <= commit <= keep else None,
         id_check="" if force or not copies_effects else "hold" if original.has_failed else "warn",
         shares_steps=copies_effects and not force and _has_built_on(region, original, keep),
+        checks=began.checks,
     )
     return plan, owner
 

@@ -16,7 +16,6 @@ from actorkit.workflow.events import Attempts, Began, Committed, Progressed, Res
 from actorkit.workflow.function.execution import FunctionExecution, NonDeterminismError
 from actorkit.workflow.function.recorded_ids import RecordedIds
 from actorkit.workflow.model.causes import trace_of_run
-from actorkit.workflow.model.identity import checks_calls
 from actorkit.workflow.model.messages import HistorySummary
 from actorkit.workflow.model.outcomes import OVERTAKING, StepOutcome, decode_outcomes
 from actorkit.workflow.replaying.fork_points import new_run
@@ -124,7 +123,7 @@ def prepare(
     stream = str(pid)
     trace = trace_of_run(stream, began.cause)
     execution = FunctionExecution(stream, began.now_us, rules=rules, trace=trace, is_replaying=is_replaying)
-    if not checks_calls(began):
+    if not began.checks:
         execution.skip_checks()
     execution.function, execution.began_attributes = workflow.function, began.attributes
     try:

@@ -203,7 +203,10 @@ class RunTransitions(PersistentActor[S, Any]):
                 began, version=beginning.version, rules=fork.rules, sent_digest=fork.sent_digest, segments=fork.segments
             )
             began = msgspec.structs.replace(began, id_check=fork.id_check, shares_steps=fork.shares_steps)
-        elif protocol >= Since.KEYS_BY_WORK and (salted or not work):
+        if fork is not None and fork.outcomes:
+            # The copied steps must replay as they ran.
+            began = msgspec.structs.replace(began, checks=fork.checks)
+        elif protocol >= Since.KEYS_BY_WORK:
             began = msgspec.structs.replace(began, checks=True)
         if restarts:
             began = msgspec.structs.replace(began, restarts=restarts)
