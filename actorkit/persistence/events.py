@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, ClassVar, Final, TypeVar, dataclass_transform, overload
+from typing import Any, ClassVar, Final, TypeVar, cast, dataclass_transform, overload
 
 import msgspec
 from msgspec import NODEFAULT
@@ -317,7 +317,7 @@ class EventCodec:
                     UndecodableEvent,
                     f"{_describe_upcaster(upcaster, step)} returned {what} instead of a dict of the event's fields",
                 )
-            fields = upcast
+            fields = cast("dict[str, Any]", upcast)
         if has_zones:
             return converted(fields, event)
         return msgspec.convert(fields, event, dec_hook=loaded)

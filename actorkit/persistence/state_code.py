@@ -187,7 +187,7 @@ def _own_methods(cls: Any, state: Any) -> set[str]:
     """Return the names of the methods that the user has written. Generated ones have no file, or are a library's."""
     names: set[str] = set()
     for base in cls.__mro__:
-        for name, member in list(vars(base).items()):
+        for name, member in list(base.__dict__.items()):
             has_file = type(member) is FunctionType and not member.__code__.co_filename.startswith("<")
             if has_file and is_own_module(str(member.__globals__.get("__name__")), state):
                 names.add(name)

@@ -30,7 +30,7 @@ def empty(declared: Any, maxlen: int | None = None) -> Any:
     """Create a container of the declared type. The factory of a ``defaultdict`` is the class of its values."""
     cls = class_of(declared)
     if cls is deque:
-        return cls(maxlen=maxlen)
+        return deque[Any](maxlen=maxlen)
     container = cls()
     if cls is defaultdict:
         container.default_factory = class_of(get_args(elements_type(declared))[1])

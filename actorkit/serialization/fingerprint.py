@@ -56,6 +56,7 @@ _IS_NEVER_OWN: Final = sys.stdlib_module_names | {"actorkit", "msgspec"}
 _INSTALLED: Final = ("site-packages", "dist-packages")
 _NO_BEHAVIOUR: Final = frozenset({"__repr__", "__str__", "__rich_repr__", "__init_subclass__", "__annotate_func__"})
 _HOLDS_CODE: Final = (list, tuple, dict, ModuleType, property, classmethod, msgspec.inspect.Type, msgspec.inspect.Field)
+_GETTERS: Final[frozenset[Any]] = frozenset({attrgetter, methodcaller})
 _PYDANTIC_HOOKS: Final = (
     "validators",
     "root_validators",
@@ -256,7 +257,7 @@ class CodeWalk:
         """Hash an instance by the values that ``pickle`` would save. For a third-party object, hash only its class."""
         cls = obj.__class__
         self._visit(cls)
-        if cls in (attrgetter, methodcaller):
+        if obj.__class__ in _GETTERS:
             self._quoted |= dict.fromkeys(words_in(repr(obj)))
         is_own = self._is_own(cls.__module__)
         if not is_own and _top(cls.__module__) not in sys.stdlib_module_names:

@@ -124,7 +124,7 @@ def _stored_attribute(value: Any, name: str, is_own: Callable[[str], bool]) -> A
     cls: Any = value.__class__
     if cls is ModuleType:
         if is_own(value.__name__):
-            return vars(value).get(name, _ABSENT)
+            return value.__dict__.get(name, _ABSENT)
         return _ABSENT
     if cls.__module__ == "django.conf":
         return getattr(value, name, _ABSENT)

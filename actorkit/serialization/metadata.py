@@ -144,7 +144,7 @@ def _field_types(cls: Any, given: tuple[Any, ...]) -> dict[str, Any]:
         hints = {name: hints.get(name, Any) for name, _ in fields_of(cls)}
     scopes = {cls: dict(zip(getattr(cls, "__parameters__", ()), given, strict=False))}
     for each in cls.__mro__:
-        for base in vars(each).get("__orig_bases__", ()):
+        for base in each.__dict__.get("__orig_bases__", ()):
             arguments = [_substituted(argument, scopes.get(each, {})) for argument in get_args(base)]
             generic = get_origin(base)
             scopes[generic] = dict(zip(getattr(generic, "__parameters__", ()), arguments, strict=False))
@@ -190,5 +190,5 @@ def has_decorator(cls: Any, kind: Literal["validator", "serializer"]) -> bool:
     collected = getattr(cls, "__pydantic_decorators__", None)
     if any(getattr(collected, f"{prefix}{kind}s", None) for prefix in ("", "root_", "field_", "model_")):
         return True
-    members = (member for base in cls.__mro__ for member in vars(base).values())
+    members = (member for base in cls.__mro__ for member in base.__dict__.values())
     return any(kind in type(getattr(member, "decorator_info", None)).__name__.lower() for member in members)

@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partialmethod, singledispatchmethod
 from itertools import chain, islice, repeat
+from operator import methodcaller
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, NoneType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -43,9 +44,10 @@ _MODULES_OF_ATOMS: Final = ("fractions", "ipaddress", "pathlib", "pydantic.", "p
 _STATELESS_DESCRIPTORS: Final = (
     *(FunctionType, property, staticmethod, classmethod, partialmethod, singledispatchmethod),
     *(MemberDescriptorType, GetSetDescriptorType, type(str.join), type(object.__init__)),
-    type(vars(namedtuple("Pair", "first"))["first"]),
+    type(vars(NamedTuple("Pair", [("first", int)]))["first"]),
 )
 _BOOKKEEPING: Final = frozenset({"__orig_class__", "_attrs_cached_hash"})
+_values: Final = methodcaller("values")
 _CLASSES_MAX: Final = 4096
 _EXCERPT_OBJECTS: Final = 16
 _EXCERPT_ENDS: Final = 4
@@ -165,7 +167,7 @@ def columns(cls: Any, objects: Sequence[Any], *, with_caches: bool = True) -> Co
             found["{}.maxlen"] = [each.maxlen for each in objects]
         if cls in MAPPINGS:
             found["a key of {}"] = [*chain.from_iterable(objects)]
-            found["{}[...]"] = [*chain.from_iterable(map(cls.values, objects))]
+            found["{}[...]"] = [*chain.from_iterable(map(_values, objects))]
         else:
             found["{}[...]"] = [*chain.from_iterable(objects)]
         return found
@@ -246,7 +248,7 @@ class Group(NamedTuple):
         found[LENGTH] = [*map(len, self.objects)]
         elements: Iterable[Any] = self.objects
         if self.cls in MAPPINGS:
-            elements = map(self.cls.values, self.objects)
+            elements = map(_values, self.objects)
         found["{}[...]"] = [*chain.from_iterable(map(_ends, elements))]
         return found
 

@@ -22,7 +22,7 @@ def declared_attributes(cls: Any) -> tuple[str, ...]:
         if base.__module__.startswith("actorkit."):
             continue
         names.update(name for name, hint in _annotations(base).items() if "ClassVar" not in str(hint))
-        init = vars(base).get("__init__")
+        init = base.__dict__.get("__init__")
         if inspect.isfunction(init):
             names.update(each.argval for each in dis.get_instructions(init) if each.opname == "STORE_ATTR")
     return tuple(sorted(names - {"reason", "details", "args"}))

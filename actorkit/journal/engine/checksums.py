@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Sequence
 from functools import reduce
 from itertools import repeat
-from operator import add, or_, xor
+from operator import add
 from typing import Any, Final
 from zlib import crc32
 
@@ -133,7 +133,7 @@ def checked_page(stream: str, page: EventPage, stored: Sequence[Any]) -> EventPa
         return page
     # A replay takes about a microsecond for an event, so the usual case has no loop in Python.
     computed = list(map(crc32, page.payloads, map(add, _seeds(stream, page.kinds), page.sequences)))
-    if not unchecked and not reduce(or_, map(xor, computed, stored)) & _HALF:
+    if not unchecked and not reduce(int.__or__, map(int.__xor__, computed, stored)) & _HALF:
         return page
     payloads = list(page.payloads)
     for number, checksum in enumerate(stored):

@@ -224,7 +224,7 @@ class PostgresLog:
         for n, outcome, time_us, epoch, metadata, crc in rows:
             found[n - 1] = outcome
             if outcome != UNDECIDED:
-                found[n - 1] = checked_outcome(time_us, epoch, metadata, asked[n - 1][1], outcome, crc)
+                found[n - 1] = checked_outcome(time_us, epoch, metadata, asked[int(n) - 1][1], outcome, crc)
         return found, has_archive
 
     async def read_keys(self, cursors: Sequence[KeyCursor], *, limit: int) -> tuple[list[StoredKeys], bool]:
@@ -278,6 +278,7 @@ def _starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> list[St
     """Convert the rows of ``_READ_STARTS`` to one result for each of the ``streams`` that were asked for."""
     starts = [StreamStart(EventPage.of(()), keyed=False)] * len(streams)
     for n, group in groupby(rows, key=itemgetter(0)):
+        stream = streams[int(n) - 1]
         events: list[StoredEvent] = []
         snapshot, keyed, head = False, False, 0
         fingerprints = None
@@ -286,7 +287,7 @@ def _starts_of(streams: Sequence[str], rows: Sequence[Sequence[Any]]) -> list[St
                 fingerprints = fingerprints_of(keys)
             if payload is not None:
                 name = stored_text(type)
-                checked = checked_payload(streams[n - 1], sequence, name, version, payload, crc)
+                checked = checked_payload(stream, sequence, name, version, payload, crc)
                 events.append((sequence, name, version, checked, time_us))
         needs_own_read = snapshot or (head and not events)
         page = None if needs_own_read else EventPage.of(events, more=bool(events) and events[-1][0] < head)

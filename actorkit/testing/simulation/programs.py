@@ -86,7 +86,7 @@ class SeparateProgram(program.Program):
         self._modules = {name: sys.modules.pop(name) for name in names}
         self._entries = []
         for registry, module_of in _REGISTRIES:
-            own = [key for key, entry in registry.items() if module_of(entry) not in _library_modules]
+            own: list[Any] = [key for key, entry in registry.items() if module_of(entry) not in _library_modules]
             self._entries.append({key: registry.pop(key) for key in own})
 
 
