@@ -56,7 +56,6 @@ class Scope:
         entries = _decode("*" if token is None else token)
         entries = [each for each in entries if each.type in wanted]
         self._keys = {(each.type, each.stream) for each in entries}
-        self._is_everything = token == "*"  # noqa: S105 - no secret
         self.shards = _shards_of(entries, shards)
         self.shards_in_doubt = _shards_of([each for each in entries if each.in_doubt], shards)
         """The shards in which a write may be committed although its entity has not learned of that."""
@@ -64,11 +63,6 @@ class Scope:
     def covers(self, stream: str) -> bool:
         type = _type_hash(stream.partition("/")[0])
         return not self._keys.isdisjoint([(type, stream_hash(stream)), (type, _ANY), (_ANY, _ANY)])
-
-    def depends_on(self, stream: str) -> bool:
-        """Return whether a dead letter of this entity fails the token. ``*`` asks for the writes of all callers."""
-        type, _, id = stream.partition("/")
-        return self._is_everything or self.names(PersistenceId(type, id))
 
     def names(self, pid: PersistenceId) -> bool:
         """Return whether the token has this very entity, and not only its type."""

@@ -420,7 +420,7 @@ class Projector:
         health = self.health
         if health.stopped:
             return health.stopped.text
-        for stream in filter(scope.depends_on, waiting):
+        for stream in filter(scope.covers, waiting):
             return f"event {waiting[stream]} of {stream} is a dead letter. See `actorkit dead-letters list`"
         if behind := {shard: head - at for shard, head in heads.items() if (at := positions.get(shard, 0)) < head}:
             why = f"it is {sum(behind.values())} records behind"

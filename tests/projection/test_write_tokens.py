@@ -10,6 +10,7 @@ from actorkit import ActorSystem
 from actorkit.errors import InvalidToken
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.kept import CURSOR
+from actorkit.write_tokens import cover_all_entities
 from tests.projection.pools import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
 from tests.support.waiting import until
@@ -103,8 +104,11 @@ async def test_a_dead_letter_fails_only_the_tokens_that_cover_its_entity(tmp_pat
             return "projected.pool/a is a dead letter" in str(raised.value)
 
         await until(lambda: names_the_letter(unlucky.token))
+        await until(lambda: names_the_letter(many.token))
         await until(lambda: names_the_letter("*"))
-        assert len(await held(reports, many.token)) == 71
+        with actorkit.writes() as run:
+            cover_all_entities()  # as the call of a workflow run does
+        await until(lambda: names_the_letter(run.token))
         await reports.caught_up(Occupancy, deadline_s=PATIENCE_S)
 
 
