@@ -11,6 +11,7 @@ Reading on one node:
 - ``lww_map``: the last-writer-wins map behind a view. ``value_versions`` decides which value is the last.
 - ``index`` and ``ordered``: the indexes behind ``View.find``.
 - ``search``, ``pages``, ``totals`` and ``live_pages``: the plans, cursors, sums and followers behind ``View.select``.
+- ``long_pages``: finds a costly page in slices, while the view changes.
 - ``change_log``: the order of changes behind ``View.changes``.
 
 Replication between nodes:

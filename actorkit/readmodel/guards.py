@@ -88,7 +88,7 @@ class Guards:
             raise Unavailable(self.name, _STOPPED)
         self.check(ids)
 
-    async def run(self, slices: Generator[None, None, T], ids: Iterable[str] | None) -> T:
+    async def run(self, slices: Generator[object, None, T], ids: Iterable[str] | None) -> T:
         """Run a long read, and return its result."""
         with closing(slices):
             self.check_running(ids)

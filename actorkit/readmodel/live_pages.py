@@ -3,7 +3,8 @@
 After each slice of work, the timer pauses in proportion to that work. That bounds a view's share of the event loop.
 An outdated feed is due once its equal part of that share has paid for a refresh, so cheap feeds go first.
 
-First pages have a queue and a timer of their own, because their cost is unknown, and a request waits for each.
+First pages have a queue and a timer of their own, because their cost is unknown, and a request waits for each. A page
+that takes many slices may hurry through that queue too, if the last one that did has been paid for by a pause.
 
 Only followers hold a feed, so an abandoned follower frees everything. Nothing runs while the view does not change.
 """
@@ -15,7 +16,7 @@ import math
 import operator
 import weakref
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Generator, Hashable
 from contextvars import Context
 from typing import Any, Final, Generic, Self, TypeAlias, TypeVar
 
@@ -23,8 +24,9 @@ from actorkit.errors import Overloaded
 from actorkit.readmodel.pages import Page
 
 V = TypeVar("V")
-_Compute: TypeAlias = Callable[[], tuple[Page[V], float]]
-"""Returns the current page, and an estimate of the seconds that it took."""
+_Slices: TypeAlias = Generator[float, None, tuple[Page[V], float]]
+"""Yields the estimated seconds of each slice of work. Returns the page, and the seconds of the last slice."""
+_Compute: TypeAlias = Callable[[], _Slices[V]]
 
 _SLICE_S: Final = 0.004
 _PAUSE_PER_WORK: Final = 12
@@ -36,6 +38,10 @@ _WAKE_S: Final = 12e-6
 class _Feed(Generic[V]):
     def __init__(self, compute: _Compute[V]) -> None:
         self._compute = compute
+        self.slices: _Slices[V] | None = None
+        """The computation of a costly page, which takes several refreshes."""
+        self._begun_revision = -1
+        self.is_hurried = False
         self.cost_s = 0.0
         self.due_s = math.inf
         self.revision = -1
@@ -51,20 +57,40 @@ class _Feed(Generic[V]):
         cost_s = 0.0
         try:
             if revision != self.revision:
-                page, cost_s = self._compute()
-                self.revision = revision
-                if _differs(page, self.page):
-                    self.page = page
+                cost_s = self._advance(revision)
         except Exception as error:  # noqa: BLE001 - the followers raise it
             self.error = error
+            self.slices = None
             self.page = None
             self.wake_all()
         for event, last in self.waiting.items():
-            if last is None or (last is not self.page and not only_new):
+            if (last is None and self.slices is None) or (last is not self.page and not only_new):
                 event.set()
                 cost_s += _WAKE_S
         self.cost_s = cost_s or self.cost_s
         return cost_s
+
+    def _advance(self, revision: int) -> float:
+        """Work on the page until it is done or the time is up. Return the estimated cost."""
+        if self.slices is None:
+            self.slices = self._compute()
+            self._begun_revision = revision
+        spent_s = 0.0
+        try:
+            while spent_s < _SLICE_S:
+                spent_s += next(self.slices)
+        except StopIteration as end:
+            page, last_s = end.value
+            spent_s += last_s
+            self.slices = None
+            self.is_hurried = False
+            self.revision = self._begun_revision
+            if _differs(page, self.page):
+                self.page = page
+        return spent_s
+
+    def is_outdated(self, revision: int) -> bool:
+        return self.slices is not None or (self.page is not None and self.sent_revision != revision)
 
     def wake_all(self) -> None:
         for event in self.waiting:
@@ -92,6 +118,7 @@ class Feeds:
         """The feeds from which a follower awaits its first page."""
         self._is_starting = False
         self._starts_newest = False
+        self._hurry_after_s = -math.inf
         self.followers: weakref.WeakSet[LivePage[Any]] = weakref.WeakSet()
         self.held: set[LivePage[Any]] = set()
         """The waiting followers. Without this reference, the garbage collector could take their tasks."""
@@ -115,7 +142,7 @@ class Feeds:
         return LivePage(self, feed, require)
 
     def start(self, feed: _Feed[Any]) -> None:
-        """Refresh a feed soon for a new follower."""
+        """Refresh a feed soon, for a new follower or to hurry its page."""
         self._starting[feed] = None
         if not self._is_starting:
             self._is_starting = True
@@ -148,6 +175,10 @@ class Feeds:
             feed, _ = self._starting.popitem(last=self._starts_newest)
             if feed.waiting:
                 spent_s += feed.refresh(self.revision(), only_new=True)
+                if feed.is_hurried:
+                    self._hurry_after_s += feed.cost_s * _PAUSE_PER_WORK
+                if feed.slices is not None and (feed.is_hurried or None in feed.waiting.values()):
+                    self._starting[feed] = None
         self.wake()
         self._is_starting = spent_s >= _SLICE_S
         if self._is_starting:
@@ -156,7 +187,7 @@ class Feeds:
     def _work(self, loop: asyncio.AbstractEventLoop) -> None:
         self._timer = None
         revision = self.revision()
-        outdated = [feed for feed in self._feeds.values() if feed.page is not None and feed.sent_revision != revision]
+        outdated = [feed for feed in self._feeds.values() if feed.is_outdated(revision)]
         if not outdated:
             self.awaits_change = bool(self._feeds)
             return
@@ -166,8 +197,12 @@ class Feeds:
         spent_s = 0.0
         for feed in sorted(outdated, key=lambda feed: feed.due_s):
             spent_s += feed.refresh(revision, only_new=False)
-            feed.sent_revision = revision
+            feed.sent_revision = feed.revision
             feed.due_s = math.inf
+            if feed.slices is not None and now_s >= self._hurry_after_s:
+                self._hurry_after_s = now_s + feed.cost_s * _PAUSE_PER_WORK
+                feed.is_hurried = True
+                self.start(feed)
             if spent_s >= _SLICE_S:
                 break
         self._timer = loop.call_later(max(_PAUSE_MIN_S, spent_s * _PAUSE_PER_WORK), self._work, loop)

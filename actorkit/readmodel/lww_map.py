@@ -19,6 +19,7 @@ from actorkit.persistence.indexes import NOTHING_INDEXED, Declared
 from actorkit.readmodel.change_log import ChangeLog
 from actorkit.readmodel.index import Entry, Found, Indexes
 from actorkit.readmodel.live_pages import Feeds
+from actorkit.readmodel.long_pages import ChangedKeys
 from actorkit.readmodel.settings import ReadModelSettings
 from actorkit.readmodel.totals import Totals
 from actorkit.readmodel.value_versions import sequence_of, value_version_of
@@ -61,6 +62,7 @@ class LwwMap(Generic[V]):
         self.totals = Totals(self._entries)
         self.feeds = Feeds(lambda: self.revision, queries_max=subscribers_max, followers_max=waiting_max)
         self._watchers: tuple[Callable[[str], None], ...] = ()
+        self.changed_keys = ChangedKeys(self.watch, self.unwatch)
         self._log: ChangeLog | None = None
         self._subscribers = 0
         self._subscribers_max = subscribers_max

@@ -2,6 +2,9 @@
 
 A cursor holds the sort value and the id of a page's last entry, so it needs no state and works on any node. Its
 checksum also covers the view and the order. The checksum has no secret, so the content is validated too.
+
+A number's unit may change with the version of the view. So the version follows the number, in binary, as spaces and
+tabs. Release 0.4.0 skips those when it parses a number, and its own cursors have none, so both read the other's.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ _VALUE_MAX_BYTES: Final = 512
 _CURSOR_MAX: Final = 4_096
 _MICROSECOND: Final = timedelta(microseconds=1)
 _DIGEST: Final = "digest"
+_NUMBERS: Final = frozenset("ifd")
+_BITS_AS_BLANKS: Final = bytes.maketrans(b"01", b" \t")
 _CODECS: Final[dict[str, tuple[type[Any], Callable[[Any], bytes], Callable[[bytes], Any]]]] = {
     "n": (type(None), lambda value: b"", lambda data: None),
     "i": (int, lambda value: hex(value).encode(), lambda data: int(data, 16)),
@@ -76,7 +81,8 @@ class Place(NamedTuple):
 class Order:
     """An order of one view, which writes and reads its cursors. Without an ``index``, it is the order by key."""
 
-    def __init__(self, view: str, order_by: str | None, index: ByRange | None) -> None:
+    def __init__(self, view: str, order_by: str | None, index: ByRange | None, version: int) -> None:
+        self._version = f"{version:b}".encode().translate(_BITS_AS_BLANKS)
         self.index = index
         self.descending = order_by is not None and order_by.startswith("-")
         self._kinds = () if index is None else index.field.kinds
@@ -86,12 +92,24 @@ class Order:
         """Return the present place of an entry."""
         return Place(self._value(key), key)
 
+    def precedes(self, first: Place, second: Place) -> bool:
+        """Return whether one place comes before another."""
+        if first.value is None:
+            return second.value is None and first.key < second.key
+        if second.value is None:
+            return True
+        if self.descending:
+            return first > second
+        return first < second
+
     def cursor(self, place: Place) -> str:
         """Return the cursor for a place."""
         code, data = _encode(place.value)
         if len(data) > _VALUE_MAX_BYTES:
             code = _DIGEST
             data = blake2b(data).digest()
+        elif code in _NUMBERS:
+            data += self._version
         return self._text(msgspec.msgpack.encode((code, data, place.key.encode())))
 
     def place(self, cursor: object, is_match: Callable[[str], bool]) -> Place:
@@ -117,6 +135,8 @@ class Order:
             if not is_match(key) or blake2b(_encode(self._value(key))[1]).digest() != data:
                 raise InvalidCursor("It depends on a very long sort value, whose entry has changed.")
             return self.place_of(key)
+        if code in _NUMBERS and data.removeprefix(data.rstrip()) not in (b"", self._version):
+            raise InvalidCursor("It belongs to another version of the view.")
         value = _CODECS[code][2](data)
         sorted_as = int if self._kinds in [(date,), (datetime,)] else self._kinds
         if value is not None and (not isinstance(value, sorted_as) or value != value):

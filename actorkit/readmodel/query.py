@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
 from decimal import Inexact
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, overload
@@ -14,15 +15,17 @@ from actorkit.readmodel.conditions import ANY, Anything, id_set
 from actorkit.readmodel.guards import Guards
 from actorkit.readmodel.index import ByRange, Entry
 from actorkit.readmodel.live_pages import LivePage
+from actorkit.readmodel.long_pages import Walked
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.pages import Order, Page, Place, ReadOnlyEntries
-from actorkit.readmodel.search import SLICE, Filter, Search
+from actorkit.readmodel.search import SLICE, Filter, Search, TooLong
 
 V = TypeVar("V")
 
 _PAGE_S: Final = 30e-6
 _STEP_S: Final = 0.2e-6
 """The approximate costs of a page and of one step of its search, by which live pages are paced."""
+_SLICED_KEY_S: Final = 0.5e-6
 
 
 class Query(Generic[V]):
@@ -33,7 +36,7 @@ class Query(Generic[V]):
     raise `Unavailable`.
 
     These three have awaitable forms, which let other tasks run during a long read. The view may change meanwhile, so
-    they see each entry as it was at some time during the call.
+    a count or sum sees each entry as it was at some time during the call.
     """
 
     def __init__(self, values: LwwMap[V], guards: Guards, filter: Filter) -> None:
@@ -89,7 +92,10 @@ class Query(Generic[V]):
     async def page_async(
         self, order_by: str | None = None, *, limit: int = 20, cursor: str | None = None, offset: int = 0
     ) -> Page[V]:
-        """Like `page`, but lets other tasks run. It may miss an entry whose sort value changes, as a cursor may."""
+        """Like `page`, but lets other tasks run. The result is that of `page` at one instant during the call."""
+        self._check_readable()
+        with suppress(TooLong):  # A cheap page does not queue behind long reads.
+            return self._page(order_by, limit, cursor, offset, is_brief=True)[0]
         return await self._guards.run(self._page_in_slices(order_by, limit, cursor, offset), self._filter.ids)
 
     def follow(self, order_by: str | None = None, *, limit: int = 20) -> LivePage[V]:
@@ -104,7 +110,7 @@ class Query(Generic[V]):
         conditions, ids, where = self._filter
         self._guards.check(ids)
         self._order(order_by, limit)  # Raises for a wrong argument.
-        compute = partial(self._page, order_by, limit, None, 0)
+        compute = partial(self._live_page, order_by, limit)
         # The feed holds the predicates, so their identities are not reused.
         key = (frozenset(conditions), ids, tuple(map(id, where)), order_by, limit)
         return self._values.feeds.follow(key, compute, partial(self._guards.check, ids))
@@ -208,18 +214,22 @@ class Query(Generic[V]):
         if operator.index(offset) < 0:
             raise ValueError(f"The offset of a page must be 0 or more, not {offset}.")
         if order_by is None:
-            return Order(self._name, None, None)
+            return Order(self._name, None, None, self._values.view_version)
         name = order_by.removeprefix("-")
         index = self._values.indexes.index(name)
         if not isinstance(index, ByRange):
             raise DeclarationError(f"{self._name} cannot be sorted by {name!r}. Declare by_range({name!r}).")
-        return Order(self._name, order_by, index)
+        return Order(self._name, order_by, index, self._values.view_version)
 
-    def _page(self, order_by: str | None, limit: int, cursor: str | None, offset: int) -> tuple[Page[V], float]:
+    def _page(
+        self, order_by: str | None, limit: int, cursor: str | None, offset: int, *, is_brief: bool = False
+    ) -> tuple[Page[V], float]:
         order = self._order(order_by, limit, offset)
         entries = self._values.entries
         search = self._search()
         after = None if cursor is None else order.place(cursor, search.has)
+        if is_brief:
+            search.be_brief(offset + limit)
         # One more key tells whether another page follows.
         keys = search.first(min(offset + limit, len(entries)) + 1, order, after)[offset:]
         shown = ReadOnlyEntries({key: entries[key] for key in keys[:limit]})
@@ -228,35 +238,41 @@ class Query(Generic[V]):
             next_cursor = order.cursor(order.place_of(keys[limit - 1]))
         return Page(shown, next_cursor), _PAGE_S + _STEP_S * (search.steps + 2 * len(keys))
 
+    def _live_page(self, order_by: str | None, limit: int) -> Generator[float, None, tuple[Page[V], float]]:
+        with suppress(TooLong):
+            return self._page(order_by, limit, None, 0, is_brief=True)
+        yield 4 * SLICE * _SLICED_KEY_S  # The attempt has cost about four slices.
+        page = yield from self._page_in_slices(order_by, limit, None, 0)
+        return page, SLICE * _SLICED_KEY_S
+
     def _page_in_slices(
         self, order_by: str | None, limit: int, cursor: str | None, offset: int
-    ) -> Generator[None, None, Page[V]]:
-        search = self._search()
-        if search.size <= SLICE:
-            return self._page(order_by, limit, cursor, offset)[0]
-        order = self._order(order_by, limit, offset)
-        after: Place | None = None
+    ) -> Generator[float, None, Page[V]]:
+        """Do the work of ``page``, and yield the estimated cost of each slice. The view may change at each yield."""
+        start: Place | None = None
         if cursor is not None:
-            after = order.place(cursor, search.has)
-        shown: dict[str, Entry[V]] = {}
+            start = self._order(order_by, limit).place(cursor, self._search().has)
+        walked = Walked(self._values.entries, start)
+        try:
+            while True:
+                search = self._search()
+                order = self._order(order_by, limit)  # A presence replaces its indexes when it becomes empty.
+                changed = self._values.changed_keys.take(walked)
+                if walked.advance(search, order, changed) or len(walked.matches) > offset + limit:
+                    break
+                yield (SLICE + len(changed)) * _SLICED_KEY_S + search.steps * _STEP_S
+        finally:
+            self._values.changed_keys.leave(walked)
+        keys = walked.keys(order, offset, offset + limit)
         next_cursor = None
-        while True:
-            keys = search.slice(order, after)
-            for key in search.among(keys):
-                if offset:
-                    offset -= 1
-                elif next_cursor is not None:
-                    return Page(ReadOnlyEntries(shown), next_cursor)
-                elif key not in shown:  # An entry comes again if its sort value has changed.
-                    shown[key] = self._values.entries[key]
-                    if len(shown) == limit:
-                        next_cursor = order.cursor(order.place_of(key))
-            if len(keys) < SLICE:
-                return Page(ReadOnlyEntries(shown), None)
-            after = order.place_of(keys[-1])
-            yield
-            search = self._search()
-            order = self._order(order_by, limit)
+        if len(walked.matches) > offset + limit:
+            next_cursor = order.cursor(order.place_of(keys[-1]))
+        shown: dict[str, Entry[V]] = {}
+        for key in keys:
+            shown[key] = walked.matches[key]
+            if not len(shown) % SLICE:
+                yield SLICE * _SLICED_KEY_S
+        return Page(ReadOnlyEntries(shown), next_cursor)
 
 
 def _result(groups: dict[Any, Any], by: str | None) -> Any:

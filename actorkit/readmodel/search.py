@@ -8,6 +8,7 @@ term that pages ask for, such as a tag, keeps its keys presorted, so that its wa
 from __future__ import annotations
 
 import heapq
+import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import compress, count, islice
 from operator import attrgetter, itemgetter
@@ -18,11 +19,17 @@ from actorkit.readmodel.pages import Order, Place
 
 SLICE: Final = 2_000
 """The entries that a long read handles in one turn of the event loop."""
+_INDEXED_SLICES: Final = 25
+"""A page without a predicate reads this many slices at once, because an index checks a key so much faster."""
 _SORTING_STEPS: Final = 3
 """The cost of sorting one key. A step is the cost of checking one key in a walk."""
 _TERMS_STEPS: Final = 10
 """The cost of looking up a term, or of computing the terms of one entry."""
 _size: Final = attrgetter("size")
+
+
+class TooLong(Exception):
+    """A search that must be brief would hold up the event loop."""
 
 
 class Filter(NamedTuple):
@@ -53,6 +60,15 @@ class Search:
         self._matches.sort(key=_size)
         self.steps = _TERMS_STEPS * sum([len(terms) for _, terms in filter.conditions])
         """The work done so far. Unlike a measured time, it is the same in each run of a simulation."""
+        self._keys_max = sys.maxsize
+
+    def be_brief(self, wanted: int) -> None:
+        """Raise ``TooLong``, now or in ``first``, rather than read too many keys for one turn of the event loop."""
+        self._keys_max = SLICE
+        if not self._where:
+            self._keys_max *= _INDEXED_SLICES
+        if wanted > self._keys_max and self.size > self._keys_max:
+            raise TooLong
 
     @property
     def size(self) -> int:
@@ -159,14 +175,18 @@ class Search:
 
     def _walk(self, wanted: int, keys: Iterator[str], matches: list[Matches]) -> list[str] | None:
         """Return the first ``keys`` that match, or ``None`` if sorting the matches has become the cheaper plan."""
-        if not matches:
-            return list(islice(self._filtered(keys, matches), wanted))
-        most = _SORTING_STEPS * matches[0].size // _checking_steps(matches[:1])
+        if not matches and not self._where:
+            return list(islice(keys, wanted))
+        most = self._keys_max
+        if matches:
+            most = min(most, _SORTING_STEPS * matches[0].size // _checking_steps(matches[:1]))
         walked = count(1)  # Its numbers are all true, so ``compress`` passes each key and only counts it.
         found = list(islice(self._filtered(compress(islice(keys, most), walked), matches), wanted))
         self.steps += next(walked) * _checking_steps(matches)
         if len(found) == wanted or next(keys, None) is None:
             return found
+        if not matches or matches[0].size > self._keys_max:
+            raise TooLong
         return None
 
     def _matching(self, matches: list[Matches]) -> Collection[str]:

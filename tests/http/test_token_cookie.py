@@ -143,7 +143,7 @@ async def test_no_status_or_body_depends_on_the_entries_of_other_users(system):
     rng = Random(1)
     async with HttpClient(HttpServer(api.aiohttp())) as client:
         alone = await answers()
-        assert alone[0][1]["next"] == cursor_of_0_4_0("i", b"0x2", "b2")
+        assert alone[0][1]["next"] == cursor_of_0_4_0("i", b"0x2\t", "b2")  # The tab is the view's version.
         for _ in range(5):
             for id in ["a1", "c1"]:
                 await system.get(Bid, id).offer(rng.randrange(3))

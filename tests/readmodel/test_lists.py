@@ -18,7 +18,7 @@ from tests.readmodel.blog import Post, Posts, all_ids
 
 @pytest.fixture
 def short_slices(monkeypatch):
-    for module in ["search", "totals", "query", "view", "changes"]:
+    for module in ["search", "totals", "query", "view", "changes", "long_pages"]:
         monkeypatch.setattr(f"actorkit.readmodel.{module}.SLICE", 4)
     monkeypatch.setattr("actorkit.readmodel.totals._SCANNED_MAX", 4)
     monkeypatch.setattr("actorkit.readmodel.changes._CHECKED_AT_ONCE_MAX", 4)
@@ -230,3 +230,72 @@ def test_a_group_is_not_written_as_an_entry_outside_the_query_writes_it():
     bids = {"a": bid("ann", Decimal("1.5")), "b": bid("bob", Decimal("1.50"))}
     view = Posts(bids, declared_indexes("Bid", bid, [by("owner", "price")])).view
     assert list(map(str, view.select(owner="bob").count(by="price"))) == ["1.50"]
+
+
+@pytest.mark.usefixtures("short_slices")
+@pytest.mark.parametrize("order_by", [None, "score", "-score"])
+async def test_a_long_page_beside_changes_equals_the_page_of_one_instant(order_by):
+    rng = Random(1)
+    blog = random_blog(rng)
+    for _ in range(25):
+        query = blog.view.select(where=is_odd, tags=rng.choice([ANY, "x"]), score=rng.choice([ANY, ANY, at_least(2)]))
+        cursor = rng.choice([None, blog.view.select().page(order_by, limit=rng.randrange(1, 90)).next])
+        options = {"limit": rng.choice([3, 20, 200]), "offset": rng.choice([0, 7]), "cursor": cursor}
+        reads = asyncio.gather(*(query.page_async(order_by, **options) for _ in range(2)))
+        instants = []
+        while not reads.done():
+            blog.put(str(rng.randrange(130)), rng.choice([None, random_post(rng), random_post(rng)]))
+            page = query.page(order_by, **options)
+            instants.append((list(page.entries.items()), page.next))
+            await asyncio.sleep(0)
+        for page in reads.result():
+            assert (list(page.entries.items()), page.next) in instants
+    assert not blog.values._watchers
+
+
+@pytest.mark.usefixtures("short_slices")
+def test_a_cheap_page_of_a_large_view_waits_for_no_turn():
+    query = random_blog(Random(1)).view.select(tags="x")
+    with pytest.raises(StopIteration) as end:
+        query.page_async("-score", limit=2).send(None)
+    assert end.value.value == query.page("-score", limit=2)
+
+
+@pytest.mark.usefixtures("short_slices")
+async def test_a_costly_live_page_is_computed_in_slices_and_ends_up_current(monkeypatch):
+    monkeypatch.setattr("actorkit.readmodel.query._SLICED_KEY_S", 0.001)
+    blog = Posts({str(id): Post(score=id, likes=id // 59) for id in range(60)})
+    seen = []
+    pages = blog.view.select(where=lambda post: seen.append(post) or post.likes).follow("score")
+
+    async def next_ids(change):
+        reading = asyncio.ensure_future(anext(pages))
+        while not reading.done():
+            assert len(seen) <= 12
+            if any(post.score == 30 for post in seen):
+                blog.put(*change)
+            seen.clear()
+            await asyncio.sleep(0.002)  # of simulated time
+        return list(reading.result().entries)
+
+    assert await next_ids(("59", Post(score=1, likes=1))) == ["59"]
+    assert await next_ids(("new", Post(score=0, likes=1))) == ["new", "59"]
+    await asyncio.sleep(60)
+    blog.put("new", None)
+    async with asyncio.timeout(0.4):  # After a quiet time, a change does not wait for 15 pauses.
+        assert list((await anext(pages)).entries) == ["59"]
+    blog.values.close()
+
+
+@pytest.mark.parametrize("number", [int, float, Decimal])
+def test_a_cursor_at_a_number_is_refused_by_another_version_of_its_view(number):
+    posts = {str(id): Post(score=number(id)) for id in range(3)}
+    queries = [Posts(posts, view_version=version).view.select() for version in [1, 2, 3, 65_535]]
+    for query in queries:
+        of_0_4_0 = query._order("score", 1)._text(msgspec.msgpack.encode(("i", b"0x0", b"0")))
+        cursor = query.page("score", limit=1).next
+        for each in [cursor, of_0_4_0]:
+            assert list(query.page("score", cursor=each).entries) == ["1", "2"]
+        for other in set(queries) - {query}:
+            with pytest.raises(InvalidCursor, match="another version"):
+                other.page("score", cursor=cursor)

@@ -57,8 +57,8 @@ def computed(monkeypatch: pytest.MonkeyPatch) -> list[tuple[float, float]]:
     calls: list[tuple[float, float]] = []
     compute = Query._page
 
-    def noting(*args: Any) -> Any:
-        page, cost_s = compute(*args)
+    def noting(*args: Any, **options: Any) -> Any:
+        page, cost_s = compute(*args, **options)
         calls.append((asyncio.get_running_loop().time(), cost_s))
         return page, cost_s
 

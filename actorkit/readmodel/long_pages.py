@@ -1,0 +1,107 @@
+"""Finds a costly page in slices, with the result that one atomic read would have at the last slice.
+
+The search walks its order and collects the matches. An entry may move into or out of the walked part meanwhile, so
+each slice first checks the keys that have changed since the previous one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from itertools import chain, islice
+from operator import itemgetter
+from typing import Any, Generic, TypeAlias, TypeVar
+
+from actorkit.readmodel.index import Entry
+from actorkit.readmodel.ordered import SortedKeys
+from actorkit.readmodel.pages import Order, Place
+from actorkit.readmodel.search import SLICE, Search
+
+V = TypeVar("V")
+_Register: TypeAlias = Callable[[Callable[[str], None]], None]
+
+
+class ChangedKeys:
+    """The keys that have changed since the oldest last slice of a view's long pages. All of them share one list."""
+
+    def __init__(self, watch: _Register, unwatch: _Register) -> None:
+        self._watch = watch
+        self._unwatch = unwatch
+        self._keys: list[str] = []
+        self._note = self._keys.append
+        self._dropped = 0
+        self._positions: dict[object, int] = {}
+
+    def take(self, reader: object) -> list[str]:
+        """Return the distinct keys that have changed since this reader's last call."""
+        if not self._positions:
+            self._watch(self._note)
+        end = self._dropped + len(self._keys)
+        self._positions.setdefault(reader, end)
+        keys = self._keys[self._positions[reader] - self._dropped :]
+        self._positions[reader] = end
+        # The garbage collector may end an abandoned reader at any time, so iterate over a copy.
+        oldest = min(self._positions.copy().values())
+        del self._keys[: oldest - self._dropped]
+        self._dropped = oldest
+        return list(dict.fromkeys(keys))
+
+    def leave(self, reader: object) -> None:
+        self._positions.pop(reader, None)
+        if not self._positions:
+            self._unwatch(self._note)
+            self._keys.clear()
+
+
+class Walked(Generic[V]):
+    """The matches between a cursor and the place that a walk has reached."""
+
+    def __init__(self, entries: Mapping[str, Entry[V]], start: Place | None) -> None:
+        self._entries = entries
+        self._start = start
+        self._reached = start
+        self.matches: dict[str, Entry[V]] = {}
+        self._sort_values: dict[str, Any] = {}
+        self._with_value: SortedKeys[tuple[Any, str]] = SortedKeys()
+        self._without_value: SortedKeys[str] = SortedKeys()
+
+    def advance(self, search: Search, order: Order, changed: list[str]) -> bool:
+        """Apply the changes, and walk one more slice. Return whether the order has ended."""
+        for key in changed:
+            if key in self.matches:
+                self._remove(key)
+        again = [key for key in changed if key in self._entries and self._has_passed(order, order.place_of(key))]
+        keys = search.slice(order, self._reached)
+        for key in search.among(again + keys):
+            self._add(key, order.place_of(key).value)
+        if len(keys) < SLICE:
+            return True
+        self._reached = order.place_of(keys[-1])
+        return False
+
+    def keys(self, order: Order, first: int, last: int) -> list[str]:
+        """Return the matches from position ``first`` to before ``last``."""
+        pairs = self._with_value.after(None)
+        if order.descending:
+            pairs = self._with_value.before(None)
+        size = len(self.matches)
+        return list(islice(chain(map(itemgetter(1), pairs), self._without_value), min(first, size), min(last, size)))
+
+    def _has_passed(self, order: Order, place: Place) -> bool:
+        if self._reached is None or order.precedes(self._reached, place):
+            return False
+        return self._start is None or order.precedes(self._start, place)
+
+    def _add(self, key: str, value: Any) -> None:
+        self.matches[key] = self._entries[key]
+        if value is None:
+            self._without_value.add(key)
+        else:
+            self._sort_values[key] = value
+            self._with_value.add((value, key))
+
+    def _remove(self, key: str) -> None:
+        del self.matches[key]
+        if key in self._sort_values:
+            self._with_value.remove((self._sort_values.pop(key), key))
+        else:
+            self._without_value.remove(key)
