@@ -15,9 +15,8 @@ from itertools import islice
 from operator import is_
 from typing import Any, Final
 
-import structlog
-
 from actorkit.errors import DeclarationError
+from actorkit.logs import get_logger
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.state_code import may_change_without_events, writes_visibly
 from actorkit.persistence.undo.purity import classes_in, may_change
@@ -35,7 +34,7 @@ _DEEP_EMITS_MAX: Final = 20
 _EMITS_MAX: Final = 2_000
 _KEYS_MAX: Final = 16
 
-_log = structlog.get_logger("actorkit.persistence")
+_log = get_logger("actorkit.persistence")
 
 
 class ChangeChecks:

@@ -10,6 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from actorkit import Workers, step
 from actorkit.persistence.declaration import entity_type_of
@@ -17,6 +18,7 @@ from actorkit.testing.systems import ALONE
 from actorkit.workers.entity import PoolEntity
 from actorkit.workers.state import PoolState
 from actorkit.workflow.events import Attempts, Waits
+from actorkit.workflow.per_node.versions import Versions
 from actorkit.workflow.settings import WorkflowSettings
 from actorkit.workflow.storage.entity import RunEntity
 from actorkit.workflow.storage.stored_state import stored_state
@@ -52,15 +54,17 @@ def test_events_and_calls_are_as_recorded():
     assert formats() == json.loads(RECORDED.read_text()), __doc__
 
 
-async def test_a_job_keeps_its_stream_its_options_and_the_id_of_its_ticket(actor_system):
-    """A release that derived another id would start each running step again."""
+@pytest.mark.parametrize(("protocol", "ticket"), [(4, 4743310183085508190), (5, 4551360862428804153)])
+async def test_a_job_keeps_its_stream_its_options_and_the_id_of_its_ticket(actor_system, monkeypatch, protocol, ticket):
+    """A release that derived another id from a stored history would start each running step again."""
+    monkeypatch.setattr(Versions, "owners_protocol", lambda _: protocol)
     system = await actor_system(settings=msgspec.structs.replace(ALONE, workflows=WorkflowSettings(pools="workers")))
     await system.get(pinned_resize.options(key="k", priority=2).delayed(timedelta(seconds=1)), "a").start(3)
     await asyncio.sleep(2)
     (began,) = await system.store.read_stream("job.pinned_resize/a", after=0, limit=1)
     assert msgspec.msgpack.encode({"job_key": "k", "job_priority": 2, "job_delay_s": 1.0, "width": 3}) in began.payload
     pool = await stored_state(system.store, PoolEntity, "actorkit.pool/pinned-pool")
-    assert list(pool.waiting) == [4743310183085508190]
+    assert list(pool.waiting) == [ticket]
 
 
 if __name__ == "__main__":

@@ -121,7 +121,7 @@ class Trial:
         while not self.is_over:
             for node, release in self.serving():
                 for name, view in views_of(release, self.cluster.node(node).system):
-                    for id, entry in view.items().items():
+                    for id, entry in view.partial().items().items():
                         self.entries.append((release, name, id, entry.version, entry.value))
             await asyncio.sleep(0.05)
 

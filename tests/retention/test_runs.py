@@ -11,6 +11,7 @@ from actorkit import Rejected, Run, step, step_key, workflow
 from actorkit.errors import DeclarationError, JournalUnavailable
 from actorkit.journal.memory import MemoryJournal
 from actorkit.persistence.history import read_history
+from actorkit.workflow.per_node.versions import Versions
 from tests.retention.deleting import WithOldNodes
 from tests.retention.kit import Notebook, faults_of, size_of
 
@@ -310,7 +311,8 @@ async def test_a_run_that_starts_while_its_records_are_removed_runs_once(actor_s
     assert await faults_of(system.store) == []
 
 
-async def test_nothing_is_removed_while_old_nodes_run(actor_system):
+async def test_nothing_is_removed_while_old_nodes_run(actor_system, monkeypatch):
+    monkeypatch.setattr(Versions, "owners_protocol", lambda _: 1)
     system = await actor_system(Notebook, journal=WithOldNodes())
     await system.get(ticker, "t").start(0, 10)
     await asyncio.sleep(5 * DAY)

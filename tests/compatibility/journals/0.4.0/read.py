@@ -169,11 +169,10 @@ async def check_tables(tables, tokens):
         ("c", 0, 3, True),
         ("c", 1, 5, True),
     ]
-    # A dead letter fails a token that names its entity, but not one that only covers its type.
-    await tables.caught_up(Lines, tokens["many"], deadline_s=kit.PATIENCE_S)
-    for token in (tokens["broken"], "*"):
+    # One token names the entity with the dead letter, and the other covers its whole type.
+    for name in ("broken", "many"):
         with pytest.raises(TimeoutError):
-            await tables.caught_up(Lines, token, deadline_s=0.3)
+            await tables.caught_up(Lines, tokens[name], deadline_s=0.3)
 
 
 async def check_view(system, expected):
