@@ -3,6 +3,9 @@
 A token says where to look, and not what to wait for. It has hashes of entities, which give their shards, and no version
 or position. The reader finds out how far those shards are when it reads. So no hand-off, fail-over or restore can leave
 a token waiting for a commit that no longer exists.
+
+A *wide* token covers whole types. It also has a *mark*, the hybrid clock before its writes, by which a table can tell
+that an older dead letter is not one of them. Release 0.4.0 takes the mark for an entity, and waits for one more shard.
 """
 
 from __future__ import annotations
@@ -27,6 +30,8 @@ _FORMAT: Final = b"\x01"
 _ENTRY: Final = struct.Struct(">HQ?")
 _CHECKSUM_BYTES: Final = 4
 _ANY: Final = 0
+_ALWAYS: Final = 1
+"""The mark of writes that may have any age. It is not encoded."""
 _ANY_ENTITY: Final = PersistenceId("", "")
 
 
@@ -36,6 +41,18 @@ class _Entry(NamedTuple):
     type: int
     stream: int
     in_doubt: bool
+
+
+def _is_wide(entries: Iterable[_Entry]) -> bool:
+    return _ANY in [each.stream for each in entries]
+
+
+def _mark(stamp: int) -> _Entry:
+    return _Entry(_ANY, stamp, False)
+
+
+def _marks(entries: Iterable[_Entry]) -> set[_Entry]:
+    return {each for each in entries if each.type == _ANY and each.stream != _ANY}
 
 
 def _type_hash(type: str) -> int:
@@ -54,7 +71,10 @@ class Scope:
         """``None`` covers all entities. Raises ``InvalidToken``."""
         wanted = {_ANY, *map(_type_hash, types)}
         entries = _decode("*" if token is None else token)
-        entries = [each for each in entries if each.type in wanted]
+        marks = _marks(entries)
+        self.since = min([each.stream for each in marks], default=_ALWAYS)
+        """A stamp of the hybrid clock from before the writes to the entities that the token does not name."""
+        entries = [each for each in entries if each.type in wanted and each not in marks]
         self._keys = {(each.type, each.stream) for each in entries}
         self.shards = _shards_of(entries, shards)
         self.shards_in_doubt = _shards_of([each for each in entries if each.in_doubt], shards)
@@ -79,7 +99,7 @@ def _shortened(entries: set[_Entry], newest: set[_Entry]) -> set[_Entry]:
     """Return fewer entries that cover these. Those in doubt are kept first, because a type in doubt is slow to read."""
     ranked = sorted(entries, key=lambda each: (not each.in_doubt, each not in newest, each))
     types = {_Entry(each.type, _ANY, each.in_doubt) for each in ranked[_KEPT:]}
-    if _KEPT + len(types) > ENTITIES_MAX:
+    if _KEPT + len(types) >= ENTITIES_MAX:  # One place is for the mark.
         types = {_Entry(_ANY, _ANY, each.in_doubt) for each in types}
     return {*ranked[:_KEPT], *types}
 
@@ -112,7 +132,7 @@ def _decode_one(token: str) -> list[_Entry]:
     if not token:
         return []
     if token == "*":  # noqa: S105 - no secret
-        return [_Entry(_ANY, _ANY, False)]
+        return [_Entry(_ANY, _ANY, False), _mark(_ALWAYS)]
     try:
         data = urlsafe_b64decode(token[:TOKEN_MAX_CHARS] + "==")[:-_CHECKSUM_BYTES]
         entries = [_Entry(*each) for each in _ENTRY.iter_unpack(data[1:])]
@@ -121,6 +141,8 @@ def _decode_one(token: str) -> list[_Entry]:
         entries = []
     if not data.startswith(_FORMAT) or len(entries) > ENTITIES_MAX or _text(data) != token:
         raise InvalidToken("The write token is damaged, or does not come from actorkit.writes(). Send it unchanged.")
+    if _is_wide(entries) and not _marks(entries):
+        entries.append(_mark(_ALWAYS))
     return entries
 
 
@@ -130,6 +152,8 @@ class Record:
     def __init__(self) -> None:
         self._ended: set[tuple[PersistenceId, bool]] = set()
         self._open: dict[object, Collection[PersistenceId]] = {}
+        self.since = 0
+        """The caller's hybrid clock before the block's first call, or 0 until then."""
         self.confirmed: set[PersistenceId] = set()
         """Entities that have replied. A reply follows all earlier commits, so it ends the doubt of an earlier token."""
 
@@ -196,7 +220,26 @@ class Writes:
             earlier = earlier - {_Entry(*_key_of(pid), True) for pid in self._record.confirmed.copy()}
         newest = self._record.entries()
         entries = earlier | newest
-        return _encode(entries if len(entries) <= ENTITIES_MAX else _shortened(entries, newest))
+        if len(entries) > ENTITIES_MAX or _is_wide(entries):
+            entries = self._widened(earlier, newest)
+        return _encode(entries)
+
+    def _widened(self, earlier: set[_Entry], newest: set[_Entry]) -> set[_Entry]:
+        """Return the entries of a wide token, with the oldest mark that any of them needs."""
+        marks = _marks(earlier)
+        earlier = earlier - marks
+        entries = earlier | newest
+        if newest:
+            marks.add(_mark(self._record.since or _ALWAYS))
+        if len(entries) >= ENTITIES_MAX:
+            entries = _shortened(entries, newest)
+            if earlier - entries:
+                # An entity that an earlier token has named may have been written at any time.
+                marks.add(_mark(_ALWAYS))
+        oldest = min(marks, default=_mark(_ALWAYS))
+        if oldest != _mark(_ALWAYS):
+            entries.add(oldest)
+        return entries
 
     def __enter__(self) -> Self:
         if self._block is not None:

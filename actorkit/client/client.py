@@ -350,6 +350,12 @@ class _Target(Follower):
             )
         return session.system
 
+    def next_stamp(self) -> int:
+        try:
+            return self.system.region.next_stamp()
+        except RuntimeError:
+            return 0  # ``begin`` raises the same error, and closes the call.
+
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         try:
             region = self.system.region

@@ -195,6 +195,11 @@ class Call(CoroutineLike[R]):
 
     def begin_in(self, block: Block) -> asyncio.Future[Any]:
         """Begin the call, and record it in a ``writes`` block."""
+        records = block.records()
+        next_stamp = getattr(self.target, "next_stamp", None)
+        for record in records:
+            if not record.since and next_stamp is not None:
+                record.since = next_stamp()
         # The tasks, timers and handlers that the call starts must not inherit the block.
         outside = current_block.set(None)
         try:
@@ -209,7 +214,7 @@ class Call(CoroutineLike[R]):
                 pids = [each.pid for each in self.args]
             else:
                 pids = [self.pid]
-            for record in block.records():
+            for record in records:
                 record.begun(self, pids)
                 future.add_done_callback(partial(self._record_end, record))
         return future

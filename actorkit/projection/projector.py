@@ -37,6 +37,7 @@ from actorkit.projection.progress import Progress, covers
 from actorkit.projection.reading import Page, ShardReader, heads_of, oldest_unread
 from actorkit.projection.settings import ProjectionSettings
 from actorkit.projection.spans import TracedOutput
+from actorkit.projection.token_letters import LettersOfToken
 from actorkit.transactions.shares import until_stored
 from actorkit.write_tokens import Scope
 
@@ -405,9 +406,12 @@ class Projector:
                 if health.is_outdated:
                     # The cursors may be past positions that the journal has used again.
                     await health.check()
+                letters = LettersOfToken(store, scope)
                 while True:
                     await self._wait_for_own_progress(heads, min(_ASK_S, deadline_s / 2))
-                    if not (why := self._why_not_reached(scope, heads, *await self._how_far())):
+                    positions, waiting = await self._how_far()
+                    why = self._why_not_reached(heads, positions, await letters.among(waiting))
+                    if not why:
                         return
                     await asyncio.sleep(self._settings.poll_s)
         except TimeoutError as error:
@@ -415,12 +419,12 @@ class Projector:
             raise TimeoutError(text) from error
 
     def _why_not_reached(
-        self, scope: Scope, heads: Mapping[int, int], positions: Mapping[int, int], waiting: Mapping[str, int]
+        self, heads: Mapping[int, int], positions: Mapping[int, int], waiting: Mapping[str, int]
     ) -> str:
         health = self.health
         if health.stopped:
             return health.stopped.text
-        for stream in filter(scope.covers, waiting):
+        for stream in waiting:
             return f"event {waiting[stream]} of {stream} is a dead letter. See `actorkit dead-letters list`"
         if behind := {shard: head - at for shard, head in heads.items() if (at := positions.get(shard, 0)) < head}:
             why = f"it is {sum(behind.values())} records behind"

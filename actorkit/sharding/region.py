@@ -288,6 +288,10 @@ class Region:
 
     # --------------------------------------------------------------------------------------------------------- calls
 
+    def next_stamp(self) -> int:
+        """Return a value of the hybrid clock that precedes every write that this node's later calls cause."""
+        return self.stamps.next(self.services.clock.wall_us())
+
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         """Send a call, and return a future for its reply or its ``CallError``.
 

@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 import actorkit
-from actorkit import ActorSystem
+from actorkit import ActorSystem, Run, workflow
 from actorkit.errors import InvalidToken
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.kept import CURSOR
@@ -104,10 +104,10 @@ async def test_a_dead_letter_fails_only_the_tokens_that_cover_its_entity(tmp_pat
             return "projected.pool/a is a dead letter" in str(raised.value)
 
         await until(lambda: names_the_letter(unlucky.token))
-        await until(lambda: names_the_letter(many.token))
+        assert len(await held(reports, many.token)) == 71
         await until(lambda: names_the_letter("*"))
         with actorkit.writes() as run:
-            cover_all_entities()  # as the call of a workflow run does
+            cover_all_entities()  # as the wait for an earlier run does
         await until(lambda: names_the_letter(run.token))
         await reports.caught_up(Occupancy, deadline_s=PATIENCE_S)
 
@@ -142,3 +142,45 @@ async def test_a_cursor_from_before_a_loss_of_commits_does_not_pass_for_progress
             await system.get(Pool, "a").reserve(1)
         with pytest.raises(TimeoutError):
             await reports.caught_up(Occupancy, written.token, deadline_s=0.3)
+
+
+@workflow(name="projected.booking")
+async def booking(run: Run, ids: list[str], units: int) -> None:
+    for id in ids:
+        await run.get(Pool, id).reserve(units)
+
+
+async def book_in_a_run(system, ids, units):
+    await system.get(booking, ids[-1])(ids, units)
+
+
+async def book_directly(system, ids, units):
+    for id in ids:
+        await system.get(Pool, id).reserve(units)
+
+
+@pytest.mark.parametrize("book", [book_in_a_run, book_directly])
+async def test_a_wide_token_fails_for_its_own_dead_letter_and_for_no_older_one(tmp_path, book):
+    async with (
+        ActorSystem("memory://", shards=1) as system,
+        Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy], settings=EAGER) as reports,
+    ):
+        many = [str(number) for number in range(70)]
+
+        async def names_the_letter(token):
+            with pytest.raises(TimeoutError) as raised:
+                await reports.caught_up(Occupancy, token, deadline_s=0.1)
+            return "projected.pool/a is a dead letter" in str(raised.value)
+
+        with actorkit.writes() as own:
+            await book(system, many, 1)
+            await book(system, ["a"], 13)
+        with actorkit.writes() as later:
+            await book(system, [*many, "b"], 1)
+        assert len(await held(reports, later.token)) == 71
+        assert len(await held(reports, actorkit.writes(later.token).token)) == 71
+        for token in (own.token, f"{later.token},*", actorkit.writes(own.token, later.token).token):
+            await until(lambda token=token: names_the_letter(token))
+        with actorkit.writes() as behind_the_letter:
+            await book(system, [*many, "a", "c"], 1)
+        await until(lambda: names_the_letter(behind_the_letter.token))

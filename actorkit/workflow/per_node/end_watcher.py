@@ -142,6 +142,9 @@ class EndWatcher(Follower):
             self._warned.add(kind)
             _log.warning("workflow.declared_again", workflow=other.name, differs_in=comparison.doubt, action=remedy)
 
+    def next_stamp(self) -> int:
+        return self._region.next_stamp()
+
     def begin(self, call: Call[Any]) -> asyncio.Future[Any]:
         return self._region.begin(call)
 
