@@ -49,13 +49,13 @@ async def send_messages(socket: web.WebSocketResponse, join: Join) -> None:
 
 
 async def send_rooms(socket: web.WebSocketResponse) -> None:
-    async with aclosing(system.view(Room.listing).select().follow("-last", limit=20)) as pages:
+    async with aclosing(system.view(Room.listing).partial().select().follow("-last", limit=20)) as pages:
         async for page in pages:
             await socket.send_json({"type": "rooms", "names": list(page.entries)})
 
 
 async def send_people(socket: web.WebSocketResponse, kind: str, presence: Presence[Seen], room: str) -> None:
-    async with aclosing(system.view(presence).select(room=room).follow(limit=100)) as pages:
+    async with aclosing(system.view(presence).partial().select(room=room).follow(limit=100)) as pages:
         async for page in pages:
             await socket.send_json({"type": kind, "names": sorted({each.value.name for each in page.entries.values()})})
 
