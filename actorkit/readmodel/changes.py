@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, Self, TypeVar
 
+from actorkit.readmodel.conditions import id_set
 from actorkit.readmodel.guards import Guards
 from actorkit.readmodel.index import Entry
 from actorkit.readmodel.lww_map import LwwMap
@@ -44,16 +45,16 @@ class Changes(Generic[V]):
     def __init__(
         self,
         values: LwwMap[V],
-        guards: Guards,
         conditions: Mapping[str, Any],
         where: Callable[[V], object] | None,
         *,
-        ids: frozenset[str] | None,
+        ids: Iterable[str] | None = None,
         present: bool,
         after: int | None,
+        guards: Guards | None = None,
     ) -> None:
-        self._ids = ids
-        self._guards = guards
+        self._ids = id_set(ids)
+        self._guards = guards or Guards.of_bare_map(values)
         self._values = values
         self._conditions = conditions
         self._where = where

@@ -12,8 +12,8 @@ from typing import Any, Final, Generic, TypeVar, overload
 from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import check_field
 from actorkit.readmodel.conditions import ANY, Anything, id_set
-from actorkit.readmodel.guards import Guards
-from actorkit.readmodel.index import ByRange, Entry
+from actorkit.readmodel.guards import Connection, Guards
+from actorkit.readmodel.index import ByRange, Condition, Entry
 from actorkit.readmodel.live_pages import LivePage
 from actorkit.readmodel.long_pages import Walked
 from actorkit.readmodel.lww_map import LwwMap
@@ -39,11 +39,21 @@ class Query(Generic[V]):
     a count or sum sees each entry as it was at some time during the call.
     """
 
-    def __init__(self, values: LwwMap[V], guards: Guards, filter: Filter) -> None:
+    def __init__(
+        self,
+        values: LwwMap[V],
+        name: str,
+        check: Callable[[str], None],
+        require: Callable[[Any], None],
+        conditions: tuple[Condition, ...] = (),
+        *,
+        guards: Guards | None = None,
+        filter: Filter | None = None,
+    ) -> None:
         self._values = values
-        self._name = guards.name
-        self._guards = guards
-        self._filter = filter
+        self._name = name
+        self._guards = guards or Guards(name, values, Connection(), check, require)
+        self._filter = filter or Filter(conditions)
 
     def select(
         self,
@@ -67,7 +77,9 @@ class Query(Generic[V]):
             if not callable(where):
                 raise TypeError(f"where is {where!r}. Pass a function of a value.")
             predicates = (*predicates, where)
-        return Query(self._values, self._guards, Filter((*self._filter.conditions, *more), listed, predicates))
+        guards = self._guards
+        narrower = Filter((*self._filter.conditions, *more), listed, predicates)
+        return Query(self._values, self._name, guards.check_loop, guards.require, guards=guards, filter=narrower)
 
     def page(
         self, order_by: str | None = None, *, limit: int = 20, cursor: str | None = None, offset: int = 0

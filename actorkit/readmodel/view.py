@@ -245,7 +245,9 @@ class View(Generic[V]):
             DeclarationError: A field has no index.
             TypeError: A condition does not suit its field, is `{}`, or is a range with `None` as a bound.
         """
-        return Query(self._values, self._guards, Filter()).select(where=where, ids=ids, **conditions)
+        guards = self._guards
+        query = Query(self._values, self._name, guards.check_loop, guards.require, guards=guards)
+        return query.select(where=where, ids=ids, **conditions)
 
     def changes(
         self,
@@ -290,7 +292,9 @@ class View(Generic[V]):
         if present:
             self._guards.require(listed)
         conditions = self._effective(conditions)
-        return Changes(self._values, self._guards, conditions, where, ids=listed, present=bool(present), after=after)
+        return Changes(
+            self._values, conditions, where, ids=listed, present=bool(present), after=after, guards=self._guards
+        )
 
     def derive(self, function: Callable[[V], T]) -> Derived[V, T]:
         """Create a cache of values computed from the entries, such as their JSON encoding.
@@ -302,7 +306,7 @@ class View(Generic[V]):
             The cache.
         """
         self._guards.check(())
-        return Derived(self._values, self._guards, function)
+        return Derived(self._values, function, guards=self._guards)
 
     def __len__(self) -> int:
         self._guards.check_current()
@@ -388,8 +392,8 @@ class View(Generic[V]):
 class Derived(Generic[V, T]):
     """A cache with one computed result for each entry of a view. Create it with `View.derive`."""
 
-    def __init__(self, values: LwwMap[V], guards: Guards, function: Callable[[V], T]) -> None:
-        self._guards = guards
+    def __init__(self, values: LwwMap[V], function: Callable[[V], T], *, guards: Guards | None = None) -> None:
+        self._guards = guards or Guards.of_bare_map(values)
         self._current = values.entries
         self._function = function
         self._kept: dict[str, T] = {}
