@@ -61,7 +61,7 @@ class Walked(Generic[V]):
         self._reached = start
         self.matches: dict[str, Entry[V]] = {}
         self._sort_values: dict[str, Any] = {}
-        self._with_value: SortedKeys[tuple[Any, str]] = SortedKeys()
+        self._with_value = SortedKeys[tuple[Any, str]]()
         self._without_value: SortedKeys[str] = SortedKeys()
 
     def advance(self, search: Search, order: Order, changed: list[str]) -> bool:

@@ -224,7 +224,8 @@ async def test_calls_of_other_nodes_go_on_only_where_nobody_else_has_owned_the_s
 async def test_calls_that_are_all_sent_again_are_looked_up_together(nodes: Nodes) -> None:
     """As when a node is lost that had a thousand commands of one entity: the store is not asked a thousand times."""
     journal = nodes.journal()
-    system = await nodes.start(journal)
+    # A snapshot may be made from the journal, and its reads would be counted too.
+    system = await nodes.start(journal, snapshot_every_events=0)
     account = system.get(Account, "a")
     done, new = [f"{number}" for number in range(500)], [f"new {number}" for number in range(500)]
     for command_id in done:
