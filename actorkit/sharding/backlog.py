@@ -4,6 +4,7 @@ Work is refused only when waiting cannot help. A burst, a short stall and any fi
 that stops growing, and all of it is served in order. The node is *overloaded* once the oldest item has used up most of
 its time, and the backlog behind it has kept growing. Items may then wait only briefly, until none has been refused for
 two seconds. So those that are served have almost all their time left, and no backlog remains when the load ends.
+A backlog that grows again soon afterwards gets less patience, because its senders may only have paused.
 
 This is CoDel (Nichols and Jacobson, "Controlling Queue Delay", 2012) in the form for servers (Maurer, "Fail at scale",
 2015), with limits that follow from each item's deadline.
@@ -14,6 +15,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
@@ -28,6 +30,9 @@ _GROWN: Final = 1.2
 SIMILAR: Final = 2.0
 """Overload shortens the wait only of items whose time is at most this multiple of the one that has shown it."""
 CALM_S: Final = 2.0
+_RELAPSE_S: Final = 10.0
+_RELAPSE_SHARE: Final = 0.15
+"""Replaces ``PATIENT_SHARE`` for ``_RELAPSE_S`` after an overload."""
 _SLOT_COUNTED_MAX_S: Final = 0.25
 """A longer slot is a stall, and the rest of it is no sign of overload."""
 _REFUSALS_MAX: Final = 256
@@ -59,6 +64,7 @@ class Backlog(Generic[T]):
         self._overloaded_within_s = 0.0
         """While the node is overloaded, the longest time for which an item's wait is shortened. Otherwise 0."""
         self._refused_s = 0.0
+        self._patient_from_s = -inf
         self._is_refusing = False
         self._room = 0
         """The rest of the slot's quota. It is 0 while any item waits."""
@@ -103,7 +109,8 @@ class Backlog(Generic[T]):
     def begin_slot(self, now_s: float, *, lasted_s: float, quota: int) -> None:
         """Start up to ``quota`` items, and refuse those that are late. The last slot has lasted ``lasted_s``."""
         self._busy_s += min(lasted_s, _SLOT_COUNTED_MAX_S)
-        if now_s > self._refused_s + CALM_S:
+        if self.is_overloaded and now_s > self._refused_s + CALM_S:
+            self._patient_from_s = self._refused_s + _RELAPSE_S
             self._overloaded_within_s = 0.0
         # An item that is started may add others, which must not overtake those that wait.
         self._room = 0
@@ -127,7 +134,10 @@ class Backlog(Generic[T]):
         if len(self._waiting) <= quota:
             return is_hopeless
         has_grown = len(self._waiting) > _GROWN * oldest.ahead
-        if waited_s > PATIENT_SHARE * oldest.within_s and (has_grown or is_hopeless):
+        share = PATIENT_SHARE
+        if now_s < self._patient_from_s:
+            share = _RELAPSE_SHARE
+        if waited_s > share * oldest.within_s and (has_grown or is_hopeless):
             self._overloaded_within_s = max(self._overloaded_within_s, SIMILAR * oldest.within_s)
         is_shortened = oldest.within_s <= self._overloaded_within_s
         return is_hopeless or (is_shortened and waited_s > OVERLOADED_SHARE * oldest.within_s)

@@ -43,6 +43,21 @@ def test_items_end_once_and_in_order_and_none_is_refused_before_one_was_late(slo
     assert [item for item, _ in ended] + backlog.take_all() == list(range(len(arrived_s)))
 
 
+@pytest.mark.parametrize(("pause_s", "patience_s"), [(3, 0.75), (20, 3)])
+def test_a_backlog_that_grows_again_soon_after_an_overload_is_cut_sooner(pause_s, patience_s):
+    now_s = 0.0
+    refused_after_s = []
+    backlog = Backlog(start=lambda _: True, refuse=lambda arrived_s: refused_after_s.append(now_s - arrived_s))
+    for arrivals, for_s in [(6, 8), (0, pause_s), (6, 8)]:
+        refused_after_s.clear()
+        for _ in range(10 * for_s):
+            for _ in range(arrivals):
+                backlog.add(now_s, since_s=now_s, within_s=5)
+            now_s += 0.1
+            backlog.begin_slot(now_s, lasted_s=0.1, quota=2)
+    assert refused_after_s[0] == pytest.approx(patience_s, abs=0.15)
+
+
 @given(
     st.lists(st.tuples(st.floats(0, 100), st.floats(0, 3)), min_size=1, max_size=30),
     st.floats(-1e6, 1e6),

@@ -342,7 +342,7 @@ class SimulatedStore:
             result = self._noted(request, args[0], result)
             for number in refused:
                 result.insert(number, Refused("injected: the payload is not acceptable"))
-        elif method == "announce" and result is not None:
+        elif method == "announce":
             # A member's record describes every rejection class in the process, also those of other tests.
             beats = {each.member: each.beats for each in result}
             self.note(f"{self.name}: {method} of {request.connection.node}: {beats}")
