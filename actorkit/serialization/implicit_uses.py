@@ -16,6 +16,9 @@ from actorkit.serialization.model_types import is_model
 _BY_TEXT: Final = frozenset({"getattr", "hasattr", "attrgetter", "methodcaller", "format", "format_map"})
 _ATTRIBUTE: Final = ("LOAD_ATTR", "LOAD_METHOD")
 _CONVERTING_OPTIONS: Final = ("str_", "ser_", "serialize_", "use_enum_values", "alias_generator", "json_encoders")
+_MAY_ITERATE: Final = ("GET_ITER", "PRECALL", "CALL", "LOAD_FAST_AND_CLEAR")
+"""The last one begins a comprehension in Python 3.15."""
+_OF_THE_DEFINITION: Final = ("__init_subclass__", "__annotate_func__")
 _ABSENT: Final = object()
 
 
@@ -81,7 +84,7 @@ def used_by_bases(cls: type[Any], is_own: Callable[[str], bool]) -> Iterator[Any
         if isinstance(member, staticmethod | classmethod):
             function = function.__func__
         is_written = isinstance(function, FunctionType) and function.__globals__.get("__name__") == cls.__module__
-        if is_written and name != "__init_subclass__" and any(name in vars(base) for base in bases):
+        if is_written and name not in _OF_THE_DEFINITION and any(name in vars(base) for base in bases):
             yield function
     if is_model(cls):
         yield from (option for option in sorted(cls.model_config.items()) if option[0].startswith(_CONVERTING_OPTIONS))
@@ -109,7 +112,7 @@ def part_read(value: Any, after: Sequence[dis.Instruction], is_own: Callable[[st
             length = 2
         if part is _ABSENT:
             is_view = first.opname in _ATTRIBUTE and first.argval in ("items", "keys", "values")
-            return value, is_view or first.opname in ("GET_ITER", "PRECALL", "CALL")
+            return value, is_view or first.opname in _MAY_ITERATE
         value = part
         after = after[length:]
     return value, False
