@@ -356,7 +356,8 @@ async def assemble(
     shutdown.add(Stage.CLUSTER_TASKS, lambda: asyncio.gather(*(task.stop() for task in tasks)))
     presences = PresenceHost(cluster, remoting, clock, settings.readmodel)
     clustering = Clustering(cluster, remoting, region, read_model, presences)
-    publish_interface(cluster, types)
+    # The same types as in ``open_store``, so that a node which restarts recognizes its own release.
+    publish_interface(cluster, declared_types(options.entities).values())
     clustering.start()
     shutdown.add(Stage.JOINING, partial(_finish_joining, cluster, region, runtime, settings.sharding.drain_timeout_s))
     shutdown.add(Stage.LEAVING, cluster.leave)

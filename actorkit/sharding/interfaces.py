@@ -84,7 +84,7 @@ def _hash_of(interface: Interface) -> str:
     return blake2b(msgspec.msgpack.encode(interface), digest_size=8).hexdigest()
 
 
-def publish_interface(cluster: Cluster, types: Iterable[EntityType]) -> None:
+def publish_interface(cluster: Cluster, types: Iterable[EntityType | None]) -> None:
     """Describe this node's calls in its heartbeats, if it may own shards."""
     if not cluster.myself.owns:
         return
