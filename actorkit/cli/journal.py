@@ -42,10 +42,11 @@ from actorkit.journal.protocols import KeptStore, Store
 from actorkit.journal.sqlite.backup import archive_location, back_up, damage_in
 from actorkit.journal.sqlite.backup import restore as restore_file
 from actorkit.journal.tools.copying import copy_journal
-from actorkit.journal.tools.survey import FAULTS_MAX
+from actorkit.journal.tools.survey import FAULTS_MAX, retried
 from actorkit.journal.urls import journal_from_url, redact
 from actorkit.operations.access import read_token, rotate_token
 from actorkit.persistence.known_schemas import MODULE
+from actorkit.persistence.pending import damaged_calls
 from actorkit.serialization.schemas import format_schema
 from actorkit.transactions.verifying import Verified, verify_journal
 
@@ -175,7 +176,7 @@ def verify(url: str) -> None:
     """Check the journal for corruption.
 
     Reads the whole journal, and exits with status 1 if events are missing, duplicated, out of order or unreadable, if
-    a record does not match its checksum, or if a transaction is half stored. Nodes may keep running.
+    a record or a message does not match its checksum, or if a transaction is half stored. Nodes may keep running.
     """
     found, pending = _verified(url)
     if found.faults:
@@ -198,6 +199,7 @@ def _verified(url: str) -> Verified:
 
         async def work(store: Store) -> None:
             results.append(await verify_journal(store, progress))
+            results[0].survey.faults += await retried(lambda: damaged_calls(store, FAULTS_MAX))
             if (local := parts_of(store).local_file) is not None:
                 # Entities are read through other indexes than the logs.
                 damage = await asyncio.to_thread(damage_in, local.file)

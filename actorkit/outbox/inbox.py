@@ -28,7 +28,7 @@ from actorkit.journal.protocols import Posted, Taken
 from actorkit.outbox.relays import AnyRelay
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.messages import posted_call
-from actorkit.persistence.records import StoredCall, encode_rejection, encode_stored_call
+from actorkit.persistence.records import StoredCall, StoredReminder, call_checksum, encode_rejection, encode_stored_call
 from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.sharding.region import Region
 from actorkit.sharding.settings import ShardingSettings
@@ -101,7 +101,10 @@ def message_of(posted: Posted, shard: int, find_type: Callable[[str], EntityType
         PersistenceId.checked(posted.type, posted.id)
         handler, args = posted_call(find_type(posted.type), posted.command, posted.arguments)
         signature = handler.signature
-        call = StoredCall(stream, posted.command, signature.encode_sent(args), digest=signature.digest(args))
+        what = stream, posted.command, signature.encode_sent(args)
+        call: StoredCall = StoredReminder(
+            *what, digest=signature.digest(args), checksum=call_checksum(*what), is_checked=signature.has_checks
+        )
     except Exception as error:  # noqa: BLE001 - the user's classes validate their values, and may raise anything
         call = StoredCall(stream, posted.command, _encode_invalid_arguments(posted.arguments))
         rejection = encode_rejection(b"", Rejected(str(error) or repr(error)))

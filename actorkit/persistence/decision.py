@@ -20,7 +20,13 @@ from actorkit.persistence.calls import Call
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.direct_changes import ChangeChecks, Watch
 from actorkit.persistence.events import Event, unstorable
-from actorkit.persistence.records import StoredCall, decode_outcome, encode_rejection, encode_stored_call
+from actorkit.persistence.records import (
+    StoredReminder,
+    call_checksum,
+    decode_outcome,
+    encode_rejection,
+    encode_stored_call,
+)
 from actorkit.persistence.stream_starts import Deleted
 from actorkit.serialization.checks import broken_check, predates_checks
 from actorkit.serialization.encoding import check_size
@@ -229,7 +235,8 @@ class Decision:
         trace = self.caused()
         digest = signature.digest(call.args) if signature.has_optional_parts else b""
         causes = trace.correlation, trace.causation, trace.trace_parent
-        stored = StoredCall(target, call.handler.name, call.encoded_args, *causes, 0, digest, trace.origin)
+        what = target, call.handler.name, call.encoded_args
+        stored = StoredReminder(*what, *causes, 0, digest, trace.origin, 0, call_checksum(*what))
         return target, encode_stored_call(stored)
 
     def run(self, actor: Any) -> None:

@@ -13,14 +13,14 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.errors import Unavailable
+from actorkit.errors import Rejected, Unavailable
 from actorkit.ids import Trace
 from actorkit.journal.protocols import Settlement
 from actorkit.journal.records import POSTED
 from actorkit.persistence.calls import NOWHERE, Call, Handler
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.kinds import MESSAGES
-from actorkit.persistence.records import StoredReminder, decode_stored_reminder
+from actorkit.persistence.kinds import COMMAND, MESSAGES
+from actorkit.persistence.records import StoredReminder, call_checksum, decode_stored_reminder
 from actorkit.serialization.signatures import Signature
 
 
@@ -36,6 +36,17 @@ DELIVERY: Final = Handler(MESSAGES, Signature(_Delivery.__qualname__, _Delivery.
 
 BUILT_IN_COMMANDS: Final[dict[str, Handler]] = {}
 """Commands that the reminders of any entity may call, although no class declares them."""
+
+
+def _reject_damaged(self: Any) -> None:
+    raise Rejected(
+        "The message does not match its checksum, so it was damaged in the database. Look it up in a backup, make its "
+        "call yourself, and drop this dead letter."
+    )
+
+
+_DAMAGED: Final = Handler(COMMAND, Signature("a damaged message", _reject_damaged, {}), "(damaged)", _reject_damaged)
+"""Runs in place of a damaged call, which thus becomes a dead letter and does not block its channel."""
 
 
 class Delivered(msgspec.Struct, frozen=True):
@@ -59,7 +70,10 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         stored: StoredReminder | None = None
         try:
             stored = decode_stored_reminder(data)
-            if not (stored.digest or stored.causation) and sender.startswith(POSTED):
+            if stored.checksum not in (None, call_checksum(stored.target, stored.handler, stored.arguments)):
+                handler = _DAMAGED
+                args: tuple[Any, ...] = ()
+            elif not (stored.digest or stored.causation) and sender.startswith(POSTED):
                 # A dead-lettered row is being retried. Its arguments have never been converted or validated.
                 given = msgspec.json.encode(msgspec.msgpack.decode(stored.arguments)).decode()
                 handler, args = posted_call(entity_type, stored.handler, given)

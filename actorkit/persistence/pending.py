@@ -1,4 +1,4 @@
-"""Checks that a new program can still handle the messages and reminders that wait in the outbox."""
+"""Checks that the messages and reminders in the outbox are undamaged, and that a new program can handle them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from actorkit.journal.protocols import Row, Store
 from actorkit.journal.records import POSTED
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.messages import BUILT_IN_COMMANDS
-from actorkit.persistence.records import StoredCall, decode_stored_call
+from actorkit.persistence.records import StoredCall, StoredReminder, call_checksum, decode_stored_reminder
 from actorkit.serialization.encoding import UNDECODABLE
 
 _PAGE_ROWS: Final = 500
@@ -45,13 +45,13 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
     first: dict[tuple[str, str], tuple[str, str, str]] = {}
     async for sender, data in _pending(store):
         try:
-            call = decode_stored_call(data)
+            call = decode_stored_reminder(data)
         except UNDECODABLE:
             # A newer version of actorkit may have written it. The relay logs it when it is due.
             continue
         entity_type = declared.get(call.target.partition("/")[0])
-        # An incompatible command from the inbox is dead-lettered, so it must not prevent the start.
-        if entity_type is None or sender.startswith(POSTED):
+        # A damaged call, or an incompatible one from the inbox, is dead-lettered, so it must not prevent the start.
+        if entity_type is None or sender.startswith(POSTED) or _is_damaged(call):
             continue
         problem = _problem(entity_type, call)
         if problem is not None:
@@ -65,6 +65,26 @@ async def check_pending(store: Store, declared: Mapping[str, EntityType | None])
                 for (type, name), (target, why, advice) in sorted(first.items())
             ]
         )
+
+
+async def damaged_calls(store: Store, limit: int) -> list[str]:
+    """Describe the first ``limit`` messages and reminders that are unreadable or do not match their checksums."""
+    faults: list[str] = []
+    async for sender, data in _pending(store):
+        what = f"a pending message or reminder of {sender}"
+        try:
+            call = decode_stored_reminder(data)
+            if _is_damaged(call):
+                faults.append(f"{what}, {call.target}.{call.handler}: it does not match its checksum")
+        except UNDECODABLE as error:
+            faults.append(f"{what}: it cannot be read: {error}")
+        if len(faults) >= limit:
+            break
+    return faults
+
+
+def _is_damaged(call: StoredReminder) -> bool:
+    return call.checksum not in (None, call_checksum(call.target, call.handler, call.arguments))
 
 
 def _problem(entity_type: EntityType, call: StoredCall) -> tuple[str, str] | None:

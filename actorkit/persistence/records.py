@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from operator import attrgetter
 from typing import Any
+from zlib import crc32
 
 import msgspec
 
@@ -88,10 +89,19 @@ class StoredCall(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StoredReminder(StoredCall, frozen=True):
-    """A ``StoredCall`` with a field that only some reminders have. Earlier releases ignore it."""
+    """A ``StoredCall`` with all fields, as messages and reminders are written. Earlier releases ignore these."""
 
     time_us: int = 0
     """The least time that the command sees, if the entity's time was ahead of the clock; see ``reminders.py``."""
+    checksum: int | None = None
+    """The ``call_checksum``, unless release 0.4.0 or an earlier one wrote the call."""
+    is_checked: bool = False
+    """True if the arguments have passed the sender's declared checks, which may have converted them."""
+
+
+def call_checksum(target: str, handler: str, arguments: bytes) -> int:
+    """Return the checksum of a message or a reminder. It has 16 bits, like that of an event."""
+    return crc32(arguments, crc32(f"{target} {handler}".encode())) & 0xFFFF
 
 
 class _CommandId(msgspec.Struct, array_like=True, gc=False):
