@@ -3,6 +3,7 @@
 import asyncio
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -253,6 +254,29 @@ async def test_children_for_different_appointments_have_different_keys(actor_sys
         actor_system, MemoryJournal(), lambda s: s.get(booking, "1")(9), lambda s: s.get(booking, "1")(10)
     )
     assert first != second
+
+
+@workflow(name="keys.trade")
+async def trade(run: Run, at: datetime, rounds: int) -> str:
+    if rounds:
+        run.again(trade, at, rounds - 1)
+    local = run.now.astimezone(ZoneInfo("Europe/Berlin"))
+    return await run.get(dated, run.id)(f"sold at {run.now}", [at, local, local + timedelta(days=180)])
+
+
+@pytest.mark.parametrize("rounds", [0, 1])
+@pytest.mark.parametrize(("microsecond", "is_same"), [(1, True), (2, False)])
+async def test_a_childs_keys_follow_its_orders_time_and_not_the_clock(actor_system, rounds, microsecond, is_same):
+    at = datetime(2030, 1, 1, microsecond=1, tzinfo=UTC)
+
+    async def place(system, at):
+        await asyncio.sleep(60.123)
+        return await system.get(trade, "1")(at, rounds)
+
+    first, second = await lose_and_repeat(
+        actor_system, MemoryJournal(), lambda s: place(s, at), lambda s: place(s, at.replace(microsecond=microsecond))
+    )
+    assert (first == second) is is_same
 
 
 async def test_a_rewind_changes_neither_ids_nor_keys(actor_system):

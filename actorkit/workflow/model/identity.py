@@ -20,9 +20,9 @@ from actorkit.serialization.signatures import Signature
 from actorkit.workflow.events import Began
 from actorkit.workflow.model.beginnings import Beginning
 
-# Both begin with the length of a text in MessagePack.
-_CLOCK_READING: Final = re.compile(rb"\xbb\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z")
-_ANY_DATETIME: Final = b"\xb42000-01-01T00:00:00Z"
+# Both have the same length, so the MessagePack around them stays valid.
+_CLOCK_READING: Final = re.compile(rb"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d\.(?!0{6})\d{6}")
+_ANY_DATETIME: Final = b"2000-01-01T00:00:00.000001"
 
 
 def first_seed(journal: str, stream: str, removals: int, work: bytes) -> int:
@@ -33,16 +33,17 @@ def first_seed(journal: str, stream: str, removals: int, work: bytes) -> int:
     return _seed(f"{journal}\n{stream}\n{removals}".encode() + work)
 
 
-def work_of_child(signature: Signature, beginning: Beginning) -> bytes:
+def work_of_child(signature: Signature, beginning: Beginning, parents_seed: int) -> bytes:
     """Return the hash of a child run's arguments without clock readings, because ``run.now`` differs after a restore.
 
-    A reading is a UTC datetime with a fraction of a second. An appointment or a billing period has none, and counts.
+    A reading is a datetime with a fraction of a second. An appointment or a billing period has none, and counts.
+    The parent's seed takes the place of the readings, so the children of different orders still differ.
     """
     timeless, count = _CLOCK_READING.subn(_ANY_DATETIME, beginning.arguments)
     if count:
         # The user's classes check their values, and may raise anything.
         with suppress(Exception):
-            return signature.digest(signature.decode(timeless))
+            return signature.digest(signature.decode(timeless)) + b"%d" % parents_seed
     return beginning.digest
 
 

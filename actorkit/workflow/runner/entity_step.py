@@ -6,10 +6,13 @@ import asyncio
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from actorkit.errors import ConfigurationError, IdempotencyKeyReused, Rejected
 from actorkit.persistence.calls import Call
 from actorkit.transactions.coordinator import RepliesRemoved
 from actorkit.workflow.attempt.retries import failure_of
+from actorkit.workflow.model.beginnings import Beginning
 from actorkit.workflow.model.outcomes import rejection_as_stored
 from actorkit.workflow.model.texts import error_text
 from actorkit.workflow.runner.open_step import OpenStep
@@ -57,6 +60,8 @@ class EntityStep(OpenStep):
         call: Call[Any] = Call(services.region, asked.pid, asked.handler, asked.args, key, deadline_s, step.trace)
         if is_command:
             call.fence = dispatcher.fence
+            if asked.args and asked.args[0].__class__ is Beginning:
+                call.trace = replace(step.trace, seed=dispatcher.saver.began_seed)
             if key is not None and (self.failed or dispatcher.dropped or step.asked_at < dispatcher.surely_new):
                 call.attempt = 2
         self.began_s = services.loop.time()
