@@ -40,6 +40,8 @@ def tagged(value: Any, name: str) -> Any:
     if cls is list:
         return [tagged(each, f"{name}[...]") for each in value]
     if cls is dict:
+        if {*map(type, value), *map(type, value.values())}.issubset(_PLAIN):
+            return value.copy()
         for key in value:
             if not isinstance(key, _PLAIN):
                 raise TypeError(

@@ -11,7 +11,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import is_dataclass
 from enum import Enum
-from functools import partial, reduce
+from functools import lru_cache, partial, reduce
 from types import BuiltinMethodType, FunctionType, MemberDescriptorType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 
@@ -119,7 +119,7 @@ class UndoLog:
                 function(*args)
         except Exception as error:  # noqa: BLE001 - the ``__hash__`` of a user's key may raise anything
             self.why_incomplete = f"made a change whose inverse raised {error!r}"
-        if any(len(each) != size for each, size in self._sizes):
+        if self._sizes and any(len(each) != size for each, size in self._sizes):
             self.unknown(None, "reads a missing key of a defaultdict outside of an @applies method")
         return not self.why_incomplete
 
@@ -415,6 +415,7 @@ def _has_only_arguments(function: Any) -> bool:
     return isinstance(function, type | BuiltinMethodType) or hasattr(function, "cache_info")
 
 
+@lru_cache(4096)
 def _has_setter(cls: Any, name: str) -> bool:
     kind = type(getattr(cls, name, None))
     return kind is not MemberDescriptorType and hasattr(kind, "__set__")
