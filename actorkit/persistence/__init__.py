@@ -22,7 +22,7 @@ Handling a call:
 - ``failures``: the errors of calls, as other nodes receive them.
 - ``entity``: one activation, which runs handlers in order. ``decision``: the results of one handler.
 - ``appends``: from a decision to an ``Append``. ``records``: its metadata. ``stamps``: the hybrid logical clock.
-- ``direct_changes``: catches handlers that change the state without an event.
+- ``direct_changes``: catches handlers that change the state without an event. ``audit``: finds the rest later.
 - ``reminders``: their due times.
 - ``output_gate``: holds answers until they are durable.
 - ``deduplication``: answers repeated calls, with ``keys``, ``key_filter``, ``key_reads`` and ``resent_calls``.

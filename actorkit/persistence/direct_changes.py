@@ -4,6 +4,7 @@ A *watched* call notes what the state's objects hold, and looks again before eac
 than a command does, so a node watches only a handler's first calls and a sample of the later ones. It watches every
 call of a handler that it has caught, or whose source shows a write. The work for one call is bounded: of a large
 collection, it sees the length, the ends, and the items whose keys occur in the call's arguments, events or source.
+``audit`` finds the remaining changes later.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any, Final
 from actorkit.errors import DeclarationError
 from actorkit.logs import get_logger
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.state_code import may_change_without_events, writes_visibly
+from actorkit.persistence.state_code import may_change_without_events, uses_other_packages, writes_visibly
 from actorkit.persistence.undo.purity import classes_in, may_change
 from actorkit.serialization import plain
 from actorkit.serialization.comparison import find_difference, is_same_atom
@@ -57,7 +58,9 @@ class ChangeChecks:
             self._methods[key] = method
         method.watched += 1
         is_sampled = method.watched <= _FIRST_CALLS or method.watched % _SAMPLE_EVERY == 0
-        is_always = method.is_caught or (method.watched >= _FIRST_CALLS and method.writes_visibly())
+        is_always = (
+            method.is_caught or method.is_accused or (method.watched >= _FIRST_CALLS and method.writes_visibly())
+        )
         watch = Watch(self, method, state, args, may_look_far=method.is_caught or is_sampled or not is_always)
         if method.watched >= _FIRST_CALLS and not is_always:
             self.unwatched[key] = _SAMPLE_EVERY - 1 + watch.parts // _PARTS_MAX * _SAMPLE_EVERY
@@ -65,7 +68,23 @@ class ChangeChecks:
 
     def doubts(self, entity_type: EntityType) -> bool:
         """Return whether a live state of this type may have a change that no watched call has seen."""
-        return entity_type in self._changed or may_change_without_events(entity_type)
+        return (
+            entity_type in self._changed or may_change_without_events(entity_type) or uses_other_packages(entity_type)
+        )
+
+    def diverged(self, entity_type: EntityType, stream: str, path: str) -> None:
+        """Report a change that an audit has found. From now on, watch each call that may make such a change."""
+        suspects = [each for each in self._methods.values() if each.entity_type is entity_type and each.is_suspect()]
+        for method in suspects:
+            method.is_accused = True
+            self.unwatched[method.key] = 0
+        hint = (
+            "The state differed from its events, and is recovered from them. Change it only in @applies methods, and "
+            "keep these and the state's defaults deterministic."
+        )
+        _log.error(
+            "entity.state_diverged", entity=stream, field=path, suspects=[each.name for each in suspects], hint=hint
+        )
 
     def caught(self, method: _Method, path: str) -> DeclarationError:
         self._changed.add(method.entity_type)
@@ -94,6 +113,8 @@ class _Method:
         self.constants: Sequence[Any] = getattr(getattr(function, "__code__", None), "co_consts", ())
         self.watched = 0
         self.is_caught = False
+        self.is_accused = False
+        """True if an audit has found a change that this method may have made."""
         self.has_warned = False
         self._code: tuple[Any, Any, Any] = (function, entity_type.cls, entity_type.state)
 

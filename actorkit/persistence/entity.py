@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
@@ -29,6 +30,7 @@ from actorkit.logs import here
 from actorkit.persistence.actor import PersistentActor
 from actorkit.persistence.appends import append_of
 from actorkit.persistence.attachments import Attachment
+from actorkit.persistence.audit import Audit
 from actorkit.persistence.calls import Call
 from actorkit.persistence.decision import Decision, without_frames
 from actorkit.persistence.declaration import NO_EVENT, EntityType
@@ -44,6 +46,7 @@ from actorkit.persistence.published import Published
 from actorkit.persistence.records import encode_rejection
 from actorkit.persistence.recovery import Recovery
 from actorkit.persistence.services import EntityServices
+from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.snapshot_writer import Rebuild
 from actorkit.persistence.snapshots import append_digest, is_large, next_snapshot
 from actorkit.persistence.undo.log import UndoLog
@@ -116,6 +119,8 @@ class Entity:
     """The entity's version when this activation started."""
     snapshot_at: int = 0
     """The entity's version at which the next snapshot is due."""
+    audits: int = 0
+    """How often the state has been compared with a replay."""
     deleted_at: int = 0
     """The version of the command that last deleted the entity in this activation. Earlier snapshots are unwanted."""
     size_bytes: int = 0
@@ -189,6 +194,12 @@ class Entity:
         if call.progress != "queued":
             # The call expired or was withdrawn while it waited.
             return True
+        if self.is_damaged:
+            if self.waiting is None:
+                self.waiting = deque()
+            self.waiting.appendleft(call)
+            self.discard_state()
+            return False
         services = self.services
         answers = self.gate.answers
         kind = call.handler.kind
@@ -508,8 +519,15 @@ class Entity:
 
     def _take_snapshot(self, answer: Answer, append: Append) -> None:
         """Have the state as of this append stored when the answer is sent, and schedule the next snapshot."""
-        if self.displaced or is_large(self.state) or self.services.checks.doubts(self.entity_type):
-            answer.effects = (*answer.effects, partial(self.rebuild_snapshot, self.sequence))
+        is_doubted = self.services.checks.doubts(self.entity_type)
+        if is_doubted or self.displaced or is_large(self.state):
+            cls: Any = self.entity_type.state
+            audit = None
+            if is_doubted and find_use_of_set_order(cls) is None:
+                # The ``__hash__`` of a user's key may raise anything, and a snapshot must never fail a command.
+                with suppress(Exception):
+                    audit = Audit(self.state, self.audits)
+            answer.effects = (*answer.effects, partial(self.rebuild_snapshot, self.sequence, 0.0, audit))
         else:
             answer.snapshot = self.services.snapshots.make(
                 self.entity_type, self.stream, self.sequence, self.time_us, append_digest(append), self.state
@@ -518,25 +536,36 @@ class Entity:
                 self._resize(len(answer.snapshot.payload))
         self.snapshot_at = next_snapshot(self.sequence, self.size_bytes, self.services.settings.snapshot_every_events)
 
-    def rebuild_snapshot(self, sequence: int, not_before_s: float = 0.0) -> None:
+    def rebuild_snapshot(self, sequence: int, not_before_s: float = 0.0, audit: Audit | None = None) -> None:
         """Have a snapshot of a durable version made in the background, from a time of the event loop on."""
         if sequence >= self.deleted_at:
-            make = partial(self._rebuilt_snapshot, sequence)
+            make = partial(self._rebuilt_snapshot, sequence, audit)
             self.services.snapshots.save(Rebuild(self.stream, sequence, make, not_before_s))
 
-    async def _rebuilt_snapshot(self, sequence: int) -> StoredSnapshot | None:
+    async def _rebuilt_snapshot(self, sequence: int, audit: Audit | None) -> StoredSnapshot | None:
         services = self.services
         # The rebuild recovers a private copy of the state, which counts as used memory meanwhile.
         copy_bytes = self.size_bytes
         services.memory.states_bytes += copy_bytes
         try:
             page_events = services.settings.recovery_page_events
-            snapshot = await services.snapshots.rebuild(self.entity_type, self.stream, sequence, page_events)
+            compare = partial(self._end_audit, audit)
+            snapshot = await services.snapshots.rebuild(self.entity_type, self.stream, sequence, page_events, compare)
         finally:
             services.memory.states_bytes -= copy_bytes
         if snapshot is not None and not self.ended and sequence >= self.deleted_at:
             self._resize(len(snapshot.payload) + max(self.size_bytes - copy_bytes, 0))
         return snapshot
+
+    def _end_audit(self, audit: Audit | None, replayed: Any) -> None:
+        if audit is None or self.ended or self.is_damaged:
+            return
+        self.audits += 1
+        path = audit.find_change(replayed)
+        if path is not None:
+            self.services.checks.diverged(self.entity_type, self.stream, path)
+            # The next call ends the activation. A transaction may hold the entity now, and its promise be on its way.
+            self.is_damaged = True
 
     def _discard_snapshots(self) -> None:
         """Drop the entity's unstored snapshots after a deletion. Schedule the next one as if the state were empty."""

@@ -1,82 +1,154 @@
 """Finds the values in a state that a rollback cannot restore, and that its declared types do not show.
 
-Merely reading an iterator changes it, and ``set_order`` examines only the uses of declared sets. A large state is
-searched in excerpts. Stored events hold only plain data, so the rest of it is safe unless its code keeps such a value.
+Merely reading an iterator changes it, and ``set_order`` examines only the uses of declared sets. Stored events hold
+only plain data, so any other value comes from the state's code. If that code keeps a value that is not known to be
+plain, the whole state is searched. A state that is too large for that is not rolled back.
 """
 
 from __future__ import annotations
 
 import ast
+import builtins
 import re
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from inspect import isgeneratorfunction
+from itertools import tee
+from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 from actorkit.persistence.set_order import set_fields
-from actorkit.persistence.state_code import may_hold_undeclared
-from actorkit.persistence.undo.purity import builders_of, parts_in, reach, value_of
-from actorkit.serialization.plain import Walk
+from actorkit.persistence.state_code import is_foreign, may_hold_undeclared
+from actorkit.persistence.undo.purity import builders_of, changes_implicitly, classes_in, parts_in, reach, value_of
+from actorkit.serialization import plain
+from actorkit.serialization.fingerprint import is_own_module
 
-_SEARCHED_PARTS: Final = 1_000
+_EXCERPT_PARTS: Final = 1_000
+_SEARCHED_PARTS_MAX: Final = 50_000
 _MAKING_ITERATORS: Final = frozenset(
-    {"elements", "enumerate", "filter", "finditer", "from_iterable", "iter", "map", "reversed", "tee", "zip"}
+    {
+        "__iter__",
+        "__reversed__",
+        "elements",
+        "enumerate",
+        "filter",
+        "finditer",
+        "from_iterable",
+        "iter",
+        "map",
+        "reversed",
+        "zip",
+    }
 )
 _CONSUMING: Final = frozenset(
     {
         *("Counter", "OrderedDict", "all", "any", "bytes", "deque", "dict", "difference_update", "extend"),
         *("extendleft", "fromkeys", "frozenset", "fsum", "join", "len", "list", "max", "min", "next", "nlargest"),
+        *("Decimal", "bool", "float", "int", "round", "str"),
         *("nsmallest", "prod", "reduce", "set", "sorted", "sum", "tuple", "update"),
     }
+)
+_PLAIN_MODULES: Final = frozenset(
+    {
+        *("base64", "bisect", "builtins", "copy", "dataclasses", "heapq", "json", "math", "msgspec", "operator", "re"),
+        *("statistics", "typing", "uuid"),
+    }
+)
+"""Their functions make plain data from plain data, apart from generators and ``_MAKING_ITERATORS``."""
+_PLAIN_METHODS: Final = frozenset(
+    {"digest", "group", "hexdigest", *(name for cls in (*plain.ATOMS, *plain.COLLECTIONS) for name in dir(cls))}
+)
+_HARMLESS_CLASSES: Final = (BaseException, super, slice, attrgetter, itemgetter)
+_READING_NODES: Final = (
+    *(ast.For, ast.YieldFrom, ast.comprehension, ast.Starred, ast.AugAssign, ast.Compare, ast.Expr, ast.If),
+    *(ast.FormattedValue, ast.FunctionDef, ast.Raise, ast.UnaryOp, ast.withitem),
 )
 
 
 def find_hidden_value(state: Any) -> str | None:
     """Describe an iterator, an undeclared set or an unknown object that a state may hold, or return ``None``."""
     cls: Any = state.__class__
-    maker = _find_maker(cls)
-    if maker is None and not may_hold_undeclared(cls):
+    if not may_hide_values(cls):
         return None
-    walk = Walk(state, _SEARCHED_PARTS)
+    # The result of an unknown function is taken to have its field's declared type, if the excerpt agrees.
+    maker = _find_maker(cls, distrusts_calls=may_hold_undeclared(cls))
+    parts_max = _EXCERPT_PARTS
+    if maker is not None:
+        parts_max = _SEARCHED_PARTS_MAX
+    walk = plain.Walk(state, parts_max)
     for group in walk.groups:
         if group.cls is set and re.findall(r"\w+", group.path)[-1] not in set_fields(cls):
             return f"{group.path} is a set, but is not declared as one. Declare it, or use a list"
+        if _hides_changes(group.cls, cls):
+            return (
+                f"{group.path} is a {group.cls.__qualname__}, which has a cache or side effects. Use plain properties"
+            )
     unknown = walk.find_unknown()
     if unknown is None and maker is not None and not walk.is_complete:
-        return f"{maker} may keep an iterator or an undeclared set. Use a list there"
+        return f"{maker} may keep an undeclared set, or a value that is not plain data. Convert it, as with list()"
     return unknown
 
 
 @lru_cache(4096)
-def _find_maker(state: Any) -> str | None:
-    """Name the code that may put an iterator or an undeclared set into a state."""
+def may_hide_values(state: Any) -> bool:
+    """Return False if the types and the code of a state class rule out all that ``find_hidden_value`` looks for."""
+    return may_hold_undeclared(state) or _find_maker(state, distrusts_calls=True) is not None
+
+
+@lru_cache(4096)
+def _find_maker(state: Any, *, distrusts_calls: bool) -> str | None:
+    """Name the code that may keep a hidden value. With ``distrusts_calls``, any unknown function may return one."""
     builders = builders_of(state)
-    if any(_is_iterator_class(each) or isgeneratorfunction(each) for each in builders):
-        return "a default_factory"
     try:
+        if any(_is_maker(each, state) for each in builders):
+            return "a default_factory"
         reached = list(reach(builders, state, state))
+        makers = _MAKING_ITERATORS | {each.__name__ for each, _, _ in reached if isgeneratorfunction(each)}
+        known = None
+        if distrusts_calls:
+            defined = {node.name for _, nodes, _ in reached for node in nodes if isinstance(node, ast.FunctionDef)}
+            known = _PLAIN_METHODS.union(defined, ["cls"], *map(dir, classes_in(state)))
+        for function, nodes, variables in reached:
+            if _Function(function, nodes, vars(builtins) | variables, makers, known, state).keeps_one():
+                return str(function.__qualname__)
     except Exception:  # noqa: BLE001 - a lazy or proxy object in the user's module may raise anything when inspected
         return "code that cannot be read"
-    makers = _MAKING_ITERATORS | {function.__name__ for function, _, _ in reached if isgeneratorfunction(function)}
-    for function, nodes, variables in reached:
-        if _Function(function, nodes, variables, makers, state).keeps_one():
-            return str(function.__qualname__)
     return None
 
 
-def _is_iterator_class(value: Any) -> bool:
-    return issubclass(type(value), type) and issubclass(value, Iterator)
+def _is_maker(value: Any, state: Any) -> bool:
+    """Return whether a value is an iterator, or certainly makes hidden values when it is called."""
+    if type(value) is partial:
+        return _is_maker(value.func, state)
+    if issubclass(type(value), type):
+        return issubclass(value, Iterator) or _hides_changes(value, state)
+    return value is iter or isgeneratorfunction(value) or isinstance(value, Iterator)
+
+
+def _hides_changes(cls: Any, state: Any) -> bool:
+    return cls not in classes_in(state) and not plain.is_atom(cls) and changes_implicitly(cls, state)
 
 
 class _Function:
-    """Examines whether one function uses up each iterator or set that it makes."""
+    """Examines whether one function uses up each iterator, set or unknown value that it makes."""
 
     def __init__(
-        self, function: Any, nodes: list[ast.AST], variables: dict[str, Any], makers: frozenset[str], state: Any
+        self,
+        function: Any,
+        nodes: list[ast.AST],
+        variables: dict[str, Any],
+        makers: frozenset[str],
+        known: frozenset[str] | None,
+        state: Any,
     ) -> None:
         self._nodes = nodes
         self._variables = variables
         self._makers = makers
+        self._known = known
+        """The names of the methods that return plain data, or ``None`` if unknown calls are trusted."""
+        self._state = state
+        self._locals = {node.id for node in nodes if isinstance(node, ast.Name) and type(node.ctx) is ast.Store}
+        self._locals.update(node.arg for node in nodes if isinstance(node, ast.arg))
         self._declared_sets = set_fields(state)
         self._sets_of_events = {name for event in state.appliers for name in set_fields(event)}
         fields = [field for part in parts_in(state) for field in getattr(part, "fields", ())]
@@ -93,10 +165,38 @@ class _Function:
                 return self._is_undeclared(node)
             case ast.Attribute(_, name, ast.Load()) if name in self._sets_of_events:
                 return self._is_undeclared(node)
-            case ast.Call(ast.Name(name) | ast.Attribute(_, name) as callee):
-                return name in self._makers or _is_iterator_class(value_of(callee, self._variables))
+            case ast.Call(callee):
+                return self._returns_one(callee)
+            case ast.Name() | ast.Attribute():
+                # A maker may be passed on, as in ``defaultdict(count)``. ``tee`` returns several iterators.
+                value = self._value_of(node)
+                is_called = getattr(self._parents[node], "func", None) is node
+                return value is tee or (not is_called and _is_maker(value, self._state))
             case _:
-                return isinstance(node, ast.GeneratorExp)
+                return isinstance(node, ast.GeneratorExp | ast.Nonlocal)
+
+    def _value_of(self, node: ast.AST) -> Any:
+        if getattr(node, "id", None) in self._locals:
+            return None
+        return value_of(node, self._variables)
+
+    def _returns_one(self, callee: ast.expr) -> bool:
+        name = getattr(callee, "id", None) or getattr(callee, "attr", None)
+        value = self._value_of(callee)
+        if name in self._makers or _is_maker(value, self._state):
+            return True
+        if self._known is None:
+            return False
+        if value is None:
+            if isinstance(callee, ast.Attribute) and is_foreign(self._value_of(callee.value), self._state):
+                return True
+            return name not in self._known
+        if issubclass(type(value), type):
+            return not plain.is_plain(value) and not issubclass(value, _HARMLESS_CLASSES)
+        module = str(getattr(value, "__module__", None))
+        if module.partition(".")[0].lstrip("_") in _PLAIN_MODULES:
+            return False
+        return not is_own_module(module, self._state)
 
     def _is_undeclared(self, node: ast.AST) -> bool:
         """Return whether the statement around a set names no field that declares one."""
@@ -108,6 +208,12 @@ class _Function:
     def _is_used_up(self, node: ast.AST) -> bool:
         parent = self._parents[node]
         match parent:
+            case ast.Call() if callable(self._value_of(node)):
+                return False
+            case ast.Call(ast.Name("next") | ast.Attribute(_, "fromkeys"), [_, default]) if default is node:
+                return False
+            case ast.Attribute(_, name):
+                return name in _PLAIN_METHODS and name != "copy"
             case ast.Call(ast.Name(name) | ast.Attribute(_, name)):
                 return name in _CONSUMING or self._makes_one(parent)
             case ast.Assign([ast.Name(name)]) if not isinstance(node, ast.Name):
@@ -116,6 +222,4 @@ class _Function:
             case ast.Assign([ast.Tuple() | ast.Subscript(_, ast.Slice())]):
                 return True
             case _:
-                return isinstance(
-                    parent, ast.For | ast.YieldFrom | ast.comprehension | ast.Starred | ast.AugAssign | ast.Compare
-                )
+                return isinstance(parent, _READING_NODES)

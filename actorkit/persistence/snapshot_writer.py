@@ -92,14 +92,18 @@ class SnapshotWriter:
             return None
 
     async def rebuild(
-        self, entity_type: EntityType, stream: str, sequence: int, page_events: int
+        self, entity_type: EntityType, stream: str, sequence: int, page_events: int, on_replayed: Callable[[Any], None]
     ) -> StoredSnapshot | None:
-        """Like ``make``, but from the journal and in slices. Raises ``JournalError`` if a read fails."""
+        """Like ``make``, but from the journal and in slices. Raises ``JournalError`` if a read fails.
+
+        ``on_replayed`` gets the recovered state, and must not change it.
+        """
         try:
             # Read this first: if the database is then restored from a backup, the snapshot matches no stored event.
             last = await self._store.read_stream(stream, after=sequence - 1, limit=1)
             recovery = await recover(self._store, entity_type, stream, page_events=page_events, max_sequence=sequence)
             if last and last[0].sequence == recovery.sequence == sequence:
+                on_replayed(recovery.state)
                 snapshot = await encode_large_snapshot(entity_type, last[0], recovery.state)
                 # Meanwhile, the shard's next owner may have deleted the entity.
                 if await newest_origin(self._store, stream, None, None) > sequence:

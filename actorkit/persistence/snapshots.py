@@ -15,8 +15,9 @@ from typing import Any, Final
 
 import msgspec
 
-from actorkit.journal.protocols import Append, NewEvent, Recorded, StoredSnapshot
+from actorkit.journal.protocols import Append, NewEvent, Recorded, Store, StoredSnapshot
 from actorkit.persistence.declaration import EntityType
+from actorkit.persistence.known_schemas import may_have_stored_zones
 from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.slices import decode_in_slices, decoder_of, encode_in_slices
 from actorkit.persistence.state import State
@@ -156,28 +157,38 @@ def restore_state(entity_type: EntityType, stored: StoredSnapshot, event: Record
         opened = _open(entity_type, stored, event, checksum)
         if isinstance(opened, str):
             return opened
-        state: State = entity_type.state_encoding.decode(opened)
+        state: State = entity_type.state_encoding.decode(opened.state)
     except Exception:  # noqa: BLE001 - decoding runs the user's code, which may raise anything
         return UNDECODABLE_SNAPSHOT
     return state
 
 
-async def restore_in_slices(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None) -> State | str:
-    """Like ``restore_state``, but lets the event loop run while a large snapshot is decoded."""
+async def restore_in_slices(
+    entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None, store: Store | None = None
+) -> State | str:
+    """Like ``restore_state``, but lets the event loop run while a large snapshot is decoded.
+
+    In a rolling deploy, a node of 0.4.0 reads the events of newer ones without their time zones. Only the ``store``
+    shows whether that can have happened. Raises ``JournalError`` if it cannot be read.
+    """
     body = memoryview(stored.payload)[_CHECKSUM_BYTES:]
     checksum = await _checksum([body[start : start + _HASHED_BYTES] for start in range(0, len(body), _HASHED_BYTES)])
     try:
         opened = _open(entity_type, stored, event, checksum)
         if isinstance(opened, str):
             return opened
-        state: State = await decode_in_slices(opened, entity_type.state)
+        state: State = await decode_in_slices(opened.state, entity_type.state)
     except Exception:  # noqa: BLE001 - decoding runs the user's code, which may raise anything
         return UNDECODABLE_SNAPSHOT
+    if not opened.is_exact and store is not None and await may_have_stored_zones(store, entity_type):
+        return _UNCHECKED
     return state
 
 
-def _open(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None, checksum: bytes) -> bytes | str:
-    """Return a snapshot's encoded state, or the reason why it is unusable."""
+def _open(
+    entity_type: EntityType, stored: StoredSnapshot, event: Recorded | None, checksum: bytes
+) -> SnapshotBody | str:
+    """Return a snapshot's body, or the reason why it is unusable."""
     if checksum != stored.payload[:_CHECKSUM_BYTES]:
         return "corrupt"
     opened = _decoder.decode(memoryview(stored.payload)[_CHECKSUM_BYTES:])
@@ -189,7 +200,7 @@ def _open(entity_type: EntityType, stored: StoredSnapshot, event: Recorded | Non
         return OTHER_HISTORY
     if not opened.is_exact and not trusts_early_snapshot(entity_type, opened.state):
         return _UNCHECKED
-    return opened.state
+    return opened
 
 
 def next_snapshot(sequence: int, size_bytes: int, every_events: int) -> int:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
 from contextlib import suppress
-from datetime import timedelta, timezone, tzinfo
+from datetime import timezone, tzinfo
 from functools import lru_cache
 from types import FunctionType
 from typing import Any, Final
@@ -22,15 +23,15 @@ from actorkit.persistence.undo.purity import (
     may_change,
     parts_in,
     reach,
+    value_of,
 )
 from actorkit.serialization import plain
 from actorkit.serialization.fingerprint import is_own_module, used_by
 
 _SETTING: Final = frozenset({"setattr", "__setattr__", "vars", "__dict__"})
-_CHANGING_TIMES: Final = frozenset(
-    {"ZoneInfo", "astimezone", "gettz", "localize", "relativedelta", "timedelta", "tzinfo"}
-)
+_CHANGING_TIMES: Final = frozenset({"ZoneInfo", "astimezone", "gettz", "localize", "tzinfo"})
 _UTC_OFFSET: Final = re.compile(rb":\d\d(?:\.\d+)?[+-]\d\d:\d\d")
+_KNOWN_PACKAGES: Final = sys.stdlib_module_names | {"actorkit", "attr", "attrs", "msgspec", "pydantic", "structlog"}
 _ELEMENT_METHODS: Final = ("get", "values", "items")
 
 
@@ -43,8 +44,30 @@ def may_change_without_events(entity_type: EntityType) -> bool:
         return False
     if any(changes_implicitly(each, state) for each in classes_in(state)):
         return True
-    functions = [*entity_type.functions.values(), *(view.function for view in entity_type.published.values())]
-    return any(may_change(each, cls, state) for each in functions)
+    return any(may_change(each, cls, state) for each in _methods(entity_type))
+
+
+@lru_cache(4096)
+def uses_other_packages(entity_type: EntityType) -> bool:
+    """Return whether a handler or a published method uses a package whose functions may change their arguments."""
+    state: Any = entity_type.state
+    if not entity_type.cls.__in_transactions__:
+        return False
+    try:
+        reached = reach(_methods(entity_type), entity_type.cls, state)
+        return any(is_foreign(value_of(node, variables), state) for _, nodes, variables in reached for node in nodes)
+    except Exception:  # noqa: BLE001 - the code cannot be read
+        return True
+
+
+def is_foreign(value: Any, state: Any) -> bool:
+    """Return whether a function, a class or an object comes from an installed package that actorkit does not know."""
+    module = getattr(value, "__module__", None) or value.__class__.__module__
+    return module.partition(".")[0] not in _KNOWN_PACKAGES and not is_own_module(module, state)
+
+
+def _methods(entity_type: EntityType) -> list[Any]:
+    return [*entity_type.functions.values(), *(view.function for view in entity_type.published.values())]
 
 
 @lru_cache(4096)
@@ -135,10 +158,16 @@ def trusts_early_snapshot(entity_type: EntityType, encoded: bytes) -> bool:
     """Return whether a state that a release up to 0.4.0 has encoded may be used."""
     if not entity_type.cls.__in_transactions__:
         return True
-    # In a rolling deploy, such a node reads the events of newer ones, and keeps only the offset of a time zone.
+    # An offset may be what is left of a zone that a library has set.
     if _declares_times(entity_type.state) and _UTC_OFFSET.search(encoded):
         return False
     return _were_early_checks_enough(entity_type)
+
+
+@lru_cache(4096)
+def may_emit_zones(entity_type: EntityType) -> bool:
+    """Return whether the events of a user's entity type can be stored with a time zone."""
+    return entity_type.cls.__in_transactions__ and any(map(_declares_times, entity_type.codec.by_name.values()))
 
 
 def _declares_times(state: Any) -> bool:
@@ -146,14 +175,14 @@ def _declares_times(state: Any) -> bool:
 
 
 def _may_use_zones(state: Any) -> bool:
-    """Return whether a state's code, defaults or upcasters name a time zone, or a duration to add in one."""
+    """Return whether a state's code, defaults or upcasters name a time zone."""
     used = used_by(state)
     if used is None:
         return True
     objects, names = used
     classes = {*map(type, objects), *(each for each in objects if issubclass(type(each), type))} - {timezone}
     names.update(each.__name__ for each in objects if type(each) is FunctionType or issubclass(type(each), type))
-    if any(issubclass(cls, tzinfo | timedelta | inspect.TimeDeltaType) for cls in classes):
+    if any(issubclass(cls, tzinfo) for cls in classes):
         return True
     return not names.isdisjoint(_CHANGING_TIMES)
 
@@ -168,7 +197,7 @@ def _were_early_checks_enough(entity_type: EntityType) -> bool:
     state: Any = entity_type.state
     if find_use_of_set_order(state) is not None:
         return False
-    if _declares_times(state) and _may_use_zones(state):
+    if (_declares_times(state) or may_hold_undeclared(state)) and _may_use_zones(state):
         return False
     for cls in classes_in(state):
         if plain.field_names(cls) is None:

@@ -10,7 +10,7 @@ from typing import Any
 import structlog
 
 from actorkit.persistence.declaration import EntityType
-from actorkit.persistence.hidden_values import find_hidden_value
+from actorkit.persistence.hidden_values import find_hidden_value, may_hide_values
 from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.state_code import survives_pickling
 from actorkit.persistence.undo.log import UndoLog
@@ -65,6 +65,9 @@ class UndoPolicy:
         if log.needs_large_copy:
             self._copies_left[entity_type] = _CALLS_THAT_COPY
         if log.undo():
+            cls: Any = entity_type.state
+            if not may_hide_values(cls):
+                return True
             unknown = find_hidden_value(log.state)
             if unknown is None:
                 return True

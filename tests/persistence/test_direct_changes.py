@@ -1,5 +1,6 @@
 """A method that changes the state without an event fails, and its change is gone."""
 
+import asyncio
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import cached_property
@@ -8,6 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actorkit import Event, HandlerFailed, PersistentActor, Rejected, State, applies, command, field, published, query
+from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.serialization.plain import Walk
 from actorkit.testing import given
 from tests.persistence.kit import ScriptedJournal, outcome
@@ -111,13 +113,50 @@ async def test_an_unwatched_change_reaches_no_snapshot_and_a_caught_handler_stay
     assert await store.left(0) == 1
 
 
+@pytest.mark.verifies("P7")
+@pytest.mark.parametrize("key", [0, 14, 29])
+async def test_one_unwatched_change_anywhere_is_found_and_discarded_under_load(nodes, monkeypatch, key):
+    monkeypatch.setattr("actorkit.persistence.audit._WINDOW", 11)
+    system = await nodes.start(snapshot_every_events=2)
+    store = system.get(Store, "a")
+    await store.stock(30)
+    for _ in range(10):
+        await store.left(0)
+    assert await store.left(key, takes=True) == 0
+    other = system.get(Store, "b")
+    with capture_logs() as lines:
+        for _ in range(4):
+            await asyncio.gather(*[system.atomically(store.stock(0), other.stock(1)) for _ in range(8)])
+            await until(lambda: system.snapshots.is_idle)
+    [line] = [each for each in lines if each["event"] == "entity.state_diverged"]
+    assert line["field"] == "items[...].left"
+    assert "Store.left" in line["suspects"]
+    assert await store.left(key) == 1
+    assert await other.total() == 32
+    with pytest.raises(HandlerFailed, match=r"Store\.left changed"):
+        await store.left(key, takes=True)
+
+
+class Delegating(PersistentActor[Stock, Stocked], name="tests.direct-delegating"):
+    @query
+    def check(self) -> None:
+        pytest.approx(self.state.items)
+
+
+def test_a_state_that_another_package_may_change_is_snapshotted_from_the_journal():
+    assert ChangeChecks().doubts(Delegating.entity_type)
+
+
 async def test_caches_and_missing_keys_only_warn(nodes):
-    store = (await nodes.start()).get(Store, "a")
+    system = await nodes.start(snapshot_every_events=2)
+    store = system.get(Store, "a")
     await store.stock(1)
     with capture_logs() as lines:
         for key in range(3):
             assert await store.cached() == 2
             assert await store.asked(key) == 0
+        await store.stock(1)
+        await until(lambda: system.snapshots.saved)
     assert [line["field"] for line in lines] == ["items[...]._memo", "asked"]
     with pytest.warns(UserWarning, match="_memo"):
         given(Store, Stocked(1)).when(lambda store: store.cached())

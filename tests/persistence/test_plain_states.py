@@ -1,17 +1,21 @@
 """Whatever a state is made of, it equals a replay of its events after any command, abort, deletion and restart."""
 
+import csv
+import itertools
 import random
 import warnings
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 
 import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from actorkit import Rejected
+from actorkit import Event, PersistentActor, Rejected, State, applies, command
 from actorkit.journal.protocols import StoredSnapshot
-from actorkit.persistence.hidden_values import find_hidden_value
+from actorkit.persistence.audit import Audit
+from actorkit.persistence.direct_changes import ChangeChecks
+from actorkit.persistence.hidden_values import find_hidden_value, may_hide_values
 from actorkit.persistence.history import plain
 from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.snapshots import UNDECODABLE_SNAPSHOT, encode_state, restore_in_slices, restore_state
@@ -20,7 +24,7 @@ from actorkit.persistence.undo.purity import may_change
 from actorkit.testing import given
 from examples.capacity_service.domain import PoolState
 from examples.capacity_service.entity import Pool
-from tests.persistence.catalogue import ENTRIES, NOT_PLAIN, PLAIN, Entry, Indexed, drawn_module, portrait
+from tests.persistence.catalogue import ENTRIES, NOT_PLAIN, PLAIN, WINTER, Entry, Indexed, drawn_module, portrait
 from tests.persistence.kit import ScriptedJournal
 from tests.support.tiers import slow_after
 from tests.support.waiting import until
@@ -79,6 +83,7 @@ async def test_ordinary_states_have_snapshots(nodes, draw, monkeypatch, is_large
         journal = await follow(nodes, module, [*TOUR, *["command"] * 30, "restart", "command"], random.Random(1))
     assert [line for line in lines if "snapshot" in line["event"]] == []
     assert await journal.load_snapshots("drawn/a")
+    assert not any(line["event"] == "entity.state_diverged" for line in lines)
     assert len(plain(module.LIVE)["recent"]) == 7
     with warnings.catch_warnings(action="error"):
         given(module.Holder, module.Changed(1)).when(lambda holder: holder.change(2))
@@ -112,6 +117,19 @@ async def test_an_attribute_is_not_taken_for_the_field_of_another_class(nodes, d
     await follow(nodes, draw("slim", "desk"), ["abort"], random.Random(1))
 
 
+def test_an_audit_tells_a_changed_field_from_an_equal_one(draw):
+    module = draw(*PLAIN)
+    live = module.Drawn()
+    live.changed(module.Changed(2))
+    decoded = module.Holder.entity_type.state_encoding.decode(encode_state(live))
+    audit = Audit(live, 0)
+    live.changed(module.Changed(5))
+    assert audit.find_change(decoded) is None
+    for name in PLAIN:
+        changed = msgspec.structs.replace(decoded, **{name: getattr(live, name)})
+        assert name in Audit(changed, 0).find_change(decoded)
+
+
 async def first_snapshot(nodes, module):
     journal = await follow(nodes, module, ["command"] * 2, random.Random(1))
     [snapshot] = await journal.load_snapshots("drawn/a")
@@ -132,7 +150,7 @@ async def test_an_early_snapshot_is_used_only_if_it_cannot_have_lost_anything(no
 
 def as_early(snapshot):
     body = msgspec.msgpack.encode(msgspec.msgpack.decode(snapshot.payload[16:])[:4])
-    return StoredSnapshot("drawn/a", 2, snapshot.time_us, blake2b(body, digest_size=16).digest() + body)
+    return StoredSnapshot(snapshot.stream, 2, snapshot.time_us, blake2b(body, digest_size=16).digest() + body)
 
 
 @pytest.mark.parametrize(
@@ -143,7 +161,7 @@ def as_early(snapshot):
         ("X = event.at", "2027-03-01T09:00:00.000001+01:00", False),
         ("X = WINTER", "2027-03-01T09:00:00Z", False),
         ("X = event.at.replace(tzinfo=ZoneInfo(event.zone))", "2027-03-01T09:00:00Z", False),
-        ("X = event.at + timedelta(weeks=n)", "2027-03-01T09:00:00Z", False),
+        ("X = event.at + timedelta(weeks=n)", "2027-03-01T09:00:00Z", True),
     ],
 )
 def test_an_early_snapshot_may_hold_times_in_utc(draw, monkeypatch, change, stored, is_trusted):
@@ -151,10 +169,43 @@ def test_an_early_snapshot_may_hold_times_in_utc(draw, monkeypatch, change, stor
     assert trusts_early_snapshot(draw("at").Holder.entity_type, msgspec.msgpack.encode({"at": stored})) is is_trusted
 
 
+class Planned(Event, name="tests.plain-planned"):
+    at: datetime
+
+
+class Plan(State):
+    due_s: float = 0.0
+
+    @applies(Planned)
+    def planned(self, event: Planned) -> None:
+        self.due_s = (event.at + timedelta(weeks=9)).timestamp()
+
+
+class Planner(PersistentActor[Plan, Planned], name="tests.plain-planner"):
+    @command
+    def plan(self, at: datetime) -> None:
+        self.emit(Planned(at))
+
+
+@pytest.mark.parametrize(("at", "is_trusted"), [(WINTER, False), (WINTER.astimezone(UTC), True)])
+async def test_an_early_snapshot_is_ignored_once_an_event_has_had_a_zone(nodes, at, is_trusted):
+    journal = nodes.journal()
+    system = await nodes.start(journal, snapshot_every_events=2)
+    planner = system.get(Planner, "a")
+    await planner.plan(at.astimezone(UTC))
+    await system.atomically(planner.plan(at), system.get(Planner, "b").plan(at.astimezone(UTC)))
+    await until(lambda: system.snapshots.saved)
+    [snapshot] = await journal.inner.load_snapshots("tests.plain-planner/a")
+    [event] = await journal.inner.read_stream(snapshot.stream, after=1, limit=1)
+    restored = await restore_in_slices(Planner.entity_type, as_early(snapshot), event, journal.inner)
+    assert isinstance(restored, Plan) is is_trusted
+
+
 def test_a_capacity_pool_keeps_its_early_snapshots_and_its_undo_log():
     state = PoolState(starts_at=datetime(2027, 3, 1, tzinfo=UTC), released=[(1, "a")] * 5_000)
     assert trusts_early_snapshot(Pool.entity_type, encode_state(state))
-    assert find_hidden_value(state) is None
+    assert not may_hide_values(PoolState)
+    assert not ChangeChecks().doubts(Pool.entity_type)
 
 
 @pytest.mark.thorough
@@ -172,12 +223,44 @@ async def test_an_abort_restores_what_the_declared_types_hide(nodes, draw, monke
     await follow(nodes, draw("hidden"), ["abort", "command", "abort", "command"], random.Random(1))
 
 
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "value",
+    [
+        "[1, 2].__iter__()",
+        "[*map(iter, [[1]])]",
+        "defaultdict(count)[0]",
+        "dict.fromkeys('a', count())",
+        "list(itertools.tee([1]))",
+        "csv.reader(['a'])",
+        "random.Random(1)",
+        "getattr([1], '__iter__')()",
+        "Bill()",
+        "Desk()",
+    ],
+)
+@pytest.mark.parametrize("size", [2_000, 60_000])
+def test_what_is_not_understood_is_not_undone_however_deep_it_lies(draw, monkeypatch, value, size):
+    monkeypatch.setitem(ENTRIES, "large", Entry("Any", f"[0] * {size}", f"X[900] = {value}"))
+    module = draw("large")
+    vars(module).update(csv=csv, itertools=itertools, random=random)
+    state = module.Drawn()
+    state.changed(module.Changed(1))
+    assert find_hidden_value(state) is not None
+
+
 @pytest.mark.parametrize(
     "change",
-    ["X.append(sum(a * b for a, b in enumerate(X)))", "pairs = zip(X, X); X.extend(pairs)", "X.append(n in {1, 2})"],
+    [
+        "X.append(Line(str(n).strip()))",
+        "X.append(float(unknown(n)))",
+        "X.append(sum(a * b for a, b in enumerate(X)))",
+        "pairs = zip(X, X); X.extend(pairs)",
+        "X.append(n in {1, 2})",
+    ],
 )
 def test_a_large_document_whose_code_keeps_no_iterator_is_undone(draw, monkeypatch, change):
-    monkeypatch.setitem(ENTRIES, "large", Entry("Any", "[0] * 5_000", change))
+    monkeypatch.setitem(ENTRIES, "large", Entry("Any", "[0] * 60_000", change))
     assert find_hidden_value(draw("large").Drawn()) is None
 
 

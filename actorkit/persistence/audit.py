@@ -1,0 +1,130 @@
+"""Compares a live state with a replay of its events, to find the direct changes that no watched call has seen.
+
+The replay is the one that rebuilds a snapshot. The entity goes on meanwhile, so an audit notes the live values first.
+Of a large collection it notes one *window*, and each of the entity's audits takes the next one. It skips what a correct
+program may change: caches, private attributes, the defaults in a ``defaultdict``, and the order of dicts and sets.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import chain, compress, islice, repeat
+from operator import contains
+from typing import Any, Final, NamedTuple
+
+from actorkit.serialization import plain
+from actorkit.serialization.comparison import is_same_atom
+
+_WINDOW: Final = 10_000
+_COLUMNS_MAX: Final = 2_000
+"""Only a recursive type has more paths than this."""
+
+_Read = Callable[[list[Any]], Iterable[Any]]
+
+
+class _Column(NamedTuple):
+    """The values at one path, and the way to find them in another state."""
+
+    path: str
+    outer: int
+    """The number of the column that has their holders. The state itself has the number 0."""
+    is_holder: list[bool]
+    read: _Read
+    atoms: list[Any]
+
+
+class Audit:
+    """The values of a live state at one version."""
+
+    def __init__(self, state: Any, turn: int) -> None:
+        """``turn`` counts the earlier audits of this state."""
+        self._columns: list[_Column] = []
+        pending = deque([(0, "", [state], turn)])
+        while pending and len(self._columns) < _COLUMNS_MAX:
+            outer, path, values, turn = pending.popleft()
+            classes: Iterable[Any] = dict.fromkeys(map(type, values))
+            for cls in classes:
+                if plain.is_atom(cls):
+                    continue
+                is_holder = [type(each) is cls for each in values]
+                holders = [*compress(values, is_holder)]
+                for pattern, read, inner_turn in _readers(cls, holders, turn):
+                    inner = [*read(holders)]
+                    inner_path = plain.path_of(pattern, path)
+                    self._columns.append(_Column(inner_path, outer, is_holder, read, _atoms(inner)))
+                    pending.append((len(self._columns), inner_path, inner, inner_turn))
+
+    def find_change(self, replayed: Any) -> str | None:
+        """Return the path of a value that is different in a replay of the same version, or ``None``."""
+        found: list[list[Any]] = [[replayed]]
+        for column in self._columns:
+            try:
+                values = [*column.read([*compress(found[column.outer], column.is_holder)])]
+            except (TypeError, AttributeError):
+                # The replay has another kind of value here.
+                return column.path
+            atoms = _atoms(values)
+            if atoms != column.atoms and not all(map(_is_equal, atoms, column.atoms)):
+                return column.path
+            found.append(values)
+        return None
+
+
+def _readers(cls: Any, holders: list[Any], turn: int) -> Iterator[tuple[str, _Read, int]]:
+    """Yield the pattern and the reader of each column in some objects, and the turn for the collections inside it."""
+    if cls is bytearray:
+        yield "{}", partial(map, bytes), turn
+    for name in plain.field_names(cls) or ():
+        if not name.startswith("_"):
+            yield f"{{}}.{name}", partial(_attributes, name), turn
+    if cls not in plain.COLLECTIONS:
+        return
+    if cls is not defaultdict:
+        yield plain.LENGTH, partial(map, len), turn
+    turn, number = divmod(turn, sum(map(len, holders)) // _WINDOW + 1)
+    window = partial(_window, number * _WINDOW)
+    if cls in (list, tuple, deque):
+        yield "{}[...]", window, turn
+        return
+    places = window(map(repeat, range(len(holders)), map(len, holders)))
+    keys = window(holders)
+    if _are_values(keys):
+        find: Callable[[Any, Any], Any] = _item
+        if cls in plain.SETS:
+            find = contains
+        yield "{}[...]", lambda some: map(find, map(some.__getitem__, places), keys), turn
+
+
+def _attributes(name: str, records: list[Any]) -> Iterable[Any]:
+    return map(getattr, records, repeat(name), repeat(plain.Absent.ATTRIBUTE))
+
+
+def _window(start: int, collections: Iterable[Iterable[Any]]) -> list[Any]:
+    return [*islice(chain.from_iterable(collections), start, start + _WINDOW)]
+
+
+def _are_values(keys: list[Any]) -> bool:
+    """Return whether these keys find their counterparts in another state."""
+    return not any(plain.has_identity(group.cls) for group in plain.Walk(tuple(keys), 10 * _WINDOW).groups)
+
+
+def _item(mapping: Any, key: Any) -> Any:
+    if key in mapping:
+        return mapping[key]
+    factory = getattr(mapping, "default_factory", None)
+    if factory is None:
+        return plain.Absent.ATTRIBUTE
+    return factory()
+
+
+def _atoms(values: list[Any]) -> list[Any]:
+    """Replace each value that is no atom by ``...``."""
+    classes: list[Any] = [*map(type, values)]
+    replaced = {cls: ... for cls in {*classes} if not plain.is_atom(cls)}
+    return [*map(replaced.get, classes, values)]
+
+
+def _is_equal(one: Any, other: Any) -> bool:
+    return one == other or is_same_atom(one, other)
