@@ -6,6 +6,8 @@ a token waiting for a commit that no longer exists.
 
 A *wide* token covers whole types. It also has a *mark*, the hybrid clock before its writes, by which a table can tell
 that an older dead letter is not one of them. Release 0.4.0 takes the mark for an entity, and waits for one more shard.
+A run, or a command that is repeated with its key, may have written before the mark. So a token that has no room to name
+all of those has no mark.
 """
 
 from __future__ import annotations
@@ -74,6 +76,8 @@ class Scope:
         marks = _marks(entries)
         self.since = min([each.stream for each in marks], default=_ALWAYS)
         """A stamp of the hybrid clock from before the writes to the entities that the token does not name."""
+        self._named = {(each.type, each.stream) for each in entries}
+        self.may_have_runs = (_ANY, _ANY) in self._named
         entries = [each for each in entries if each.type in wanted and each not in marks]
         self._keys = {(each.type, each.stream) for each in entries}
         self.shards = _shards_of(entries, shards)
@@ -85,8 +89,8 @@ class Scope:
         return not self._keys.isdisjoint([(type, stream_hash(stream)), (type, _ANY), (_ANY, _ANY)])
 
     def names(self, pid: PersistenceId) -> bool:
-        """Return whether the token has this very entity, and not only its type."""
-        return _key_of(pid) in self._keys
+        """Return whether the token has this very entity or run, and not only its type."""
+        return _key_of(pid) in self._named
 
 
 def _shards_of(entries: Collection[_Entry], shards: int) -> list[int]:
@@ -95,9 +99,9 @@ def _shards_of(entries: Collection[_Entry], shards: int) -> list[int]:
     return sorted({each.stream % shards for each in entries})
 
 
-def _shortened(entries: set[_Entry], newest: set[_Entry]) -> set[_Entry]:
+def _shortened(entries: set[_Entry], newest: set[_Entry], undated: set[_Entry]) -> set[_Entry]:
     """Return fewer entries that cover these. Those in doubt are kept first, because a type in doubt is slow to read."""
-    ranked = sorted(entries, key=lambda each: (not each.in_doubt, each not in newest, each))
+    ranked = sorted(entries, key=lambda each: (not each.in_doubt, each not in undated, each not in newest, each))
     types = {_Entry(each.type, _ANY, each.in_doubt) for each in ranked[_KEPT:]}
     if _KEPT + len(types) >= ENTITIES_MAX:  # One place is for the mark.
         types = {_Entry(_ANY, _ANY, each.in_doubt) for each in types}
@@ -156,6 +160,19 @@ class Record:
         """The caller's hybrid clock before the block's first call, or 0 until then."""
         self.confirmed: set[PersistenceId] = set()
         """Entities that have replied. A reply follows all earlier commits, so it ends the doubt of an earlier token."""
+        self.undated: set[PersistenceId] = set()
+        """The runs, and the entities of calls with a key. Their writes may be older than the block."""
+
+    def note_time(self, target: object) -> None:
+        """Read the hybrid clock of a call's target, before the block's first call."""
+        next_stamp = getattr(target, "next_stamp", None)
+        if not self.since and next_stamp is not None:
+            self.since = next_stamp()
+
+    def note_undated(self, pids: Iterable[PersistenceId]) -> None:
+        for pid in pids:
+            if len(self.undated) < ENTITIES_MAX:
+                self.undated.add(pid)
 
     def begun(self, call: object, pids: Collection[PersistenceId]) -> None:
         self._open[call] = pids
@@ -168,7 +185,7 @@ class Record:
         del self._open[call]
 
     def add(self, pid: PersistenceId, *, in_doubt: bool = False) -> None:
-        if len(self._ended) >= ENTITIES_MAX and (pid, in_doubt) not in self._ended:
+        if len(self._ended) >= ENTITIES_MAX and (pid, in_doubt) not in self._ended and pid not in self.undated:
             pid = PersistenceId(pid.type, "")
         self._ended.add((pid, in_doubt))
 
@@ -204,6 +221,17 @@ def cover_all_entities() -> None:
             record.add(_ANY_ENTITY)
 
 
+def cover_run(pid: PersistenceId, target: object) -> None:
+    """Record the call of a run in the open blocks. The run may have written any entity."""
+    block = current_block.get()
+    if block is not None:
+        for record in block.records():
+            record.note_time(target)
+            record.note_undated([pid])
+            record.add(pid)
+            record.add(_ANY_ENTITY)
+
+
 class Writes:
     """The writes of one `with` block. Create it with `writes`."""
 
@@ -232,9 +260,11 @@ class Writes:
         if newest:
             marks.add(_mark(self._record.since or _ALWAYS))
         if len(entries) >= ENTITIES_MAX:
-            entries = _shortened(entries, newest)
-            if earlier - entries:
-                # An entity that an earlier token has named may have been written at any time.
+            keys = {_key_of(pid) for pid in self._record.undated.copy()}
+            undated = {each for each in newest if (each.type, each.stream) in keys}
+            entries = _shortened(entries, newest, undated)
+            if (earlier | undated) - entries:
+                # An entity that an earlier token has named may have been written at any time, too.
                 marks.add(_mark(_ALWAYS))
         oldest = min(marks, default=_mark(_ALWAYS))
         if oldest != _mark(_ALWAYS):

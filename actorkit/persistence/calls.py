@@ -26,7 +26,7 @@ from actorkit.persistence.kinds import Kind
 from actorkit.persistence.records import CommandOutcome
 from actorkit.serialization.signatures import Signature
 from actorkit.serialization.values import EXACT
-from actorkit.write_tokens import Block, Record, cover_all_entities, current_block
+from actorkit.write_tokens import Block, Record, cover_run, current_block
 
 R = TypeVar("R")
 
@@ -145,6 +145,8 @@ class Call(CoroutineLike[R]):
         self.in_doubt = False
         """True if the call has ended, and may be committed although one of its entities has not learned of that."""
         self.has_reply = False
+        self.is_checked = False
+        """True for a message whose arguments have passed its sender's declared checks."""
         self.error_class: type[CallError] | None = None
         """The class of the call's error, if it has one. Reading the future would mark that error as retrieved."""
         self.is_new_work = False
@@ -196,10 +198,9 @@ class Call(CoroutineLike[R]):
     def begin_in(self, block: Block) -> asyncio.Future[Any]:
         """Begin the call, and record it in a ``writes`` block."""
         records = block.records()
-        next_stamp = getattr(self.target, "next_stamp", None)
+        has_key = self.key is not None
         for record in records:
-            if not record.since and next_stamp is not None:
-                record.since = next_stamp()
+            record.note_time(self.target)
         # The tasks, timers and handlers that the call starts must not inherit the block.
         outside = current_block.set(None)
         try:
@@ -207,7 +208,7 @@ class Call(CoroutineLike[R]):
         finally:
             current_block.reset(outside)
         if self.handler.is_of_run:
-            cover_all_entities()
+            cover_run(self.pid, self.target)
         elif self.handler.kind.writes:
             if self.handler.kind.is_transaction:
                 # A transaction's arguments are its calls.
@@ -215,6 +216,8 @@ class Call(CoroutineLike[R]):
             else:
                 pids = [self.pid]
             for record in records:
+                if has_key:
+                    record.note_undated(pids)
                 record.begun(self, pids)
                 future.add_done_callback(partial(self._record_end, record))
         return future

@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from actorkit.errors import JournalUnavailable
 from actorkit.ids import PersistenceId
 from actorkit.journal.protocols import Store
-from actorkit.persistence.records import stamp_of
+from actorkit.journal.records import POSTED, Recorded
+from actorkit.persistence.records import decode_metadata, stamp_of
+from actorkit.serialization.encoding import UNDECODABLE
 from actorkit.write_tokens import Scope
 
 _LETTERS_MAX: Final = 32
 _EVENTS_MAX: Final = 1_000
+_RUNS_MAX: Final = 32
 
 
 class LettersOfToken:
-    """A letter counts if the token names its entity, or covers it and may be older than one of its waiting events.
+    """A letter counts if the token names its entity, or covers it and may have written one of its waiting events.
 
-    The journal is read once for each letter. Beyond the bounds on that work, every covered letter counts.
+    Such an event is newer than the token's mark, or comes from a run that the token names.
+    Each letter is examined once. Beyond the bounds on that work, every covered letter counts.
     """
 
     def __init__(self, store: Store, scope: Scope) -> None:
@@ -40,6 +44,30 @@ class LettersOfToken:
             return False
         try:
             events = await self._store.read_stream(stream, after=sequence - 1, limit=_EVENTS_MAX)
-        except JournalUnavailable:
+            if not (0 < len(events) < _EVENTS_MAX and 0 < stamp_of(events[-1].metadata) < self._scope.since):
+                return False
+            return not (self._scope.may_have_runs and await self._may_be_of_named_run(events))
+        except (JournalUnavailable, *UNDECODABLE):
             return False
-        return 0 < len(events) < _EVENTS_MAX and 0 < stamp_of(events[-1].metadata) < self._scope.since
+
+    async def _may_be_of_named_run(self, events: Iterable[Recorded]) -> bool:
+        """Look for the token's runs among those that have caused the events, and among their ancestors."""
+        runs = _runs_of(events)
+        seen: set[str] = set()
+        while runs - seen:
+            run = min(runs - seen)
+            type, _, id = run.partition("/")
+            if self._scope.names(PersistenceId(type, id)) or len(seen) >= _RUNS_MAX:
+                return True
+            start = await self._store.read_stream(run, after=0, limit=1)
+            if not start or start[0].sequence != 1:
+                return True  # Retention has removed the record that names the run's parent.
+            seen.add(run)
+            runs |= _runs_of(start)
+        return False
+
+
+def _runs_of(events: Iterable[Recorded]) -> set[str]:
+    """A run's stream is the correlation id of all that the run causes, including the start of a child."""
+    correlations = {decode_metadata(each.metadata).correlation for each in events}
+    return {each for each in correlations if "/" in each and not each.startswith(POSTED)}

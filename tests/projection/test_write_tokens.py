@@ -184,3 +184,44 @@ async def test_a_wide_token_fails_for_its_own_dead_letter_and_for_no_older_one(t
         with actorkit.writes() as behind_the_letter:
             await book(system, [*many, "a", "c"], 1)
         await until(lambda: names_the_letter(behind_the_letter.token))
+
+
+@workflow(name="projected.trip")
+async def trip(run: Run, ids: list[str], units: int) -> None:
+    await run.get(booking, ids[-1])(ids, units)
+
+
+async def book_in_a_child(system, ids, units):
+    await system.get(trip, ids[-1])(ids, units)
+
+
+async def book_with_keys(system, ids, units):
+    for id in ids:
+        await system.get(Pool, id).reserve.options(idempotency_key="k")(units)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("book", [book_in_a_run, book_in_a_child, book_with_keys])
+async def test_the_wide_token_of_a_retry_fails_for_the_dead_letter_of_the_first_attempt(tmp_path, book):
+    async with (
+        ActorSystem("memory://", shards=1) as system,
+        Projections(system, f"sqlite:///{tmp_path}/reports.db", [Occupancy], settings=EAGER) as reports,
+    ):
+
+        async def token_after(book_others, id, units):
+            with actorkit.writes() as written:
+                await book_others(system, [str(number) for number in range(65)], 1)
+                await book(system, [id], units)
+            await reports.caught_up(Occupancy, deadline_s=PATIENCE_S)
+            return written.token
+
+        async def names_the_letter(token):
+            with pytest.raises(TimeoutError) as raised:
+                await reports.caught_up(Occupancy, token, deadline_s=0.1)
+            return "projected.pool/a is a dead letter" in str(raised.value)
+
+        await book(system, ["a"], 13)
+        for book_others in (book_directly, book_with_keys):
+            token = await token_after(book_others, "a", 13)
+            await until(lambda token=token: names_the_letter(token))
+        assert "b" in await held(reports, await token_after(book_directly, "b", 1))
