@@ -7,7 +7,7 @@ import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
-from itertools import count
+from itertools import count, cycle
 
 import httpx
 import sqlalchemy as sa
@@ -18,6 +18,7 @@ from actorkit.errors import JournalError, Unavailable
 from actorkit.http import Allow, Api, ApiSettings
 from actorkit.ids import shard_of
 from actorkit.journal.archive import archive_journal
+from tests.http.servers import client_of, next_page, stream, with_aiohttp
 from tests.support.waiting import until
 from tests.system import application as app
 from tests.system import checks
@@ -146,6 +147,30 @@ async def deposit_over_http(model: Model, real: Deployment, shopper: str) -> Non
             response = await http.post(f"/shopper/{shopper}/deposit", json=body, headers=headers)
         assert response.json() == cents
         headers["X-Consistency-Token"] = response.headers["X-Consistency-Token"]
+
+
+@operation(shopper=SHOPPERS)
+async def follow_over_http(model: Model, real: Deployment, shopper: str) -> None:
+    """A client reconnects to the next node after each stored deposit, and then sees a new one arrive."""
+    model.deposit(shopper, 10, model.request)
+    known = model.journal.shoppers[shopper]
+    life = list(enumerate(known.events, 1))[-len(known.life) :]
+    expected = [(version, event.note) for version, event in life if event.name == "Deposited"]
+    headers: dict[str, str] = {}
+    for node, (version, note) in zip(cycle(real.nodes), expected):
+        api = Api(node.system, events={app.Shopper: [app.Deposited]}, authorize=lambda call: Allow(shopper))
+        async with (
+            with_aiohttp(api) as base,
+            client_of(base) as http,
+            stream(http, f"/shopper/{shopper}/events?cursor=0", **headers) as (_, lines),
+        ):
+            if version == len(known.events):
+                await real.node.shopper(shopper).deposit(10, note)
+            id_line = await anext(line async for line in lines if line.startswith("id: "))
+            message = await next_page(lines)
+        assert message["version"] == version
+        assert message["event"]["note"] == note
+        headers["Last-Event-ID"] = id_line.removeprefix("id: ")
 
 
 @operation(shopper=SHOPPERS, to=SHOPPERS, cents=[1, 50])
