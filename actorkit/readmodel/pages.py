@@ -5,6 +5,7 @@ checksum also covers the view and the order. The checksum has no secret, so the 
 
 A number's unit may change with the version of the view. So the version follows the number, in binary, as spaces and
 tabs. Release 0.4.0 skips those when it parses a number, and its own cursors have none, so both read the other's.
+A text has no such room. There, the version selects one of the longer forms that MessagePack allows for the same header.
 """
 
 from __future__ import annotations
@@ -33,6 +34,15 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 _DIGEST: Final = "digest"
 _NUMBERS: Final = frozenset("ifd")
 _BITS_AS_BLANKS: Final = bytes.maketrans(b"01", b" \t")
+_TEXTS: Final = frozenset("sb")
+_HEADERS: Final = [
+    bytes.fromhex(array + code)
+    for array in ("93", "dc0003", "dd00000003")
+    for code in ("a1", "d901", "da0001", "db00000001")
+]
+"""The ways to begin an array of three items, of which the first is a text of one character."""
+_PLAIN_HEADER: Final = _HEADERS[0]
+_VERSIONED_HEADERS: Final = _HEADERS[1:]
 _CODECS: Final[dict[str, tuple[type[Any], Callable[[Any], bytes], Callable[[bytes], Any]]]] = {
     "n": (type(None), lambda value: b"", lambda data: None),
     "i": (int, lambda value: hex(value).encode(), lambda data: int(data, 16)),
@@ -83,6 +93,7 @@ class Order:
 
     def __init__(self, view: str, order_by: str | None, index: ByRange | None, version: int) -> None:
         self._version = f"{version:b}".encode().translate(_BITS_AS_BLANKS)
+        self._header = _VERSIONED_HEADERS[version % len(_VERSIONED_HEADERS)]
         self.index = index
         self.descending = order_by is not None and order_by.startswith("-")
         self._kinds = () if index is None else index.field.kinds
@@ -110,7 +121,10 @@ class Order:
             data = blake2b(data).digest()
         elif code in _NUMBERS:
             data += self._version
-        return self._text(msgspec.msgpack.encode((code, data, place.key.encode())))
+        payload = msgspec.msgpack.encode((code, data, place.key.encode()))
+        if code in _TEXTS:
+            payload = self._header + payload.removeprefix(_PLAIN_HEADER)
+        return self._text(payload)
 
     def place(self, cursor: object, is_match: Callable[[str], bool]) -> Place:
         """Return the place that a cursor stands for. Raises ``InvalidCursor``.
@@ -135,7 +149,8 @@ class Order:
             if not is_match(key) or blake2b(_encode(self._value(key))[1]).digest() != data:
                 raise InvalidCursor("It depends on a very long sort value, whose entry has changed.")
             return self.place_of(key)
-        if code in _NUMBERS and data.removeprefix(data.rstrip()) not in (b"", self._version):
+        is_other_number = code in _NUMBERS and data.removeprefix(data.rstrip()) not in (b"", self._version)
+        if is_other_number or not payload.startswith((_PLAIN_HEADER, self._header)):
             raise InvalidCursor("It belongs to another version of the view.")
         value = _CODECS[code][2](data)
         sorted_as = int if self._kinds in [(date,), (datetime,)] else self._kinds

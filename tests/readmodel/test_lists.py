@@ -299,3 +299,17 @@ def test_a_cursor_at_a_number_is_refused_by_another_version_of_its_view(number):
         for other in set(queries) - {query}:
             with pytest.raises(InvalidCursor, match="another version"):
                 other.page("score", cursor=cursor)
+
+
+def test_a_cursor_at_a_text_is_refused_by_another_version_of_its_view():
+    posts = {name: Post(author=name) for name in "abc"}
+    indexed = declared_indexes("Post", Post, [by_range("author")])
+    queries = [Posts(posts, indexed, view_version=version).view.select() for version in range(1, 12)]
+    for query in queries:
+        of_0_4_0 = query._order("author", 1)._text(msgspec.msgpack.encode(("s", b"a", b"a")))
+        cursor = query.page("author", limit=1).next
+        for each in [cursor, of_0_4_0]:
+            assert list(query.page("author", cursor=each).entries) == ["b", "c"]
+        for other in set(queries) - {query}:
+            with pytest.raises(InvalidCursor, match="another version"):
+                other.page("author", cursor=cursor)
