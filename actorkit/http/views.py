@@ -176,8 +176,12 @@ class ViewRoute(Route):
         if system.read_model.not_ready:
             raise Problem(503, "unavailable", "This node is still loading its views.", retryable=True)
         if token := request.call.headers.get(TOKEN_HEADER):
+            awaited = view
+            if request.allow.only:
+                # A token can name any entity. One without a value may be another user's, so it must not fail the read.
+                awaited = view.partial()
             try:
-                await view.caught_up(token, deadline_s=self._catch_up_s)
+                await awaited.caught_up(token, deadline_s=self._catch_up_s)
             except TimeoutError:
                 raise Problem(503, "view-behind", "The view does not show your writes yet.", retryable=True) from None
         return view, query

@@ -201,6 +201,7 @@ class ReadModel:
             incomplete=partial(self._why_incomplete, table.prefix),
             look_up=partial(self._look_up, entity_type.name),
             caught_up=partial(self._wait_for_writes, entity_type.name, table),
+            partly_caught_up=partial(self._wait_for_writes, entity_type.name, table, is_partial=True),
             require=partial(self._require, entity_type.name, published.name),
             connection=self.connection,
             is_starting=self._is_starting,
@@ -212,7 +213,9 @@ class ReadModel:
             return False
         return self.oldest_s == _UNKNOWN
 
-    async def _wait_for_writes(self, type: str, table: ViewTable, token: str | None, deadline_s: float) -> None:
+    async def _wait_for_writes(
+        self, type: str, table: ViewTable, token: str | None, deadline_s: float, *, is_partial: bool = False
+    ) -> None:
         """Implement ``View.caught_up``."""
         scope = Scope(token, [type], self._store.shards)
         freshness = self.replicator.freshness
@@ -228,7 +231,7 @@ class ReadModel:
                     if scope.shards_in_doubt:
                         with partial_reads():  # A frozen partition must not keep the lock.
                             await self._read_to_the_end(scope)
-                    while why := self._why_lacking(table.prefix, scope):
+                    while why := self._why_lacking(table.prefix, scope, is_partial=is_partial):
                         await asyncio.sleep(_POLL_S)
         except TimeoutError:
             if behind := freshness.behind(scope.shards, since_s):
@@ -259,7 +262,7 @@ class ReadModel:
         positions = {shard: self.replicator.catalog.position(shard) or 0 for shard in heads}
         return {shard: (positions[shard], head) for shard, head in heads.items() if positions[shard] < head}
 
-    def _why_lacking(self, prefix: str, scope: Scope) -> str:
+    def _why_lacking(self, prefix: str, scope: Scope, *, is_partial: bool) -> str:
         """Return why a view may lack a write although its shard is up to date, or an empty string."""
         catalog = self.replicator.catalog
         if self._is_reloading or any(map(catalog.is_doubted, scope.shards)):
@@ -267,7 +270,7 @@ class ReadModel:
         if any(scope.covers(str(pid)) for pid in self._missing.awaiting_replay(prefix, scope.shards)):
             return "The node is replaying entities whose values it could not decode."
         # A command fails if its values cannot be computed. So one old entity must not fail the tokens of its type.
-        if any(map(scope.names, self._missing.skipped(prefix))):
+        if not is_partial and any(map(scope.names, self._missing.skipped(prefix))):
             return "The value of an entity cannot be computed or decoded. See readmodel.stream_skipped in the log."
         return ""
 

@@ -56,6 +56,7 @@ class View(Generic[V]):
         look_up: Callable[[str], Awaitable[None]] | None = None,
         require: Callable[[Iterable[str] | None], None] | None = None,
         caught_up: Callable[[str | None, float], Awaitable[None]] | None = None,
+        partly_caught_up: Callable[[str | None, float], Awaitable[None]] | None = None,
         connection: Connection | None = None,
         is_starting: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -73,17 +74,21 @@ class View(Generic[V]):
         self._is_starting = is_starting
         self._look_up = look_up
         self._caught_up = caught_up
+        self._partly_caught_up = partly_caught_up or caught_up
         self._guards = Guards(self._name, values, connection or Connection(), check, require or _require_nothing)
 
     def partial(self) -> View[V]:
-        """Return a view whose reads leave out the entities that have not loaded, as of a missing partition."""
+        """Return a view whose reads leave out the entities that have not loaded, as of a missing partition.
+
+        Its `caught_up` does not wait for a value that cannot be computed.
+        """
         return type(self)(
             self._values,
             self._plain_name,
             self._guards.check_loop,
             incomplete=self._incomplete,
             look_up=self._look_up,
-            caught_up=self._caught_up,
+            caught_up=self._partly_caught_up,
             connection=self._guards.connection,
         )
 

@@ -11,9 +11,11 @@ import pytest
 
 from actorkit import ActorSystem, Presence, View, by, writes
 from actorkit.http import Allow, ApiSettings, aiohttp_app, asgi
+from actorkit.ids import PersistenceId
 from actorkit.readmodel import before, one_of
+from actorkit.write_tokens import token_of
 from tests.http.servers import client_of, ids, next_page, on_both, problem, stream, with_aiohttp, with_uvicorn
-from tests.http.shop import Cart, shop_api
+from tests.http.shop import Cart, Row, shop_api
 from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.slow
@@ -110,6 +112,28 @@ async def test_a_view_that_is_behind_or_loading_asks_for_a_retry(http, system, m
     assert response.json()["retryable"] is True
     monkeypatch.setattr(type(system.read_model), "not_ready", "it is loading")
     assert problem(await http.get("/cart/rows")) == (503, "unavailable")
+
+
+async def test_a_token_does_not_reveal_which_entity_of_another_user_has_no_value(serve, tmp_path, monkeypatch):
+    def row_unless_of_bob(owner, *fields):
+        if owner == "bob":
+            raise ValueError(owner)
+        return Row(owner, *fields)
+
+    url = f"sqlite:///{tmp_path}/shop.db"
+    async with ActorSystem(url, shards=1) as earlier:
+        await fill(await serve(earlier))
+    monkeypatch.setattr("tests.http.shop.Row", row_unless_of_bob)
+    async with ActorSystem(url) as system:
+        await until(lambda: system.ready is None)
+        monkeypatch.undo()
+        http = await serve(system, authorize=lambda call: Allow("ann", {"owner": "ann"}))
+        expected = (await http.get("/cart/rows")).json()
+        assert ids(expected) == ["a", "c"]
+        assert expected["incomplete"]
+        for id in ("a", "b", "d", "unused"):
+            token = token_of(PersistenceId(Cart.entity_type.name, id))
+            assert (await http.get("/cart/rows", headers={"X-Consistency-Token": token})).json() == expected
 
 
 async def test_a_page_and_a_stream_say_whether_the_view_is_incomplete(serve, monkeypatch):
