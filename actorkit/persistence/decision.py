@@ -246,7 +246,7 @@ class Decision:
         checks = entity.checks
         excuse = None
         if self.settles is not None and call.handler.signature.has_checks:
-            excuse = predates_checks.set(partial(call.handler.signature.breaks_checks, call.args))
+            excuse = predates_checks.set(partial(call.handler.signature.breaks_checks, call.args, call.is_checked))
         try:
             if checks is not None and call.handler.in_transactions:
                 key = id(call.handler)

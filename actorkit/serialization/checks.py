@@ -42,6 +42,12 @@ def already_checked() -> Generator[None]:
         skips_checks.reset(token)
 
 
+def are_checks_in_force() -> bool:
+    """Return whether a value that is made here must pass its checks."""
+    is_excused = predates_checks.get()
+    return not skips_checks.get() and (is_excused is None or not is_excused())
+
+
 class Checks:
     """The checks of one type. Raises ``DeclarationError`` for a check that cannot be applied.
 
@@ -71,6 +77,9 @@ class Checks:
             count = len(self._needed)
             self._needed |= {each for each in graph.nodes if self._needed & {*each.arguments, *each.fields.values()}}
         self.is_empty = not self._needed
+        items = [item for node in self._validators for item in node.items if role_of(item) is Role.CHECK]
+        self.may_convert = any(type(item).__module__ != "annotated_types" for item in items)
+        """False if the metadata has only bounds, lengths and predicates."""
 
     def apply(self, value: Any, name: str) -> Any:
         """Return the value as its validators convert it. Raises ``InvalidValue``, which calls it ``name``."""
@@ -79,8 +88,7 @@ class Checks:
         try:
             return self._checked(self._root, value, name)
         except InvalidValue:
-            is_excused = predates_checks.get()
-            if is_excused is None or not is_excused():
+            if are_checks_in_force():
                 raise
             return value
 

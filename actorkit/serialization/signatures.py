@@ -211,10 +211,16 @@ class Signature:
                 values[name] = checks.apply(values[name], name)
         return self._arguments.store(self._struct(**values))[1]
 
-    def breaks_checks(self, bound: tuple[Any, ...]) -> bool:
-        """Return whether a stored call would be refused if it were made now."""
+    def breaks_checks(self, bound: tuple[Any, ...], is_checked: bool) -> bool:
+        """Return whether a stored call would be refused if it were made now.
+
+        A validator may reject its own result. So it proves nothing about a call that the sender has checked.
+        """
         for name, value, default in zip(self._names, bound, self._defaults, strict=True):
-            if name in self._checks and value != default and not self._checks[name].accepts(value):
+            checks = self._checks.get(name)
+            if checks is None or (is_checked and checks.may_convert):
+                continue
+            if value != default and not checks.accepts(value):
                 return True
         return False
 
