@@ -160,11 +160,24 @@ class _Encoder:
         try:
             data = self._encode(value)
         except Exception as error:
-            raise ValueError(f"{name} cannot be encoded: {error}") from error
+            raise unencodable(value, name, self._encode, error) from error
         if self._checks:
             self._comparison.check(name, value, decoder_of(declared)(data))
         await asyncio.sleep(0)
         return data
+
+
+def unencodable(value: Any, name: str, encode: Callable[[Any], bytes], error: Exception) -> ValueError:
+    """Return the error for a part of a state that cannot be encoded. The whole state has no ``name``."""
+    if name:
+        return ValueError(f"{name} cannot be encoded: {error}")
+    why = plain.Walk(value, _SLICE_PARTS).find_unknown() or error
+    for field in value.__struct_fields__:
+        try:
+            encode(getattr(value, field))
+        except Exception:  # noqa: BLE001 - any failure identifies the field
+            return ValueError(f"{field} cannot be encoded: {why}")
+    return ValueError(f"it cannot be encoded: {why}")
 
 
 def _runs(elements: Iterator[Any]) -> Iterator[list[Any]]:

@@ -19,14 +19,12 @@ from actorkit.journal.protocols import Append, NewEvent, Recorded, Store, Stored
 from actorkit.persistence.declaration import EntityType
 from actorkit.persistence.known_schemas import may_have_stored_zones
 from actorkit.persistence.set_order import find_use_of_set_order
-from actorkit.persistence.slices import decode_in_slices, decoder_of, encode_in_slices
+from actorkit.persistence.slices import decode_in_slices, decoder_of, encode_in_slices, unencodable
 from actorkit.persistence.state import State
 from actorkit.persistence.state_code import trusts_early_snapshot
 from actorkit.serialization.comparison import find_difference
 from actorkit.serialization.encoding import encoder_of
 from actorkit.serialization.fingerprint import fingerprint
-from actorkit.serialization.models import dumped_with_deques
-from actorkit.serialization.plain import Walk
 from actorkit.serialization.values import has_more_parts
 
 _CHECKSUM_BYTES = 16
@@ -57,7 +55,7 @@ class SnapshotBody(msgspec.Struct, frozen=True, array_like=True):
     """True if the state was checked as plain data. Releases up to 0.4.0 neither write nor read this field."""
 
 
-_encoder = msgspec.msgpack.Encoder(enc_hook=dumped_with_deques)
+_encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(SnapshotBody)
 _FORMAT = 1
 
@@ -82,17 +80,7 @@ def encode_state(state: Any) -> bytes:
     try:
         return encoder_of(state.__class__)(state)
     except Exception as error:
-        unknown = Walk(state, _LARGE_PARTS).find_unknown()
-        raise ValueError(f"{_unencodable_field(state)} cannot be encoded: {unknown or error}") from error
-
-
-def _unencodable_field(state: Any) -> str:
-    for name in state.__struct_fields__:
-        try:
-            _encoder.encode(getattr(state, name))
-        except Exception:  # noqa: BLE001 - any failure identifies the field
-            return str(name)
-    return "it"
+        raise unencodable(state, "", encoder_of(state.__class__), error) from error
 
 
 def describe_round_trip_loss(state: Any, encoded: bytes) -> str | None:

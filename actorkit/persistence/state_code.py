@@ -27,6 +27,7 @@ from actorkit.persistence.undo.purity import (
 )
 from actorkit.serialization import plain
 from actorkit.serialization.fingerprint import is_own_module, used_by
+from actorkit.serialization.models import all_parts
 
 _SETTING: Final = frozenset({"setattr", "__setattr__", "vars", "__dict__"})
 _CHANGING_TIMES: Final = frozenset({"ZoneInfo", "astimezone", "gettz", "localize", "tzinfo"})
@@ -164,10 +165,13 @@ def trusts_early_snapshot(entity_type: EntityType, encoded: bytes) -> bool:
     return _were_early_checks_enough(entity_type)
 
 
-@lru_cache(4096)
 def may_emit_zones(entity_type: EntityType) -> bool:
     """Return whether the events of a user's entity type can be stored with a time zone."""
-    return entity_type.cls.__in_transactions__ and any(map(_declares_times, entity_type.codec.by_name.values()))
+    if not entity_type.cls.__in_transactions__:
+        return False
+    # No cache: every type is asked, and a class that stays in memory keeps its stored name.
+    events = entity_type.codec.by_name.values()
+    return any(isinstance(part, inspect.DateTimeType) for event in events for part in all_parts(event))
 
 
 def _declares_times(state: Any) -> bool:

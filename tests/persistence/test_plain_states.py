@@ -117,6 +117,12 @@ async def test_an_attribute_is_not_taken_for_the_field_of_another_class(nodes, d
     await follow(nodes, draw("slim", "desk"), ["abort"], random.Random(1))
 
 
+async def test_a_snapshot_from_the_journal_names_the_field_that_it_cannot_encode(nodes, draw):
+    with capture_logs() as lines:
+        await follow(nodes, draw("bill", "tickets"), ["command"] * 2, random.Random(1))
+    assert "tickets cannot be encoded" in next(line["why"] for line in lines if line["event"] == "entity.no_snapshot")
+
+
 def test_an_audit_tells_a_changed_field_from_an_equal_one(draw):
     module = draw(*PLAIN)
     live = module.Drawn()
