@@ -194,7 +194,7 @@ def _remedy(original: type[Any], decoded: type[Any]) -> str:
     if (original, decoded) == (tuple, list):
         return ". Declare it as tuple[...] to keep it"
     if original is decoded is datetime:
-        return ". Use a zoneinfo.ZoneInfo or a UTC offset in whole minutes"
+        return ". Declare it as a datetime, and use a zoneinfo.ZoneInfo or a UTC offset in whole minutes"
     if original is decoded:
         return ""
     if issubclass(original, decoded):

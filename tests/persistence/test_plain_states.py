@@ -17,6 +17,7 @@ from actorkit.persistence.audit import Audit
 from actorkit.persistence.direct_changes import ChangeChecks
 from actorkit.persistence.hidden_values import find_hidden_value, may_hide_values
 from actorkit.persistence.history import plain
+from actorkit.persistence.recovery import recover
 from actorkit.persistence.set_order import find_use_of_set_order
 from actorkit.persistence.snapshots import UNDECODABLE_SNAPSHOT, encode_state, restore_in_slices, restore_state
 from actorkit.persistence.state_code import trusts_early_snapshot
@@ -202,9 +203,10 @@ async def test_an_early_snapshot_is_ignored_once_an_event_has_had_a_zone(nodes, 
     await system.atomically(planner.plan(at), system.get(Planner, "b").plan(at.astimezone(UTC)))
     await until(lambda: system.snapshots.saved)
     [snapshot] = await journal.inner.load_snapshots("tests.plain-planner/a")
-    [event] = await journal.inner.read_stream(snapshot.stream, after=1, limit=1)
-    restored = await restore_in_slices(Planner.entity_type, as_early(snapshot), event, journal.inner)
-    assert isinstance(restored, Plan) is is_trusted
+    await journal.inner.delete_snapshots(snapshot.stream)
+    await journal.inner.save_snapshot(as_early(snapshot), keep=1)
+    recovery = await recover(journal.inner, Planner.entity_type, snapshot.stream, page_events=10)
+    assert bool(recovery.from_snapshot) is is_trusted
 
 
 def test_a_capacity_pool_keeps_its_early_snapshots_and_its_undo_log():
