@@ -11,7 +11,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import is_dataclass
 from enum import Enum
-from functools import lru_cache, partial, reduce
+from functools import partial, reduce
 from types import BuiltinMethodType, FunctionType, MemberDescriptorType, MethodType, MethodWrapperType, ModuleType
 from typing import Any, Final
 
@@ -415,7 +415,6 @@ def _has_only_arguments(function: Any) -> bool:
     return isinstance(function, type | BuiltinMethodType) or hasattr(function, "cache_info")
 
 
-@lru_cache(4096)
 def _has_setter(cls: Any, name: str) -> bool:
     kind = type(getattr(cls, name, None))
     return kind is not MemberDescriptorType and hasattr(kind, "__set__")
