@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 import sys
 
 import pytest
@@ -71,10 +72,10 @@ def released(tmp_path_factory):
     return unpack_release("0.2.0", tmp_path_factory.mktemp("0.2.0"))
 
 
-async def keys(release, url, words):
+async def keys(release, url, words, program=PROGRAM):
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", PROGRAM, f"{url} {words}", cwd=release, stdout=pipe, stderr=pipe
+        sys.executable, "-c", program, f"{url} {words}", cwd=release, stdout=pipe, stderr=pipe
     )
     try:
         async with asyncio.timeout(120):
@@ -124,3 +125,53 @@ async def test_a_later_history_that_begins_beside_an_old_node_has_the_keys_of_th
             out, _ = await node.communicate(" ".join(begun).encode())
     finished = json.loads(out.splitlines()[-1])
     assert {id: finished[id] for id in begun} == begun
+
+
+PLAIN = """
+import asyncio, json, sys
+import actorkit
+from actorkit import ActorSystem, Run, step, step_key, workflow
+
+url, setting, *ids = sys.argv[1].split()
+KEYS = {}
+
+@step
+async def charge(id: str) -> None:
+    KEYS[id] = step_key()
+    raise OSError("the bank is away")
+
+@workflow
+async def pay(run: Run) -> None:
+    await charge(run.id)
+
+async def main():
+    options = {}
+    if setting != "default":
+        from actorkit.workflow.settings import WorkflowSettings
+        options["settings"] = actorkit.SystemSettings(workflows=WorkflowSettings(keys_by_arguments=setting == "on"))
+    async with ActorSystem(url, shards=1, **options) as system:
+        for id in ids:
+            await system.get(pay, id).start()
+            while id not in KEYS:
+                await asyncio.sleep(0.01)
+    print(json.dumps({id: KEYS[id] for id in ids}))
+
+asyncio.run(main())
+"""
+
+
+async def test_a_journal_of_0_1_1_keeps_the_keys_of_that_release_until_a_setting_ends_that(tmp_path):
+    release = unpack_release("0.1.1", tmp_path / "release")
+    url = f"sqlite:///{tmp_path}/journal.db"
+    await keys(release, url, "default old", PLAIN)
+    shutil.copy(tmp_path / "journal.db", tmp_path / "backup.db")
+    begun = await keys(PROJECT, url, "default new", PLAIN)
+    assert await keys(release, url, "default new", PLAIN) == begun
+    assert await keys(PROJECT, f"sqlite:///{tmp_path}/backup.db", "on new", PLAIN) != begun
+
+
+@pytest.mark.long
+async def test_a_setting_gives_a_lost_run_of_0_4_0_its_keys_again(tmp_path):
+    release = unpack_release("0.4.0", tmp_path / "release")
+    lost = await keys(release, f"sqlite:///{tmp_path}/journal.db", "default lost", PLAIN)
+    assert await keys(PROJECT, f"sqlite:///{tmp_path}/empty.db", "off lost", PLAIN) == lost

@@ -24,6 +24,10 @@ from actorkit.workflow.model.outcomes import StepOutcome
 
 _NO_COUNTS: Final = "The journal cannot count removed runs, so a run that a restore has lost would get other step keys."
 _KEEP_COUNTS: Final = "On PostgreSQL, run `actorkit journal upgrade`. A custom store must implement RemovedIds."
+_EARLIER_RULES: Final = (
+    "A node of 0.4.0 or earlier owns shards. Runs that begin before it leaves get its step keys, and their functions "
+    "make calls without the declared checks until they end or call run.again."
+)
 _log = get_logger("actorkit.persistence")
 
 
@@ -112,9 +116,17 @@ class RunEnvironment:
     sweep: Callable[[PersistenceId, str, int], None]
     """Makes the node terminate the descendants of a run. See ``Sweeper.begin``."""
     journal_id: str
+    keys_by_arguments: bool
     _has_warned: bool = False
+    _has_reported_rules: bool = False
     _base: int | None = None
     """The count of an id that was never removed. It is 1 if the journal used retention before it had counts."""
+
+    def report_earlier_rules(self, run: str) -> None:
+        """Log the first run that begins beside an old node, which must be able to replay it."""
+        if not self._has_reported_rules:
+            self._has_reported_rules = True
+            _log.info("workflow.earlier_rules", run=run, hint=_EARLIER_RULES)
 
     async def read_base(self, store: Store) -> None:
         """Read what new runs need during an outage of home."""

@@ -163,7 +163,7 @@ class RunTransitions(PersistentActor[S, Any]):
         protocol = environment.owners_protocol()
         # A fail-over may lose the run. Whichever node begins it again must then choose the same keys.
         work = b""
-        if is_first and protocol >= Since.KEYS_BY_WORK:
+        if is_first and environment.keys_by_arguments and protocol >= Since.KEYS_BY_WORK:
             work = digest
             if parent:
                 work = work_of_child(self.workflow.signature, beginning, decision.call.trace.seed)
@@ -208,6 +208,8 @@ class RunTransitions(PersistentActor[S, Any]):
             began = msgspec.structs.replace(began, checks=fork.checks)
         elif protocol >= Since.KEYS_BY_WORK:
             began = msgspec.structs.replace(began, checks=True)
+        else:
+            environment.report_earlier_rules(entity.stream)
         if restarts:
             began = msgspec.structs.replace(began, restarts=restarts)
         self.emit(began)
