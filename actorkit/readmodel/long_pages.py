@@ -6,10 +6,10 @@ each slice first checks the keys that have changed since the previous one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from itertools import chain, islice
+from collections.abc import Callable, Iterator, Mapping
+from itertools import chain
 from operator import itemgetter
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from actorkit.readmodel.index import Entry
 from actorkit.readmodel.ordered import SortedKeys
@@ -18,6 +18,7 @@ from actorkit.readmodel.search import SLICE, Search
 
 V = TypeVar("V")
 _Register: TypeAlias = Callable[[Callable[[str], None]], None]
+_BUCKETS: Final = 64
 
 
 class ChangedKeys:
@@ -59,15 +60,17 @@ class Walked(Generic[V]):
         self._entries = entries
         self._start = start
         self._reached = start
-        self.matches: dict[str, Entry[V]] = {}
-        self._sort_values: dict[str, Any] = {}
+        self.size = 0
+        # One dict of a million keys would hold up the event loop when it grows, and when it is freed.
+        self._matches: list[dict[str, Entry[V]]] = [{} for _ in range(_BUCKETS)]
+        self._sort_values: list[dict[str, Any]] = [{} for _ in range(_BUCKETS)]
         self._with_value = SortedKeys[tuple[Any, str]]()
         self._without_value: SortedKeys[str] = SortedKeys()
 
     def advance(self, search: Search, order: Order, changed: list[str]) -> bool:
         """Apply the changes, and walk one more slice. Return whether the order has ended."""
         for key in changed:
-            if key in self.matches:
+            if key in self._matches[hash(key) % _BUCKETS]:
                 self._remove(key)
         again = [key for key in changed if key in self._entries and self._has_passed(order, order.place_of(key))]
         keys = search.slice(order, self._reached)
@@ -78,13 +81,25 @@ class Walked(Generic[V]):
         self._reached = order.place_of(keys[-1])
         return False
 
-    def keys(self, order: Order, first: int, last: int) -> list[str]:
-        """Return the matches from position ``first`` to before ``last``."""
+    def keys(self, order: Order) -> Iterator[str]:
+        """Iterate over the matches in order."""
         pairs = self._with_value.after(None)
         if order.descending:
             pairs = self._with_value.before(None)
-        size = len(self.matches)
-        return list(islice(chain(map(itemgetter(1), pairs), self._without_value), min(first, size), min(last, size)))
+        return chain(map(itemgetter(1), pairs), self._without_value)
+
+    def entry(self, key: str) -> Entry[V]:
+        return self._matches[hash(key) % _BUCKETS][key]
+
+    def place_of(self, key: str) -> Place:
+        return Place(self._sort_values[hash(key) % _BUCKETS].get(key), key)
+
+    def free(self) -> Iterator[None]:
+        """Free a large result in slices."""
+        while self._matches and self.size > _BUCKETS * SLICE:
+            self._matches.pop()
+            self._sort_values.pop()
+            yield
 
     def _has_passed(self, order: Order, place: Place) -> bool:
         if self._reached is None or order.precedes(self._reached, place):
@@ -92,16 +107,20 @@ class Walked(Generic[V]):
         return self._start is None or order.precedes(self._start, place)
 
     def _add(self, key: str, value: Any) -> None:
-        self.matches[key] = self._entries[key]
+        bucket = hash(key) % _BUCKETS
+        self.size += 1
+        self._matches[bucket][key] = self._entries[key]
         if value is None:
             self._without_value.add(key)
         else:
-            self._sort_values[key] = value
+            self._sort_values[bucket][key] = value
             self._with_value.add((value, key))
 
     def _remove(self, key: str) -> None:
-        del self.matches[key]
-        if key in self._sort_values:
-            self._with_value.remove((self._sort_values.pop(key), key))
+        bucket = hash(key) % _BUCKETS
+        self.size -= 1
+        del self._matches[bucket][key]
+        if key in self._sort_values[bucket]:
+            self._with_value.remove((self._sort_values[bucket].pop(key), key))
         else:
             self._without_value.remove(key)

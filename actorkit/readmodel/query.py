@@ -13,12 +13,12 @@ from actorkit.errors import DeclarationError
 from actorkit.persistence.indexes import check_field
 from actorkit.readmodel.conditions import ANY, Anything, id_set
 from actorkit.readmodel.guards import Connection, Guards
-from actorkit.readmodel.index import ByRange, Condition, Entry
+from actorkit.readmodel.index import ByRange, Condition
 from actorkit.readmodel.live_pages import LivePage
 from actorkit.readmodel.long_pages import Walked
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.pages import Order, Page, Place, ReadOnlyEntries
-from actorkit.readmodel.search import SLICE, Filter, Search, TooLong
+from actorkit.readmodel.search import SLICE, Filter, Search, TooLong, prepare_to_grow
 
 V = TypeVar("V")
 
@@ -270,21 +270,25 @@ class Query(Generic[V]):
                 search = self._search()
                 order = self._order(order_by, limit)  # A presence replaces its indexes when it becomes empty.
                 changed = self._values.changed_keys.take(walked)
-                if walked.advance(search, order, changed) or len(walked.matches) > offset + limit:
+                if walked.advance(search, order, changed) or walked.size > offset + limit:
                     break
                 yield (SLICE + len(changed)) * _SLICED_KEY_S + search.steps * _STEP_S
         finally:
             self._values.changed_keys.leave(walked)
-        keys = walked.keys(order, offset, offset + limit)
-        next_cursor = None
-        if len(walked.matches) > offset + limit:
-            next_cursor = order.cursor(order.place_of(keys[-1]))
-        shown: dict[str, Entry[V]] = {}
-        for key in keys:
-            shown[key] = walked.matches[key]
-            if not len(shown) % SLICE:
+        shown: ReadOnlyEntries[V] = ReadOnlyEntries()
+        prepare_to_grow(shown)
+        put = dict[str, Any].__setitem__
+        for position, key in zip(range(offset + limit), walked.keys(order), strict=False):
+            if position >= offset:
+                put(shown, key, walked.entry(key))
+            if not (position + 1) % SLICE:
                 yield SLICE * _SLICED_KEY_S
-        return Page(ReadOnlyEntries(shown), next_cursor)
+        next_cursor = None
+        if walked.size > offset + limit:
+            next_cursor = order.cursor(walked.place_of(next(reversed(shown))))
+        for _ in walked.free():
+            yield SLICE * _SLICED_KEY_S
+        return Page(shown, next_cursor)
 
 
 def _result(groups: dict[Any, Any], by: str | None) -> Any:

@@ -28,6 +28,15 @@ _TERMS_STEPS: Final = 10
 _size: Final = attrgetter("size")
 
 
+def prepare_to_grow(result: dict[Any, Any]) -> None:
+    """Shorten the pauses in which an empty dict will grow.
+
+    CPython stores no hashes in a dict that has only ever had texts as keys, and so visits every key at each resize.
+    """
+    dict[Any, Any].__setitem__(result, None, None)
+    dict[Any, Any].__delitem__(result, None)
+
+
 class TooLong(Exception):
     """A search that must be brief would hold up the event loop."""
 

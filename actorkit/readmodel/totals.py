@@ -18,8 +18,10 @@ from functools import reduce
 from itertools import islice
 from typing import Any, Final
 
+import msgspec
+
 from actorkit.readmodel.index import Condition, Entry, Indexes
-from actorkit.readmodel.search import SLICE, Filter, Search
+from actorkit.readmodel.search import SLICE, Filter, Search, prepare_to_grow
 
 _KEPT_MAX: Final = 64
 _GROUPS_MAX: Final = 100_000
@@ -178,37 +180,43 @@ class _Total:
         self._field = field
         self.scanned = scanned
         self.position = position
-        self._counts: dict[Any, int] = {}
-        self._sums: dict[Any, _Sum] = {}
-        self._touched: dict[Any, None] = {}
+        self._groups: dict[Any, _Group] = {}
+        self._touched: list[Any] = []
         self.results: dict[Any, Any] = {}
         """The results as of the last ``finish``. The groups have the same order on each node."""
+        prepare_to_grow(self._groups)
+        prepare_to_grow(self.results)
 
     def add(self, entries: Mapping[str, Entry[Any]], groups: Mapping[Any, Collection[str]], sign: int) -> None:
         """Add some entries, whose keys are given by group. With a ``sign`` of -1, take them out."""
         field = self._field
         for term, keys in groups.items():
-            self._touched[term] = None
-            self._counts[term] = self._counts.get(term, 0) + sign * len(keys)
+            group = self._groups.setdefault(term, _Group(field))
+            if not group.is_touched:
+                group.is_touched = True
+                self._touched.append(term)
+            group.count += sign * len(keys)
             if field is not None:
                 members = entries.values() if keys is entries else map(entries.__getitem__, keys)
                 values = [value for entry in members if (value := getattr(entry.value, field)) is not None]
-                self._sums.setdefault(term, _Sum(field)).add(values, sign)
+                group.add(values, sign)
 
     def finish(self, size: int) -> Iterator[None]:
         """Update ``results``, and yield after each ``size`` groups."""
         has_new_groups = False
         while self._touched:
-            term, _ = self._touched.popitem()
-            if not self._counts[term]:
-                for table in (self._counts, self._sums, self.results):
-                    table.pop(term, None)
+            term = self._touched.pop()
+            group = self._groups[term]
+            group.is_touched = False
+            if not group.count:
+                del self._groups[term]
+                self.results.pop(term, None)
             else:
                 has_new_groups = has_new_groups or term not in self.results
                 if self._field is None:
-                    self.results[term] = self._counts[term]
+                    self.results[term] = group.count
                 else:
-                    self.results[term] = self._sums[term].result()
+                    self.results[term] = group.result()
             if self._touched and not len(self._touched) % size:
                 yield
         if has_new_groups:
@@ -221,6 +229,7 @@ class _Total:
             yield
             runs.append(sorted(islice(terms, size), key=_group_order))
         results: dict[Any, Any] = {}
+        prepare_to_grow(results)
         for term in heapq.merge(*runs, key=_group_order):
             results[term] = self.results.pop(term)
             if not len(results) % size:
@@ -229,26 +238,32 @@ class _Total:
 
     def free(self) -> Iterator[None]:
         """Free all but the results, in slices."""
-        while self._counts:
-            term, _ = self._counts.popitem()
-            self._sums.pop(term, None)
-            if not len(self._counts) % SLICE:
+        while self._groups:
+            self._groups.popitem()
+            if not len(self._groups) % SLICE:
                 yield
 
 
-class _Sum:
-    """An exact sum. A value that is taken out leaves no trace, not even in the result's type or decimal places."""
+class _Group(msgspec.Struct, gc=False):
+    """A count and an exact sum. A value that is taken out leaves no trace, not even in the type or decimal places.
 
-    __slots__ = ("_field", "_parts")
+    It holds no dict or nested tuple, because a million of those would cause full garbage collections.
+    """
 
-    def __init__(self, field: str) -> None:
-        self._field = field
-        self._parts: dict[tuple[type[Any], Any], tuple[int, Any]] = {}
-        """The count and the sum of the values of each type and exponent. Infinities and NaN have their names there."""
+    field: str | None
+    count: int = 0
+    is_touched: bool = False
+    parts: tuple[Any, ...] = ()
+    """Four items for each part: a type, an exponent, a count and a sum. Infinities and NaN have names as exponents."""
+
+    def _by_part(self) -> dict[tuple[Any, ...], tuple[Any, ...]]:
+        parts = self.parts
+        return {parts[at : at + 2]: parts[at + 2 : at + 4] for at in range(0, len(parts), 4)}
 
     def add(self, values: list[Any], sign: int) -> None:
+        parts = self._by_part()
         for (kind, exponent), members in self._split(values).items():
-            count, total = self._parts.pop((kind, exponent), (0, 0))
+            count, total = parts.pop((kind, exponent), (0, 0))
             if kind is int:
                 total += sign * sum(members)
             elif kind is timedelta:
@@ -262,17 +277,19 @@ class _Sum:
             if count:
                 if kind is float:
                     total = _EXACT.normalize(total)
-                self._parts[kind, exponent] = count, total
+                parts[kind, exponent] = count, total
+        self.parts = tuple([item for part, sums in parts.items() for item in part + sums])
 
     def result(self) -> Any:
-        kinds = {kind for kind, _ in self._parts}
+        parts = self._by_part()
+        kinds = {kind for kind, _ in parts}
         if kinds <= {int}:
-            return sum(total for _, total in self._parts.values())
+            return sum(total for _, total in parts.values())
         if kinds == {timedelta}:
-            return self._parts[timedelta, 0][1] * timedelta.resolution
+            return parts[timedelta, 0][1] * timedelta.resolution
         if timedelta in kinds:
-            raise TypeError(f"{self._field} cannot be summed, because it holds numbers and durations. Use one type.")
-        total = reduce(_EXACT.add, [self._parts[part][1] for part in sorted(self._parts, key=str)], Decimal())
+            raise TypeError(f"{self.field} cannot be summed, because it holds numbers and durations. Use one type.")
+        total = reduce(_EXACT.add, [parts[part][1] for part in sorted(parts, key=str)], Decimal())
         return total if Decimal in kinds else float(total)
 
     def _split(self, values: list[Any]) -> dict[tuple[type[Any], Any], list[Any]]:
@@ -302,7 +319,7 @@ class _Sum:
         if isinstance(value, timedelta):
             return timedelta, 0
         kind = type(value).__name__
-        raise TypeError(f"{self._field} cannot be summed, because it holds {kind}. Sum numbers or durations.")
+        raise TypeError(f"{self.field} cannot be summed, because it holds {kind}. Sum numbers or durations.")
 
 
 def _decimals(floats: list[float]) -> list[Decimal]:

@@ -16,7 +16,7 @@ from actorkit.readmodel.guards import Connection, Guards
 from actorkit.readmodel.index import Entry, Found
 from actorkit.readmodel.lww_map import LwwMap
 from actorkit.readmodel.query import Query
-from actorkit.readmodel.search import SLICE, Filter, Search
+from actorkit.readmodel.search import SLICE, Filter, Search, prepare_to_grow
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -201,12 +201,13 @@ class View(Generic[V]):
         if ids is not None and len(ids) <= SLICE:
             return values.find(conditions, where=where, ids=ids, limit=limit)
         entries: dict[str, Entry[V]] = {}
+        prepare_to_grow(entries)
         last = None
         while True:
             search = Search(values.entries, values.indexes, Filter(ids=ids))
             keys = search.slice_by_key(last)
             found = values.find(conditions, where=where, ids=search.among(keys), limit=limit)
-            entries.update(found.entries)
+            entries.update(found.entries.items())  # Given a dict, it would take over that layout.
             if found.truncated or len(keys) < SLICE:
                 return Found(entries, found.truncated)
             if limit is not None:

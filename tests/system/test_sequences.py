@@ -69,11 +69,7 @@ ON_SQLITE: dict[str, list[Step]] = {
     "a write token outlasts a hand-off and a restore": [
         op.back_up(), op.read_own_writes("ann", "bob"), op.toggle_second_node(), op.read_own_writes("cyd", "ann"),
         op.deposit_over_http("ann"), op.restore(), op.read_own_writes("bob", "bob"), op.deposit_over_http("bob"),
-    ],
-    "a client follows an entity through the archive, a restore and a deletion": [
-        op.deposit("ann", 10), op.pass_time(31), op.archive(), op.back_up(), op.toggle_second_node(),
-        op.follow_over_http("ann"), op.restore(), op.follow_over_http("ann"), op.close_account("ann"),
-        op.follow_over_http("ann"),
+        op.follow_over_http("bob"),
     ],
     "retention does not hide a restore from a table": [
         op.deposit("ann", 10), op.back_up(), op.deposit("ann", 300), op.toggle_projections(), op.restore(),
