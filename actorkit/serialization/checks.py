@@ -221,7 +221,7 @@ def ignored_mask(declared: Any) -> str:
 
 def _is_mask(node: Node, item: Any) -> bool:
     role = role_of(item)
-    if role is Role.CHECK and type(item).__module__ != "pydantic.functional_validators":
+    if role is Role.CHECK and getattr(item, "__module__", "") != "pydantic.functional_validators":
         # A custom schema can have a serializer beside its validator.
         return "'serialization':" in repr(_adapter(node, [item]).core_schema)
     return role is Role.MASK

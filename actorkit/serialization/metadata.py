@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 import enum
 from collections.abc import Iterable, Iterator
-from types import NoneType, UnionType
+from numbers import Number
+from types import EllipsisType, NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -19,6 +20,7 @@ BOUNDS: Final = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_lengt
 _QUALIFIERS: Final = ("Final", "Required", "NotRequired", "ReadOnly")
 _LIBRARIES: Final = ("pydantic", "annotated_types", "typing", "typing_extensions", "annotated_doc", "warnings")
 _DESCRIPTIONS: Final = {"Doc", "DocInfo", "Unit", "deprecated", "WithJsonSchema", "Examples", "SkipJsonSchema", "Tag"}
+_DESCRIBING_KEYS: Final = {"description", "doc", "example", "examples", "help", "label", "title", "unit", "units"}
 _CONSTRAINTS: Final = {"Gt", "Ge", "Lt", "Le", "MultipleOf", "MinLen", "MaxLen", "Predicate", "Not", "PydanticMetadata"}
 
 
@@ -34,7 +36,9 @@ class Role(enum.Enum):
 
 def role_of(item: Any) -> Role:
     """Classify an item. Library classes are recognized by name, because the libraries are optional."""
-    if isinstance(item, str | int | float | NoneType | enum.Enum | msgspec.Meta):
+    if isinstance(item, str | bytes | Number | NoneType | EllipsisType | enum.Enum | msgspec.Meta):
+        return Role.DESCRIPTION
+    if item.__class__ is dict and _DESCRIBING_KEYS.issuperset(item):
         return Role.DESCRIPTION
     if is_field_info(item):  # Its constraints are items of their own.
         if item.exclude or getattr(item, "exclude_if", None):

@@ -82,11 +82,18 @@ def test_blank_fields_of_a_form_are_absent():
 
 
 @pytest.mark.parametrize("is_input", [True, False])
-@pytest.mark.parametrize("item", [object(), range(5), str.lower], ids=["marker", "range", "function"])
+@pytest.mark.parametrize(
+    "item", [object(), range(5), str.lower, {"max": 5}], ids=["marker", "range", "function", "dict"]
+)
 def test_metadata_that_may_be_a_check_or_mask_is_refused(item, is_input):
     card = make_dataclass("Card", [("number", Annotated[str, item])])
     with pytest.raises(DeclarationError, match=r"of Card\.number would be ignored"):
         Schemas().of(list[card], "Test.take", is_input=is_input)
+
+
+@pytest.mark.parametrize("item", [..., b"cents", {"unit": "cents"}, pydantic.SkipValidation])
+def test_harmless_metadata_is_accepted(item):
+    assert Schemas().of(Annotated[int, item], "Test.take", is_input=False) == {"type": "integer"}
 
 
 def test_a_users_label_is_not_taken_for_a_sealed_value():
