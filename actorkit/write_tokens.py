@@ -213,14 +213,6 @@ class Block:
 current_block: Final[ContextVar[Block | None]] = ContextVar("actorkit_writes", default=None)
 
 
-def cover_all_entities() -> None:
-    """Record in the open blocks that any entity may have been written, as by a workflow run."""
-    block = current_block.get()
-    if block is not None:
-        for record in block.records():
-            record.add(_ANY_ENTITY)
-
-
 def cover_run(pid: PersistenceId, target: object) -> None:
     """Record the call of a run in the open blocks. The run may have written any entity."""
     block = current_block.get()

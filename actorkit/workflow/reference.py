@@ -29,7 +29,7 @@ from actorkit.workflow.storage.calls import run_call, run_entity, run_handler
 if TYPE_CHECKING:
     from actorkit.workflow.storage.entity import RunEntity
 
-from actorkit.write_tokens import cover_all_entities
+from actorkit.write_tokens import cover_run
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -438,7 +438,7 @@ class RunReference(Generic[P, R]):
         target = self._target
         if not isinstance(target, Follower):
             raise TypeError(f"An entity cannot wait for the result of {self!r}. Use self.send(run.start(...)) instead.")
-        cover_all_entities()
+        cover_run(self._pid, target)
         result: R = await target.result(self._pid, start, self._reply)  # type: ignore[arg-type]
         return result
 

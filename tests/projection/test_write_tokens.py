@@ -10,7 +10,6 @@ from actorkit import ActorSystem, Run, workflow
 from actorkit.errors import InvalidToken
 from actorkit.projection import Projections, ProjectionSettings
 from actorkit.projection.kept import CURSOR
-from actorkit.write_tokens import cover_all_entities
 from tests.projection.pools import Occupancy, Pool, Wider, rows
 from tests.readmodel.shop import Item
 from tests.support.waiting import until
@@ -106,8 +105,9 @@ async def test_a_dead_letter_fails_only_the_tokens_that_cover_its_entity(tmp_pat
         await until(lambda: names_the_letter(unlucky.token))
         assert len(await held(reports, many.token)) == 71
         await until(lambda: names_the_letter("*"))
+        await book_in_a_run(system, ["a"], 1)
         with actorkit.writes() as run:
-            cover_all_entities()  # as the wait for an earlier run does
+            await system.get(booking, "a").result()
         await until(lambda: names_the_letter(run.token))
         await reports.caught_up(Occupancy, deadline_s=PATIENCE_S)
 
