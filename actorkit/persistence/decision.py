@@ -28,7 +28,7 @@ from actorkit.persistence.records import (
     encode_stored_call,
 )
 from actorkit.persistence.stream_starts import Deleted
-from actorkit.serialization.checks import broken_check, predates_checks
+from actorkit.serialization.checks import are_checks_in_force, broken_check, predates_checks
 from actorkit.serialization.encoding import check_size
 
 if TYPE_CHECKING:
@@ -236,7 +236,8 @@ class Decision:
         digest = signature.digest(call.args) if signature.has_optional_parts else b""
         causes = trace.correlation, trace.causation, trace.trace_parent
         what = target, call.handler.name, call.encoded_args
-        stored = StoredReminder(*what, *causes, 0, digest, trace.origin, 0, call_checksum(*what))
+        is_checked = signature.has_checks and are_checks_in_force()
+        stored = StoredReminder(*what, *causes, 0, digest, trace.origin, 0, call_checksum(*what), is_checked)
         return target, encode_stored_call(stored)
 
     def run(self, actor: Any) -> None:

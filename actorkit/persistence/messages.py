@@ -70,6 +70,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
         stored: StoredReminder | None = None
         try:
             stored = decode_stored_reminder(data)
+            is_checked = stored.is_checked
             if stored.checksum not in (None, call_checksum(stored.target, stored.handler, stored.arguments)):
                 handler = _DAMAGED
                 args: tuple[Any, ...] = ()
@@ -77,6 +78,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
                 # A dead-lettered row is being retried. Its arguments have never been converted or validated.
                 given = msgspec.json.encode(msgspec.msgpack.decode(stored.arguments)).decode()
                 handler, args = posted_call(entity_type, stored.handler, given)
+                is_checked = True
             else:
                 known = entity_type.by_stored_name.get(stored.handler) or BUILT_IN_COMMANDS.get(stored.handler)
                 if known is None or not known.kind.is_sendable:
@@ -90,6 +92,7 @@ def delivered(delivery: Call[Any], entity_type: EntityType) -> Iterator[Delivere
             raise Unavailable(str(delivery.pid), why) from error
         call: Call[Any] = Call(NOWHERE, delivery.pid, handler, args)
         call.progress = "running"
+        call.is_checked = is_checked
         call.trace = Trace(stored.correlation, stored.causation, stored.trace_parent, stored.origin)
         if reminder is None:
             call.command_id = f"{sender}:{number:x}"

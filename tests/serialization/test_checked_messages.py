@@ -3,9 +3,10 @@
 import json
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from typing import Annotated
 
 import pytest
-from pydantic import PositiveInt, StrictInt, create_model
+from pydantic import AfterValidator, PositiveInt, StrictInt, create_model
 
 from actorkit import ActorSystem, Event, PersistentActor, Run, State, applies, command, field, query, workflow
 from actorkit.errors import HandlerFailed
@@ -51,6 +52,17 @@ class TipJar(PersistentActor[Tips, Tipped]):
         self.send(self.get(TipJar, "bob").halve(1))
         self.send(self.get(TipJar, "bob").tip(7))
 
+    @command
+    def tip_less_fee(self, cents: Annotated[PositiveInt, AfterValidator(lambda cents: cents - 5)]) -> None:
+        self.emit(Tipped(cents))
+
+    @command
+    def send_with_fees(self) -> None:
+        bob = self.get(TipJar, "bob")
+        self.send(bob.tip_less_fee(2))
+        with already_checked():
+            self.send(bob.tip_less_fee(-1))
+
     @query
     def tips(self) -> list[int]:
         return self.state.cents
@@ -72,6 +84,14 @@ async def test_a_message_whose_event_breaks_a_check_does_not_block_its_channel()
         await system.get(TipJar, "ann").send_two()
         await until(bob.tips)
         assert await bob.tips() == [7]
+
+
+async def test_a_validator_that_rejects_its_own_result_does_not_make_a_message_old():
+    async with ActorSystem("memory://", shards=1) as system:
+        bob = system.get(TipJar, "bob")
+        await system.get(TipJar, "ann").send_with_fees()
+        await until(bob.tips)
+        assert await bob.tips() == [-1]
 
 
 @dataclass
