@@ -349,6 +349,7 @@ class _ViewWalk(CodeWalk):
         super().__init__(state)
         self._entity: Any = entity
         self._packages: set[str] = set()
+        self._secrets: list[Any] = []
         # The entity's class is not hashed, so that a subclass or a new command leaves the view as it is.
         self._members: dict[str, list[Any]] = {}
         for cls in entity.__mro__:
@@ -361,6 +362,9 @@ class _ViewWalk(CodeWalk):
 
     def digest(self) -> bytes:
         super().digest()
+        if "get_secret_value" in self._names:
+            self._visit(*(secret.get_secret_value() for secret in self._secrets))
+            super().digest()
         for package in sorted(self._packages - _IS_NEVER_OWN):
             self._feed(package, _versions_of(package))
         return self._hash.digest()
@@ -390,6 +394,9 @@ class _ViewWalk(CodeWalk):
             self._visit(getattr(obj, "function", None))
         elif _top(obj.__class__.__module__) not in _IS_NEVER_OWN and not self._is_own(obj.__class__.__module__):
             self._feed(_text_of_value(obj))
+            # The text of a secret is masked.
+            if _top(obj.__class__.__module__) == "pydantic" and hasattr(obj, "get_secret_value"):
+                self._secrets.append(obj)
 
     def _computable_names(self) -> list[str]:
         return [*super()._computable_names(), *sorted(self._members)]

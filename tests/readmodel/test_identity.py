@@ -168,12 +168,14 @@ IMPLICIT = {
     "the order of a dict": ("TIERS = dict.fromkeys([§, 1, 2])", "[tier for tier in TIERS]"),
     "a third-party value": ("import pydantic; CDN = pydantic.HttpUrl('http://cdn§.example')", "CDN"),
     "an environment variable": ("import os; os.environ['SHOP_VAT'] = '§'", "os.getenv('SHOP_VAT')"),
+    "a secret": ("import pydantic; KEY = pydantic.SecretStr('§')", "KEY.get_secret_value()"),
     "a setting": (SETTINGS, "settings.host"),
 }
 OF_ONE_PROCESS = {
     "another setting": (SETTINGS, "settings.vat"),
     "another key": ("CONFIG = {'host': '§', 'vat': 7}", "CONFIG['vat']"),
     "another environment variable": ("from os import environ; environ['SHOP_VAT'] = '§'", "environ.get('SHOP_FEE')"),
+    "an unread secret": ("import pydantic; KEY = pydantic.SecretStr('§')", "KEY"),
     "a logger": ("import logging; log = logging.getLogger('shop§')", "log.debug('')"),
     "the flags of a context": ("import decimal; EXACT = decimal.Context(); EXACT.divide(1, § + 1)", "EXACT.abs(1)"),
 }
